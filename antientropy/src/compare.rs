@@ -1,6 +1,6 @@
 //! Determines which data two nodes have in common, and computes the Merkle digests with which they compare it.
 //!
-//! Rounds and transfers get a [`Pair`] with every step, on the asking and on the answering side. The topology's *table*
+//! Rounds and transfers get a [`ReplicaPair`] with every step, on the asking and on the answering side. The topology's *table*
 //! lists the replicas of each partition in order, and a bucket is stored on the first N of them. So two nodes can share
 //! a partition without sharing every key in it. While a partition moves, its old and its new replicas both *take
 //! writes*, but reads ask only one of the two sets, the *read set*. A *resize* is a change of a bucket's N, and moves
@@ -19,10 +19,10 @@ use rondo_storage::store::Store;
 use rondo_storage::versions::Object;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::question::{Answer, DIGESTS_MAX, Group, packed, unpacked};
+use crate::request::{AntiEntropyResponse, DIGESTS_MAX, DigestRequest, packed, unpacked};
 
 /// A pair of nodes, as one of them sees it: the partitions and keys that both should hold, and the data of this node.
-pub struct Pair<'a> {
+pub struct ReplicaPair<'a> {
     /// The data of this node.
     pub store: &'a Store,
     /// This node's view of the layout.
@@ -37,17 +37,17 @@ pub struct Pair<'a> {
     pub replication: u64,
 }
 
-/// The topology, and the number that changes with the N of any bucket ([`Pair::replication`]). Nodes with the same
+/// The topology, and the number that changes with the N of any bucket ([`ReplicaPair::replication`]). Nodes with the same
 /// configuration agree on the replicas of every key.
 pub type Configuration = (Epoch, u64);
 
-impl std::fmt::Debug for Pair<'_> {
+impl std::fmt::Debug for ReplicaPair<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pair").field("this", &self.view.this()).field("peer", &self.peer).finish_non_exhaustive()
     }
 }
 
-impl Pair<'_> {
+impl ReplicaPair<'_> {
     /// The partitions that the two nodes compare: those of which both may own keys. A partition that one of them is
     /// still copying is left out, because all of it would differ ([`crate::transfer`]).
     pub fn partitions(&self) -> PartitionSet {
@@ -231,8 +231,8 @@ impl Roots {
         hasher.digest()
     }
 
-    pub(crate) fn to_answer(&self) -> Answer {
-        Answer::Roots { partitions: self.partitions.words().to_vec(), roots: packed(&self.roots) }
+    pub(crate) fn to_answer(&self) -> AntiEntropyResponse {
+        AntiEntropyResponse::Roots { partitions: self.partitions.words().to_vec(), roots: packed(&self.roots) }
     }
 
     /// Creates the roots from an answer. Returns `None` if they do not fit this ring.
@@ -266,7 +266,7 @@ impl Roots {
 /// The digests that a group asks for. Returns `None` if there is no tree, or if the group does not fit it. A group
 /// names some tree nodes at `depth`, and asks for the digests `below` levels under them. For example, in a tree with
 /// 1,024 leaves, the root with `below` = 6 gives 64 digests of 16 leaves each.
-pub(crate) fn digests(store: &Store, group: &Group) -> Option<Vec<u64>> {
+pub(crate) fn digests(store: &Store, group: &DigestRequest) -> Option<Vec<u64>> {
     let leaves = store.merkle().leaves(group.partition)?;
     let height = leaves.len().ilog2();
     let below = u32::from(group.below);

@@ -4,7 +4,7 @@
 //! pass in events and the time, and carry out the actions that come back. Start reading at [`round`].
 //!
 //! - [`round`] compares the Merkle trees of two nodes that share keys, and repairs what differs (Dynamo, section 4.7).
-//!   The node that starts a round sends [`Question`]s, and the other node responds with [`answer`].
+//!   The node that starts a round sends [`AntiEntropyRequest`]s, and the other node responds with [`answer`].
 //! - [`schedule`] starts regular rounds between every two such nodes, and [`throttle`] slows them down while client
 //!   requests are slow.
 //! - [`handoff`] delivers hints to the nodes that they are kept for.
@@ -46,16 +46,16 @@
 //! - **A11** If a round has moved a large page slowly, only to find that the receiver already had its rows, another
 //!   round is probably moving the same rows. The first round then waits for as long as those rows keep arriving.
 
-pub mod answer;
 pub mod backlog;
 mod compare;
 pub mod handoff;
 mod listing;
 pub mod message;
 mod options;
-mod question;
 mod reconcile;
 pub mod refill;
+mod request;
+pub mod responder;
 pub mod round;
 pub mod schedule;
 pub mod scrub;
@@ -64,15 +64,15 @@ pub mod throttle;
 pub mod transfer;
 
 pub use backlog::{Backlog, Backlogs};
-pub use compare::{Configuration, Pair, Roots};
+pub use compare::{Configuration, ReplicaPair, Roots};
 pub use handoff::Handoff;
 pub use message::{OldestHint, OldestHintAge};
 pub use options::{AntiEntropyOptions, OptionError};
-pub use question::{Answer, Group, Question, RowPage, Span, ValueRequest};
 pub use refill::Refill;
-pub use round::{PairState, Round, RoundOutcome};
+pub use request::{AntiEntropyRequest, AntiEntropyResponse, DigestRequest, LeafSpan, RowPage, ValueRequest};
+pub use round::{PairState, RepairRound, RoundOutcome};
 pub use schedule::{PeerSyncStatus, Schedule};
 pub use scrub::Scrub;
-pub use stability::{Delay, Stability};
+pub use stability::{ReapingDelay, Stability};
 pub use throttle::Throttle;
 pub use transfer::Transfers;

@@ -5,7 +5,7 @@
 //! after its last row. A row key begins with its token, so rows are in the order of the leaves. This has nothing to do
 //! with the listings that clients request.
 //!
-//! A `Span` is a run of adjacent leaves, and a `Pair` is this node's store and view together with the other node of the
+//! A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and view together with the other node of the
 //! round. A listing also has a `PartitionSyncStatus`. From best to worst, that is `Complete` (no write was lost),
 //! `Recovered` (writes may be lost, and all that is left on the disk has been read) or `Recovering` (some is not read
 //! yet).
@@ -15,8 +15,8 @@ use rondo_ring::Token;
 use rondo_storage::store::{PartitionSyncStatus, StoreError};
 use rondo_storage::versions::Object;
 
-use crate::compare::Pair;
-use crate::question::{ROWS_MAX, Span, VALUES_BYTES_MAX};
+use crate::compare::ReplicaPair;
+use crate::request::{LeafSpan, ROWS_MAX, VALUES_BYTES_MAX};
 
 /// Rows of keys that both nodes own, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,8 +32,8 @@ pub(crate) struct Listing {
 /// Lists the rows in the spans, after `after` and up to `upto`. A row that cannot be read is left out. The other node
 /// then sends its own object, which replaces the row.
 pub(crate) fn list(
-    pair: &Pair<'_>,
-    spans: &[Span],
+    pair: &ReplicaPair<'_>,
+    spans: &[LeafSpan],
     after: Option<&Bytes>,
     upto: Option<&Bytes>,
 ) -> Result<Listing, StoreError> {
@@ -73,7 +73,7 @@ impl Listing {
     /// Adds the rows in a range of tokens. Returns whether the listing is full.
     fn add(
         &mut self,
-        pair: &Pair<'_>,
+        pair: &ReplicaPair<'_>,
         tokens: (Token, Token),
         after: Option<&Bytes>,
         upto: Option<&Bytes>,
@@ -125,7 +125,7 @@ impl Listing {
 
 /// Whether the object is deleted or expired, every replica has seen that, and no change feed needs the row. The other
 /// node may have reaped such a row already.
-fn is_about_to_be_reaped(pair: &Pair<'_>, row: &[u8], envelope: &Bytes) -> bool {
+fn is_about_to_be_reaped(pair: &ReplicaPair<'_>, row: &[u8], envelope: &Bytes) -> bool {
     let partition = pair.view.partition_of(token_of(row));
     let stable = pair.store.stability().context(partition);
     if stable.seen.is_empty() {

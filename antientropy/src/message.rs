@@ -1,6 +1,6 @@
 //! The messages with which one node asks another for the age of its oldest hint.
 //!
-//! These types are the wire format, encoded with postcard. The messages of repairs and transfers are in `question.rs`.
+//! These types are the wire format, encoded with postcard. The messages of repairs and transfers are in `request.rs`.
 
 use rondo_ring::PartitionId;
 use serde::{Deserialize, Serialize};

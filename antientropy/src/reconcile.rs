@@ -13,9 +13,9 @@
 //! fetches nothing. Instead it **offers** summaries of the rows that differ, and sends those that the other node asks
 //! for.
 //!
-//! Two side tasks watch the pages. `Overlap` makes the round pause and list the page again if another round turns out
-//! to be moving the same rows. `Overdue` counts the rows that are too old to be writes in flight, so that the cluster
-//! status can say which node is behind. A `Span` is a run of adjacent leaves, and a `Pair` is this node's store and
+//! Two side tasks watch the pages. `ConcurrentTransfers` makes the round pause and list the page again if another round turns out
+//! to be moving the same rows. `OverdueRows` counts the rows that are too old to be writes in flight, so that the cluster
+//! status can say which node is behind. A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and
 //! view together with the other node. The methods of step 3 (`fetch`, `on_values`, `after_merge`) are in
 //! `reconcile/fetch.rs`.
 
@@ -32,12 +32,12 @@ use rondo_storage::store::{PartitionSyncStatus, StableContext, StoreError};
 use rondo_storage::versions::Object;
 
 use crate::backlog::Unrepaired;
-use crate::compare::Pair;
+use crate::compare::ReplicaPair;
 use crate::listing::{self, Listing, token_of};
-use crate::question::{Answer, Question, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest};
+use crate::request::{AntiEntropyRequest, AntiEntropyResponse, LeafSpan, SPANS_MAX, VALUES_BYTES_MAX, ValueRequest};
 use crate::round::Event;
-use overdue::Overdue;
-use overlap::Overlap;
+use overdue::OverdueRows;
+use overlap::ConcurrentTransfers;
 
 /// Which of the two nodes gets the rows that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) enum Direction {
 /// What the round must do next.
 #[derive(Debug)]
 pub(crate) enum RepairAction {
-    Ask(Question),
+    Ask(AntiEntropyRequest),
     /// Merge these rows here: row key and envelope.
     Merge(Vec<(Bytes, Bytes)>),
     Wait(Duration),
@@ -71,15 +71,15 @@ struct DifferingRow {
 /// The range of rows that a page of versions covers.
 #[derive(Clone, Debug, Default)]
 struct ListedRange {
-    spans: Vec<Span>,
+    spans: Vec<LeafSpan>,
     after: Option<Bytes>,
     upto: Option<Bytes>,
 }
 
 impl ListedRange {
-    fn question(&self) -> Question {
+    fn request(&self) -> AntiEntropyRequest {
         let Self { spans, after, upto } = self.clone();
-        Question::Versions { spans, after, upto }
+        AntiEntropyRequest::Versions { spans, after, upto }
     }
 }
 
@@ -109,11 +109,11 @@ enum RepairStage {
 pub(crate) struct Reconciliation {
     direction: Direction,
     /// The spans that are not completely listed yet.
-    spans: VecDeque<Span>,
+    spans: VecDeque<LeafSpan>,
     /// The number of leaves in the spans at the beginning.
     total_leaves: u64,
-    overdue: Overdue,
-    overlap: Overlap,
+    overdue: OverdueRows,
+    overlap: ConcurrentTransfers,
     /// Whether step 3 has made a request yet. The first one may ask for a single row, to learn its age early.
     has_fetched: bool,
     /// The row after which the next page of versions begins; `None` for the beginning of the first span.
@@ -142,14 +142,14 @@ pub(crate) struct Reconciliation {
 impl Reconciliation {
     pub(crate) fn new(
         direction: Direction,
-        spans: VecDeque<Span>,
+        spans: VecDeque<LeafSpan>,
         stable: BTreeMap<PartitionId, StableContext>,
     ) -> Self {
         Self {
             direction,
             total_leaves: leaves_in(&spans),
-            overdue: Overdue::default(),
-            overlap: Overlap::default(),
+            overdue: OverdueRows::default(),
+            overlap: ConcurrentTransfers::default(),
             has_fetched: false,
             spans,
             stable,
@@ -168,17 +168,23 @@ impl Reconciliation {
     }
 
     /// Takes an event of the round and returns the next action. Reads from the disk.
-    pub(crate) fn step(&mut self, event: Event, pair: &Pair<'_>) -> RepairAction {
+    pub(crate) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> RepairAction {
         let stage = std::mem::replace(&mut self.stage, RepairStage::Sending);
 
         match (stage, event) {
             (_, Event::Begin) => self.list_next_page(pair),
-            (RepairStage::Listing { ours }, Event::Answered(Answer::Versions { rows, upto, sync_status })) => {
+            (
+                RepairStage::Listing { ours },
+                Event::Answered(AntiEntropyResponse::Versions { rows, upto, sync_status }),
+            ) => {
                 self.sync_status = self.sync_status.max(sync_status);
                 self.on_listing(ours, Listing { rows, upto, sync_status }, pair)
             }
             (RepairStage::Yielding, Event::Waited) => self.list_again(pair),
-            (RepairStage::ListingAgain { ours }, Event::Answered(Answer::Versions { rows, sync_status, .. })) => {
+            (
+                RepairStage::ListingAgain { ours },
+                Event::Answered(AntiEntropyResponse::Versions { rows, sync_status, .. }),
+            ) => {
                 self.sync_status = self.sync_status.max(sync_status);
                 self.leave_out_equal_rows(&ours.rows, rows);
                 self.advance(pair)
@@ -187,7 +193,7 @@ impl Reconciliation {
                 self.keys_repaired += changed;
                 self.advance(pair)
             }
-            (RepairStage::Fetching { asked }, Event::Answered(Answer::Values { rows, examined })) => {
+            (RepairStage::Fetching { asked }, Event::Answered(AntiEntropyResponse::Values { rows, examined })) => {
                 self.on_values(asked, rows, examined as usize, pair)
             }
             (RepairStage::Merging { examined }, Event::Merged(changed)) => {
@@ -196,8 +202,8 @@ impl Reconciliation {
                 self.after_merge(examined, pair)
             }
             (RepairStage::Offering { offered }, Event::Answered(answer)) => self.on_offered(offered, &answer, pair),
-            (RepairStage::Sending, Event::Answered(Answer::Merged)) => self.advance(pair),
-            (RepairStage::Sending, Event::Answered(Answer::Changed(changed))) => {
+            (RepairStage::Sending, Event::Answered(AntiEntropyResponse::Merged)) => self.advance(pair),
+            (RepairStage::Sending, Event::Answered(AntiEntropyResponse::Changed(changed))) => {
                 self.overlap.on_page_merged(changed, pair.store.clock().now_us());
                 self.advance(pair)
             }
@@ -206,7 +212,7 @@ impl Reconciliation {
     }
 
     /// Continues with the first kind of work that is left in the current page, or else with the next page.
-    fn advance(&mut self, pair: &Pair<'_>) -> RepairAction {
+    fn advance(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         if !self.to_drop.is_empty() {
             self.stage = RepairStage::Dropping;
             return RepairAction::Merge(std::mem::take(&mut self.to_drop));
@@ -249,22 +255,22 @@ impl Reconciliation {
     }
 
     /// Lists the next page of versions here, and asks the other node for the same range.
-    fn list_next_page(&mut self, pair: &Pair<'_>) -> RepairAction {
+    fn list_next_page(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         self.skip_finished_spans(pair);
         if self.spans.is_empty() {
             return RepairAction::Done;
         }
 
-        let spans: Vec<Span> = self.spans.iter().take(SPANS_MAX).copied().collect();
+        let spans: Vec<LeafSpan> = self.spans.iter().take(SPANS_MAX).copied().collect();
         let Ok(ours) = listing::list(pair, &spans, self.after.as_ref(), None) else { return RepairAction::Failed };
 
         self.listed = ListedRange { spans, after: self.after.clone(), upto: ours.upto.clone() };
         self.stage = RepairStage::Listing { ours };
-        RepairAction::Ask(self.listed.question())
+        RepairAction::Ask(self.listed.request())
     }
 
     /// Removes the spans that end before the row at which the next page begins.
-    fn skip_finished_spans(&mut self, pair: &Pair<'_>) {
+    fn skip_finished_spans(&mut self, pair: &ReplicaPair<'_>) {
         let Some(after) = self.after.as_deref().map(token_of) else { return };
 
         while let Some(span) = self.spans.front() {
@@ -277,12 +283,12 @@ impl Reconciliation {
     }
 
     /// Lists the current page again, to find out which rows have arrived in another way during a pause.
-    fn list_again(&mut self, pair: &Pair<'_>) -> RepairAction {
+    fn list_again(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         let ListedRange { spans, after, upto } = &self.listed;
         let Ok(ours) = listing::list(pair, spans, after.as_ref(), upto.as_ref()) else { return RepairAction::Failed };
 
         self.stage = RepairStage::ListingAgain { ours };
-        RepairAction::Ask(self.listed.question())
+        RepairAction::Ask(self.listed.request())
     }
 
     /// Leaves out the rows that no longer differ. New differences are not added, because a key that is written all the
@@ -307,7 +313,7 @@ impl Reconciliation {
     }
 
     /// Compares both listings, up to the last row that both cover.
-    fn on_listing(&mut self, ours: Listing, theirs: Listing, pair: &Pair<'_>) -> RepairAction {
+    fn on_listing(&mut self, ours: Listing, theirs: Listing, pair: &ReplicaPair<'_>) -> RepairAction {
         // `None` means that both listings cover their spans completely.
         let last_covered = match (ours.upto, theirs.upto) {
             (Some(ours), Some(theirs)) => Some(ours.min(theirs)),
@@ -346,7 +352,7 @@ impl Reconciliation {
         ours: Vec<(Bytes, u64)>,
         theirs: Vec<(Bytes, u64)>,
         last_covered: Option<&Bytes>,
-        pair: &Pair<'_>,
+        pair: &ReplicaPair<'_>,
     ) {
         let is_covered = |row: &Bytes| last_covered.is_none_or(|last| row <= last);
         let mut ours: BTreeMap<Bytes, u64> = ours.into_iter().filter(|(row, _)| is_covered(row)).collect();
@@ -374,7 +380,7 @@ impl Reconciliation {
     }
 
     /// Among the rows that only this node has, finds those with versions that the other node has seen replaced.
-    fn queue_replaced_rows(&mut self, pair: &Pair<'_>) -> Result<(), StoreError> {
+    fn queue_replaced_rows(&mut self, pair: &ReplicaPair<'_>) -> Result<(), StoreError> {
         for row in &self.to_send {
             // The other node has no such row, which counts as an empty object.
             if let Some(envelope) = self.cover_replaced(row, Object::default(), pair)? {
@@ -388,7 +394,12 @@ impl Reconciliation {
     /// Looks for versions of a row here that the other node has seen replaced: its stable context covers them, but its
     /// object `theirs` does not have them. Returns `theirs`, encoded, with those versions added to its context, so that
     /// merging it here removes them. Returns `None` if there are no such versions.
-    fn cover_replaced(&self, row: &Bytes, mut theirs: Object, pair: &Pair<'_>) -> Result<Option<Bytes>, StoreError> {
+    fn cover_replaced(
+        &self,
+        row: &Bytes,
+        mut theirs: Object,
+        pair: &ReplicaPair<'_>,
+    ) -> Result<Option<Bytes>, StoreError> {
         let Some(stable) = self.stable.get(&partition_of(pair, row)) else { return Ok(None) };
 
         // The other node's context says nothing about a key of which that node is not a replica.
@@ -412,7 +423,7 @@ impl Reconciliation {
         if has_replaced_versions { Ok(Some(theirs.encode())) } else { Ok(None) }
     }
 
-    fn offer(&mut self, pair: &Pair<'_>) -> RepairAction {
+    fn offer(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         let offered = std::mem::take(&mut self.to_offer);
         let summaries = offered
             .iter()
@@ -420,13 +431,18 @@ impl Reconciliation {
             .collect();
 
         self.stage = RepairStage::Offering { offered };
-        RepairAction::Ask(Question::Offer(summaries))
+        RepairAction::Ask(AntiEntropyRequest::Offer(summaries))
     }
 
-    fn on_offered(&mut self, offered: Vec<DifferingRow>, answer: &Answer, pair: &Pair<'_>) -> RepairAction {
+    fn on_offered(
+        &mut self,
+        offered: Vec<DifferingRow>,
+        answer: &AntiEntropyResponse,
+        pair: &ReplicaPair<'_>,
+    ) -> RepairAction {
         for (index, DifferingRow { row, .. }) in (0..).zip(offered) {
             let is_needed = match answer {
-                Answer::Lacking(indexes) => indexes.contains(&index),
+                AntiEntropyResponse::Lacking(indexes) => indexes.contains(&index),
                 // A node that is still receiving the partition refuses offers, so it gets every row.
                 _ => true,
             };
@@ -439,7 +455,7 @@ impl Reconciliation {
     }
 
     /// Sends the other node one page of the rows that it lacks.
-    fn send(&mut self, pair: &Pair<'_>) -> RepairAction {
+    fn send(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         let mut rows = Vec::new();
         let mut bytes = 0;
         while bytes < VALUES_BYTES_MAX
@@ -457,20 +473,20 @@ impl Reconciliation {
         self.overlap.on_page_rows(&rows);
 
         self.stage = RepairStage::Sending;
-        if rows.is_empty() { self.list_next_page(pair) } else { RepairAction::Ask(Question::Merge(rows)) }
+        if rows.is_empty() { self.list_next_page(pair) } else { RepairAction::Ask(AntiEntropyRequest::Merge(rows)) }
     }
 }
 
-fn leaves_in(spans: &VecDeque<Span>) -> u64 {
+fn leaves_in(spans: &VecDeque<LeafSpan>) -> u64 {
     spans.iter().map(|span| u64::from(span.last - span.first) + 1).sum()
 }
 
-fn partition_of(pair: &Pair<'_>, row: &[u8]) -> PartitionId {
+fn partition_of(pair: &ReplicaPair<'_>, row: &[u8]) -> PartitionId {
     pair.view.partition_of(token_of(row))
 }
 
 /// This node's object in the row, encoded without its values. Empty if there is no readable object.
-fn summary_of(pair: &Pair<'_>, differing: &DifferingRow) -> Bytes {
+fn summary_of(pair: &ReplicaPair<'_>, differing: &DifferingRow) -> Bytes {
     if differing.is_held
         && let Ok(Some(envelope)) = pair.store.row(&differing.row)
         && let Ok(object) = Object::decode(&envelope)

@@ -1,4 +1,4 @@
-//! One anti-entropy round between two nodes, on the side that starts it. The other side is in `answer.rs`.
+//! One anti-entropy round between two nodes, on the side that starts it. The other side is in `responder.rs`.
 //!
 //! An ordinary round has four steps:
 //! 1. **Compare** the Merkle roots of all partitions that the two nodes share.
@@ -14,14 +14,14 @@
 //!
 //! The *difference* of two digests is their XOR. It does not change when both nodes store the same write.
 //!
-//! The driver calls [`Round::step`] with an event, carries out the returned action, and passes in its result as the
+//! The driver calls [`RepairRound::step`] with an event, carries out the returned action, and passes in its result as the
 //! next event. The round reads the store but never waits, and its memory is bounded by [`LEAVES_MAX`] and one page of
 //! versions. It can be dropped at any moment: merged data stays merged, and the next round finds what remains.
 //!
 //! Steps 2 and 3 are the methods in `round/descent.rs`: `descend` and `on_digests` fill `leaves`, and `check_again` and
-//! `on_confirmation` move those that last to `persistent`. They ask for digests in `Group`s, each of which names some
-//! tree nodes at `depth`, and wants the digests `below` levels under them. A `Span` is a run of adjacent leaves, and a
-//! `Pair` is this node's store and view together with the other node.
+//! `on_confirmation` move those that last to `persistent`. They ask for digests in `DigestRequest`s, each of which names some
+//! tree nodes at `depth`, and wants the digests `below` levels under them. A `LeafSpan` is a run of adjacent leaves, and a
+//! `ReplicaPair` is this node's store and view together with the other node.
 //!
 //! Roots also differ if only one of the two nodes stores some keys, as in a bucket with a small N. A round that finds
 //! no other cause records the difference as *explained*, in the `PairState` that it passes on to the pair's next round.
@@ -39,10 +39,10 @@ use rondo_ring::{PartitionId, PartitionSet};
 use rondo_storage::store::StableContext;
 
 use crate::backlog::Unrepaired;
-use crate::compare::{Pair, Roots};
+use crate::compare::{ReplicaPair, Roots};
 use crate::options::AntiEntropyOptions;
-use crate::question::{Answer, DIGESTS_MAX, Group, Question, Span};
 use crate::reconcile::{Direction, Reconciliation, RepairAction};
+use crate::request::{AntiEntropyRequest, AntiEntropyResponse, DIGESTS_MAX, DigestRequest, LeafSpan};
 use leaves::{Leaf, spans};
 pub use outcome::{PairState, RoundOutcome};
 
@@ -61,7 +61,7 @@ pub enum Event {
     /// The round starts.
     Begin,
     /// The other node has answered the question.
-    Answered(Answer),
+    Answered(AntiEntropyResponse),
     /// The requested time has passed.
     Waited,
     /// The rows are merged durably. The number says how many of them changed something here.
@@ -74,7 +74,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Ask the other node. [`Event::Answered`] or [`Event::Failed`] follows.
-    Ask(Question),
+    Ask(AntiEntropyRequest),
     /// Wait for this time. [`Event::Waited`] follows.
     Wait(Duration),
     /// Merge these rows here, durably. [`Event::Merged`] or [`Event::Failed`] follows.
@@ -109,11 +109,11 @@ enum RoundState {
     /// The other node is asked whether it has the same roots as these.
     Comparing(Roots),
     /// The other node is asked for the digests in `asked`. The groups in `frontier` come next.
-    Descending { asked: Vec<Group>, frontier: VecDeque<Group> },
+    Descending { asked: Vec<DigestRequest>, frontier: VecDeque<DigestRequest> },
     /// The round pauses, so that writes in flight can reach both nodes.
     Waiting,
     /// The other node is asked again for the leaves in `asked`. The groups in `left` come next.
-    Confirming { asked: Vec<Group>, left: VecDeque<Group> },
+    Confirming { asked: Vec<DigestRequest>, left: VecDeque<DigestRequest> },
     /// The rows under the differing leaves are being repaired.
     Reconciling(Box<Reconciliation>),
     /// The round has not begun, or it is finished.
@@ -122,7 +122,7 @@ enum RoundState {
 
 /// The state machine of one round.
 #[derive(Debug)]
-pub struct Round {
+pub struct RepairRound {
     purpose: RoundPurpose,
     options: AntiEntropyOptions,
     /// The partitions that the two nodes shared when the round was created.
@@ -145,9 +145,9 @@ pub struct Round {
     outcome: RoundOutcome,
 }
 
-impl Round {
+impl RepairRound {
     /// Creates a round with the other node of the pair.
-    pub fn new(pair: &Pair<'_>, pair_state: PairState, options: &AntiEntropyOptions) -> Self {
+    pub fn new(pair: &ReplicaPair<'_>, pair_state: PairState, options: &AntiEntropyOptions) -> Self {
         Self {
             purpose: RoundPurpose::Compare,
             options: options.clone(),
@@ -166,20 +166,20 @@ impl Round {
 
     /// Creates a round after which this node has all that the other one had in these partitions when the round began.
     /// `pair_state` comes from the last such round with the other node.
-    pub fn complete(pair: &Pair<'_>, pair_state: PairState, partitions: Vec<PartitionId>) -> Self {
+    pub fn complete(pair: &ReplicaPair<'_>, pair_state: PairState, partitions: Vec<PartitionId>) -> Self {
         let round = Self::new(pair, pair_state, &AntiEntropyOptions::default());
         Self { purpose: RoundPurpose::Complete { partitions, is_refill: false }, ..round }
     }
 
     /// Creates a complete round for a node that may have lost rows of these partitions.
-    pub fn refill(pair: &Pair<'_>, partitions: Vec<PartitionId>) -> Self {
+    pub fn refill(pair: &ReplicaPair<'_>, partitions: Vec<PartitionId>) -> Self {
         let purpose = RoundPurpose::Complete { partitions, is_refill: true };
         Self { purpose, ..Self::complete(pair, PairState::default(), Vec::new()) }
     }
 
     /// Creates a round after which the other node has all that this one had in these partitions when the round began.
     /// This node fetches nothing.
-    pub fn push(pair: &Pair<'_>, partitions: Vec<PartitionId>) -> Self {
+    pub fn push(pair: &ReplicaPair<'_>, partitions: Vec<PartitionId>) -> Self {
         let round = Self::new(pair, PairState::default(), &AntiEntropyOptions::default());
         Self { purpose: RoundPurpose::Push(partitions), ..round }
     }
@@ -193,22 +193,22 @@ impl Round {
     }
 
     /// Takes an event and returns the next action. Reads from the disk.
-    pub fn step(&mut self, event: Event, pair: &Pair<'_>) -> Action {
+    pub fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Action {
         let state = std::mem::replace(&mut self.state, RoundState::Idle);
 
         match (state, event) {
             (RoundState::Idle, Event::Begin) => self.begin(pair),
-            (RoundState::AskingStable, Event::Answered(Answer::StableContexts(contexts))) => {
+            (RoundState::AskingStable, Event::Answered(AntiEntropyResponse::StableContexts(contexts))) => {
                 self.on_stable_contexts(contexts, pair)
             }
             (RoundState::Comparing(ours), Event::Answered(answer)) => self.on_roots(&ours, answer, pair),
-            (RoundState::Descending { asked, frontier }, Event::Answered(Answer::Digests(theirs)))
+            (RoundState::Descending { asked, frontier }, Event::Answered(AntiEntropyResponse::Digests(theirs)))
                 if theirs.len() == asked.len() =>
             {
                 self.on_digests(&asked, frontier, &theirs, pair)
             }
             (RoundState::Waiting, Event::Waited) => self.check_again(pair),
-            (RoundState::Confirming { asked, left }, Event::Answered(Answer::Digests(theirs)))
+            (RoundState::Confirming { asked, left }, Event::Answered(AntiEntropyResponse::Digests(theirs)))
                 if theirs.len() == asked.len() =>
             {
                 self.on_confirmation(&asked, left, &theirs, pair)
@@ -225,26 +225,29 @@ impl Round {
         }
     }
 
-    fn begin(&mut self, pair: &Pair<'_>) -> Action {
+    fn begin(&mut self, pair: &ReplicaPair<'_>) -> Action {
         match &self.purpose {
             RoundPurpose::Compare => {
                 let roots = Roots::of(pair.store, &self.shared);
-                let question = Question::Compare { hash: roots.hash(), in_sync: self.outcome.pair_state.in_sync };
+                let request =
+                    AntiEntropyRequest::Compare { hash: roots.hash(), in_sync: self.outcome.pair_state.in_sync };
                 self.state = RoundState::Comparing(roots);
-                Action::Ask(question)
+                Action::Ask(request)
             }
             RoundPurpose::Complete { partitions, .. } => {
-                let question =
-                    Question::StableContexts { partitions: partitions.clone(), replication: pair.replication };
+                let request = AntiEntropyRequest::StableContexts {
+                    partitions: partitions.clone(),
+                    replication: pair.replication,
+                };
                 self.state = RoundState::AskingStable;
-                Action::Ask(question)
+                Action::Ask(request)
             }
             RoundPurpose::Push(partitions) => self.descend_from_roots(partitions.clone(), pair),
         }
     }
 
     /// Takes the other node's stable contexts, and begins the descent of a complete round.
-    fn on_stable_contexts(&mut self, contexts: Vec<StableContext>, pair: &Pair<'_>) -> Action {
+    fn on_stable_contexts(&mut self, contexts: Vec<StableContext>, pair: &ReplicaPair<'_>) -> Action {
         let RoundPurpose::Complete { partitions, is_refill } = &self.purpose else { return self.fail() };
         if contexts.len() != partitions.len() {
             return self.fail();
@@ -269,10 +272,10 @@ impl Round {
     }
 
     /// Takes the other node's roots, and begins the descent of an ordinary round.
-    fn on_roots(&mut self, ours: &Roots, answer: Answer, pair: &Pair<'_>) -> Action {
+    fn on_roots(&mut self, ours: &Roots, answer: AntiEntropyResponse, pair: &ReplicaPair<'_>) -> Action {
         let theirs = match answer {
-            Answer::Same => ours.clone(),
-            Answer::Roots { partitions, roots } => {
+            AntiEntropyResponse::Same => ours.clone(),
+            AntiEntropyResponse::Roots { partitions, roots } => {
                 // `of` returns the number of partitions in the ring.
                 let Some(theirs) = Roots::from_answer(self.shared.of(), partitions, &roots) else { return self.fail() };
                 self.outcome.roots = theirs.partitions.len();
@@ -286,7 +289,8 @@ impl Round {
         self.outcome.complete = differences.len() == self.shared.len();
 
         let partitions = self.choose_partitions(&differences);
-        let below_root = |partition| Group { partition, depth: 0, below: LEVELS.min(self.height), nodes: vec![0] };
+        let below_root =
+            |partition| DigestRequest { partition, depth: 0, below: LEVELS.min(self.height), nodes: vec![0] };
         let frontier = partitions.into_iter().map(below_root).collect();
         self.descend(frontier, pair)
     }
@@ -322,7 +326,7 @@ impl Round {
     }
 
     /// Begins the repair of an ordinary round, which covers the leaves whose difference has lasted.
-    fn repair_persistent(&mut self, pair: &Pair<'_>) -> Action {
+    fn repair_persistent(&mut self, pair: &ReplicaPair<'_>) -> Action {
         self.persistent.sort_unstable();
         self.outcome.leaves = self.persistent.len();
         self.outcome.fingerprint = leaves::fingerprint(&self.persistent);
@@ -332,20 +336,20 @@ impl Round {
 
     /// Begins the repair of a complete round or a push. It covers every leaf that differs, and the whole of each
     /// partition that could not be compared.
-    fn repair_all(&mut self, pair: &Pair<'_>) -> Action {
+    fn repair_all(&mut self, pair: &ReplicaPair<'_>) -> Action {
         self.leaves.retain(|leaf| !self.partial.contains(&leaf.partition));
         self.leaves.sort_unstable();
         self.persistent.clone_from(&self.leaves);
 
         let last_leaf = (1 << self.height) - 1;
         let mut all = Vec::from(spans(&self.leaves));
-        all.extend(self.partial.iter().map(|&partition| Span { partition, first: 0, last: last_leaf }));
+        all.extend(self.partial.iter().map(|&partition| LeafSpan { partition, first: 0, last: last_leaf }));
         all.sort_unstable_by_key(|span| (span.partition, span.first));
 
         self.repair(all.into(), pair)
     }
 
-    fn repair(&mut self, spans: VecDeque<Span>, pair: &Pair<'_>) -> Action {
+    fn repair(&mut self, spans: VecDeque<LeafSpan>, pair: &ReplicaPair<'_>) -> Action {
         let direction = match self.purpose {
             RoundPurpose::Compare | RoundPurpose::Complete { .. } => Direction::Both,
             RoundPurpose::Push(_) => Direction::Outward,
@@ -365,7 +369,7 @@ impl Round {
 
         let is_refill = matches!(self.purpose, RoundPurpose::Complete { is_refill: true, .. });
         let action = match action {
-            RepairAction::Ask(question) => Action::Ask(question),
+            RepairAction::Ask(request) => Action::Ask(request),
             RepairAction::Merge(rows) if is_refill => Action::Copy(rows),
             RepairAction::Merge(rows) => Action::Merge(rows),
             RepairAction::Wait(pause) => Action::Wait(pause),

@@ -42,7 +42,7 @@ const PUT_OFF_STEP: Duration = Duration::from_secs(1);
 
 /// A way in which a node gets writes that it has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Supply {
+pub enum CatchUpMethod {
     /// Other nodes deliver hints.
     Hints,
     /// A round with this node repairs them.
@@ -103,7 +103,7 @@ pub struct Schedule {
     configuration: u64,
     peers: BTreeMap<NodeId, Peer>,
     /// How and when rows that this node had missed last arrived.
-    supply: Option<(Supply, Duration)>,
+    supply: Option<(CatchUpMethod, Duration)>,
 }
 
 impl Schedule {
@@ -145,7 +145,7 @@ impl Schedule {
     }
 
     /// Notes that rows arrive which this node has missed.
-    pub fn on_rows(&mut self, supply: Supply, now: Duration) {
+    pub fn on_rows(&mut self, supply: CatchUpMethod, now: Duration) {
         self.supply = Some((supply, now));
     }
 
@@ -176,7 +176,7 @@ impl Schedule {
         }
 
         let has_other_supply =
-            self.supply.is_some_and(|(supply, at)| supply != Supply::Round(id) && now < at + ARRIVING_FOR);
+            self.supply.is_some_and(|(supply, at)| supply != CatchUpMethod::Round(id) && now < at + ARRIVING_FOR);
         let since = peer.put_off_since.unwrap_or(now);
         let is_put_off = has_other_supply && now < since + PUT_OFF_MAX;
 

@@ -4,7 +4,7 @@
 //! 1984; DottedDB, SRDS 2017). The first replica of a partition is its *leader*. The server regularly creates a
 //! [`Stability`], which makes one *attempt* for all partitions that this node leads:
 //!
-//! 1. The leader asks **every member** for its [`Standing`]: the storage instances that it writes under, the highest
+//! 1. The leader asks **every member** for its [`MemberReport`]: the storage instances that it writes under, the highest
 //!    counter that it has used, its clock, and the partitions in which it keeps a hint. Replicas add the counters that
 //!    they have seen. A member responds once all the writes that it had begun are done. If the replicas have seen
 //!    deleted registers, they then [seal](rondo_storage::store::Registers::seal) the highest counter of those
@@ -23,7 +23,7 @@
 //! replica fetches all that another has. An instance is *retired* once no member writes under it, and objects then need
 //! not remember it. The versions of registers belong to no instance, but to the special actor `ActorId::REGISTER`.
 
-mod standing;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,13 +34,13 @@ use rondo_storage::versions::{ActorId, Dot};
 use serde::{Deserialize, Serialize};
 
 use crate::compare::Configuration;
-use crate::question::{Answer, Question};
-pub use standing::{Standing, standing};
+use crate::request::{AntiEntropyRequest, AntiEntropyResponse};
+pub use report::{MemberReport, member_report};
 
 /// Why the rows of deleted and expired objects cannot be reaped yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Delay {
+pub enum ReapingDelay {
     /// The member does not answer.
     NoAnswer,
     /// The member keeps a hint for another one, or is busy with a slow repair.
@@ -59,9 +59,9 @@ pub enum Delay {
 
 /// What the driver must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum StabilityAction {
     /// Ask these members, all at once. This node may be among them. [`Stability::on_answers`] follows.
-    Ask(Vec<(NodeId, Question)>),
+    Ask(Vec<(NodeId, AntiEntropyRequest)>),
     /// Wait until this interval has passed since the attempt began, then call [`Stability::on_waited`].
     WaitForInterval,
     /// The attempt is over.
@@ -74,20 +74,20 @@ pub struct StabilityOutcome {
     /// The partitions whose replicas know now what all of them have seen.
     pub settled: usize,
     /// The members that hold up some partitions, each with the first reason that was found.
-    pub delays: BTreeMap<NodeId, Delay>,
+    pub delays: BTreeMap<NodeId, ReapingDelay>,
 }
 
 /// A question to one member, and its result.
 struct MemberResponse {
     member: NodeId,
-    question: Question,
+    request: AntiEntropyRequest,
     /// `None` if the member did not respond.
-    answer: Option<Answer>,
+    answer: Option<AntiEntropyResponse>,
 }
 
 impl MemberResponse {
     fn is_acknowledged(&self) -> bool {
-        self.answer == Some(Answer::Merged)
+        self.answer == Some(AntiEntropyResponse::Merged)
     }
 }
 
@@ -116,10 +116,10 @@ pub struct Stability {
     /// The replicas of each partition that is still in this attempt.
     replicas: BTreeMap<PartitionId, Vec<NodeId>>,
     /// What the members reported in step 1.
-    standings: BTreeMap<NodeId, Standing>,
+    standings: BTreeMap<NodeId, MemberReport>,
     stage: AttemptStage,
     /// The outstanding questions, each with the member that was asked.
-    asked: Vec<(NodeId, Question)>,
+    asked: Vec<(NodeId, AntiEntropyRequest)>,
     outcome: StabilityOutcome,
 }
 
@@ -165,43 +165,44 @@ impl Stability {
     }
 
     /// Begins the attempt.
-    pub fn begin(&mut self) -> Step {
+    pub fn begin(&mut self) -> StabilityAction {
         self.ask_for_standings(AttemptStage::Asking)
     }
 
-    /// Continues after [`Step::WaitForInterval`].
-    pub fn on_waited(&mut self) -> Step {
+    /// Continues after [`StabilityAction::WaitForInterval`].
+    pub fn on_waited(&mut self) -> StabilityAction {
         self.ask_for_standings(AttemptStage::AskingAgain)
     }
 
-    fn ask_for_standings(&mut self, stage: AttemptStage) -> Step {
+    fn ask_for_standings(&mut self, stage: AttemptStage) -> StabilityAction {
         let partitions: Vec<PartitionId> = self.replicas.keys().copied().collect();
-        let questions = self.members.iter().map(|&member| (member, Question::Standing(partitions.clone()))).collect();
+        let questions =
+            self.members.iter().map(|&member| (member, AntiEntropyRequest::Standing(partitions.clone()))).collect();
         self.ask(stage, questions)
     }
 
     /// Asks these questions, or ends the attempt if no partition is left.
-    fn ask(&mut self, stage: AttemptStage, questions: Vec<(NodeId, Question)>) -> Step {
+    fn ask(&mut self, stage: AttemptStage, questions: Vec<(NodeId, AntiEntropyRequest)>) -> StabilityAction {
         if self.replicas.is_empty() {
             return self.finish();
         }
 
         self.stage = stage;
         self.asked.clone_from(&questions);
-        Step::Ask(questions)
+        StabilityAction::Ask(questions)
     }
 
-    fn finish(&mut self) -> Step {
-        Step::Finish(std::mem::take(&mut self.outcome))
+    fn finish(&mut self) -> StabilityAction {
+        StabilityAction::Finish(std::mem::take(&mut self.outcome))
     }
 
     /// Takes the answers in the order of the questions, with `None` for a member that did not respond.
-    pub fn on_answers(&mut self, answers: Vec<Option<Answer>>) -> Step {
+    pub fn on_answers(&mut self, answers: Vec<Option<AntiEntropyResponse>>) -> StabilityAction {
         let asked = std::mem::take(&mut self.asked);
         let responses = asked
             .into_iter()
             .zip(answers)
-            .map(|((member, question), answer)| MemberResponse { member, question, answer })
+            .map(|((member, request), answer)| MemberResponse { member, request, answer })
             .collect();
 
         match self.stage {
@@ -214,32 +215,32 @@ impl Stability {
     }
 
     /// Leaves partitions out of this attempt because of a member. `is_affected` gets each partition and its replicas.
-    fn delay(&mut self, member: NodeId, delay: Delay, is_affected: impl Fn(PartitionId, &[NodeId]) -> bool) {
+    fn delay(&mut self, member: NodeId, delay: ReapingDelay, is_affected: impl Fn(PartitionId, &[NodeId]) -> bool) {
         self.outcome.delays.entry(member).or_insert(delay);
         self.replicas.retain(|partition, replicas| !is_affected(*partition, replicas));
     }
 
-    fn delay_all(&mut self, member: NodeId, delay: Delay) {
+    fn delay_all(&mut self, member: NodeId, delay: ReapingDelay) {
         self.delay(member, delay, |_, _| true);
     }
 
     /// Leaves out the partitions of which the member is a replica.
-    fn delay_partitions_of(&mut self, member: NodeId, delay: Delay) {
+    fn delay_partitions_of(&mut self, member: NodeId, delay: ReapingDelay) {
         self.delay(member, delay, |_, replicas| replicas.contains(&member));
     }
 
     /// Leaves out the partitions that a member's standing holds up. Returns the standing, if the member sent one.
-    fn check_standing(&mut self, member: NodeId, answer: Option<Answer>) -> Option<Standing> {
-        let Some(Answer::Standing(standing)) = answer else {
-            self.delay_all(member, Delay::NoAnswer);
+    fn check_standing(&mut self, member: NodeId, answer: Option<AntiEntropyResponse>) -> Option<MemberReport> {
+        let Some(AntiEntropyResponse::Standing(standing)) = answer else {
+            self.delay_all(member, ReapingDelay::NoAnswer);
             return None;
         };
 
         if standing.configuration != self.configuration {
-            self.delay_all(member, Delay::Configuration);
+            self.delay_all(member, ReapingDelay::Configuration);
         }
         if !standing.hinted.is_empty() {
-            self.delay(member, Delay::Hint, |partition, _| standing.hinted.contains(&partition));
+            self.delay(member, ReapingDelay::Hint, |partition, _| standing.hinted.contains(&partition));
         }
 
         // A replica reports counters only for the partitions in which its data is complete.
@@ -247,14 +248,14 @@ impl Stability {
         let is_incomplete =
             |partition: PartitionId, replicas: &[NodeId]| replicas.contains(&member) && !complete.contains(&partition);
         if self.replicas.iter().any(|(partition, replicas)| is_incomplete(*partition, replicas)) {
-            self.delay(member, Delay::Incomplete, is_incomplete);
+            self.delay(member, ReapingDelay::Incomplete, is_incomplete);
         }
 
         Some(*standing)
     }
 
     /// Records the standings of step 1, and asks the replicas to seal any deleted registers.
-    fn on_standings(&mut self, responses: Vec<MemberResponse>) -> Step {
+    fn on_standings(&mut self, responses: Vec<MemberResponse>) -> StabilityAction {
         for MemberResponse { member, answer, .. } in responses {
             if let Some(standing) = self.check_standing(member, answer) {
                 self.standings.insert(member, standing);
@@ -276,33 +277,34 @@ impl Stability {
             return self.wait_for_interval();
         }
 
-        let questions = to_seal.into_iter().map(|(replica, counters)| (replica, Question::Seal(counters))).collect();
+        let questions =
+            to_seal.into_iter().map(|(replica, counters)| (replica, AntiEntropyRequest::Seal(counters))).collect();
         self.ask(AttemptStage::Sealing, questions)
     }
 
-    fn on_sealed(&mut self, responses: Vec<MemberResponse>) -> Step {
+    fn on_sealed(&mut self, responses: Vec<MemberResponse>) -> StabilityAction {
         for response in responses {
             if !response.is_acknowledged() {
-                self.delay_partitions_of(response.member, Delay::NoAnswer);
+                self.delay_partitions_of(response.member, ReapingDelay::NoAnswer);
             }
         }
 
         self.wait_for_interval()
     }
 
-    fn wait_for_interval(&mut self) -> Step {
-        if self.replicas.is_empty() { self.finish() } else { Step::WaitForInterval }
+    fn wait_for_interval(&mut self) -> StabilityAction {
+        if self.replicas.is_empty() { self.finish() } else { StabilityAction::WaitForInterval }
     }
 
     /// Checks the standings of step 2 against those of step 1.
-    fn on_standings_again(&mut self, responses: Vec<MemberResponse>) -> Step {
+    fn on_standings_again(&mut self, responses: Vec<MemberResponse>) -> StabilityAction {
         for MemberResponse { member, answer, .. } in responses {
             let instances_before = self.standings.get(&member).map(|standing| standing.instances);
 
             if let Some(standing) = self.check_standing(member, answer)
                 && Some(standing.instances) != instances_before
             {
-                self.delay_all(member, Delay::Restarted);
+                self.delay_all(member, ReapingDelay::Restarted);
             }
         }
 
@@ -310,7 +312,7 @@ impl Stability {
     }
 
     /// Step 3: asks each replica to run a complete round with each other replica, over the partitions that they share.
-    fn ask_for_rounds(&mut self) -> Step {
+    fn ask_for_rounds(&mut self) -> StabilityAction {
         let mut shared: BTreeMap<(NodeId, NodeId), Vec<PartitionId>> = BTreeMap::new();
         for (&partition, replicas) in &self.replicas {
             for &replica in replicas {
@@ -325,17 +327,17 @@ impl Stability {
 
         let questions = shared
             .into_iter()
-            .map(|((replica, peer), partitions)| (replica, Question::CompleteRound { peer, partitions }))
+            .map(|((replica, peer), partitions)| (replica, AntiEntropyRequest::CompleteRound { peer, partitions }))
             .collect();
         self.ask(AttemptStage::Comparing, questions)
     }
 
-    fn on_compared(&mut self, responses: Vec<MemberResponse>) -> Step {
+    fn on_compared(&mut self, responses: Vec<MemberResponse>) -> StabilityAction {
         for response in responses {
             if !response.is_acknowledged()
-                && let Question::CompleteRound { partitions, .. } = response.question
+                && let AntiEntropyRequest::CompleteRound { partitions, .. } = response.request
             {
-                self.delay(response.member, Delay::Round, |partition, _| partitions.contains(&partition));
+                self.delay(response.member, ReapingDelay::Round, |partition, _| partitions.contains(&partition));
             }
         }
 
@@ -343,7 +345,7 @@ impl Stability {
     }
 
     /// Step 4: sends each replica the new stable contexts of its partitions.
-    fn ask_to_join(&mut self) -> Step {
+    fn ask_to_join(&mut self) -> StabilityAction {
         let mut all_contexts = BTreeMap::new();
         for (&partition, replicas) in &self.replicas {
             all_contexts.insert(partition, self.context_of(partition, replicas));
@@ -363,7 +365,10 @@ impl Stability {
 
             // The instance under which the member writes as a replica. It refuses to join if that has changed.
             let instance = standing.instances[0];
-            questions.push((member, Question::JoinStable { contexts, configuration: self.configuration, instance }));
+            questions.push((
+                member,
+                AntiEntropyRequest::JoinStable { contexts, configuration: self.configuration, instance },
+            ));
         }
 
         self.ask(AttemptStage::Joining, questions)
@@ -403,11 +408,11 @@ impl Stability {
         stable
     }
 
-    fn on_joined(&mut self, responses: Vec<MemberResponse>) -> Step {
+    fn on_joined(&mut self, responses: Vec<MemberResponse>) -> StabilityAction {
         for response in responses {
             // A replica that has not joined the contexts keeps its dead rows until the next attempt.
             if !response.is_acknowledged() {
-                self.delay_partitions_of(response.member, Delay::NotJoined);
+                self.delay_partitions_of(response.member, ReapingDelay::NotJoined);
             }
         }
 
@@ -441,9 +446,9 @@ mod tests {
     }
 
     /// What a member says that has used the counters up to 50, and has seen higher ones of another instance.
-    fn standing(id: u64, configuration: Configuration, partitions: &[PartitionId]) -> Standing {
+    fn standing(id: u64, configuration: Configuration, partitions: &[PartitionId]) -> MemberReport {
         let seen = vec![(OWN, 60), (ActorId(99), 70)];
-        Standing {
+        MemberReport {
             configuration,
             instances: [ActorId(id), ActorId(id + 10)],
             used: 50,
@@ -453,11 +458,15 @@ mod tests {
         }
     }
 
-    fn answers(change: impl Fn(u64, &mut Standing), of: Configuration, led: &[PartitionId]) -> Vec<Option<Answer>> {
+    fn answers(
+        change: impl Fn(u64, &mut MemberReport),
+        of: Configuration,
+        led: &[PartitionId],
+    ) -> Vec<Option<AntiEntropyResponse>> {
         let answer = |id| {
             let mut standing = standing(id, of, led);
             change(id, &mut standing);
-            Some(Answer::Standing(Box::new(standing)))
+            Some(AntiEntropyResponse::Standing(Box::new(standing)))
         };
         (1..=3).map(answer).collect()
     }
@@ -465,16 +474,18 @@ mod tests {
     #[test]
     fn replicas_join_what_was_seen_in_the_first_step() {
         let (mut attempt, of, led) = attempt();
-        assert!(matches!(attempt.begin(), Step::Ask(asked) if asked.len() == 3));
-        assert_eq!(attempt.on_answers(answers(|_, _| (), of, &led)), Step::WaitForInterval);
-        assert!(matches!(attempt.on_waited(), Step::Ask(asked) if asked.len() == 3));
+        assert!(matches!(attempt.begin(), StabilityAction::Ask(asked) if asked.len() == 3));
+        assert_eq!(attempt.on_answers(answers(|_, _| (), of, &led)), StabilityAction::WaitForInterval);
+        assert!(matches!(attempt.on_waited(), StabilityAction::Ask(asked) if asked.len() == 3));
         // What is seen later does not count.
-        let later = |_, standing: &mut Standing| standing.seen.iter_mut().for_each(|(_, seen)| seen[1].1 = 80);
-        let Step::Ask(rounds) = attempt.on_answers(answers(later, of, &led)) else { panic!("no rounds") };
+        let later = |_, standing: &mut MemberReport| standing.seen.iter_mut().for_each(|(_, seen)| seen[1].1 = 80);
+        let StabilityAction::Ask(rounds) = attempt.on_answers(answers(later, of, &led)) else { panic!("no rounds") };
         assert_eq!(rounds.len(), 6, "every two replicas, in both directions");
-        let Step::Ask(joins) = attempt.on_answers(vec![Some(Answer::Merged); 6]) else { panic!("nothing is joined") };
-        for (_, question) in joins {
-            let Question::JoinStable { contexts, .. } = question else { panic!("{question:?}") };
+        let StabilityAction::Ask(joins) = attempt.on_answers(vec![Some(AntiEntropyResponse::Merged); 6]) else {
+            panic!("nothing is joined")
+        };
+        for (_, request) in joins {
+            let AntiEntropyRequest::JoinStable { contexts, .. } = request else { panic!("{request:?}") };
             for (_, context) in contexts {
                 let highest = (context.seen.highest(OWN), context.seen.highest(ActorId(99)));
                 assert_eq!(
@@ -486,31 +497,34 @@ mod tests {
             }
         }
         let outcome = StabilityOutcome { settled: led.len(), delays: BTreeMap::new() };
-        assert_eq!(attempt.on_answers(vec![Some(Answer::Merged); 3]), Step::Finish(outcome));
+        assert_eq!(attempt.on_answers(vec![Some(AntiEntropyResponse::Merged); 3]), StabilityAction::Finish(outcome));
     }
 
     #[test]
     fn every_replica_must_seal_the_registers_that_one_has_seen_deleted() {
         let (mut attempt, of, led) = attempt();
         attempt.begin();
-        let deleted = |id, standing: &mut Standing| standing.seen[0].1.push((ActorId::REGISTER, id));
-        let seals = (1..=3).map(|id| (NodeId(id), Question::Seal(vec![(led[0], 3)])));
-        assert_eq!(attempt.on_answers(answers(deleted, of, &led)), Step::Ask(seals.collect()));
-        let outcome = StabilityOutcome { settled: 0, delays: BTreeMap::from([(NodeId(2), Delay::NoAnswer)]) };
-        assert_eq!(attempt.on_answers(vec![Some(Answer::Merged), None, Some(Answer::Merged)]), Step::Finish(outcome));
+        let deleted = |id, standing: &mut MemberReport| standing.seen[0].1.push((ActorId::REGISTER, id));
+        let seals = (1..=3).map(|id| (NodeId(id), AntiEntropyRequest::Seal(vec![(led[0], 3)])));
+        assert_eq!(attempt.on_answers(answers(deleted, of, &led)), StabilityAction::Ask(seals.collect()));
+        let outcome = StabilityOutcome { settled: 0, delays: BTreeMap::from([(NodeId(2), ReapingDelay::NoAnswer)]) };
+        assert_eq!(
+            attempt.on_answers(vec![Some(AntiEntropyResponse::Merged), None, Some(AntiEntropyResponse::Merged)]),
+            StabilityAction::Finish(outcome)
+        );
     }
 
     #[test]
     fn a_hint_a_restart_or_another_configuration_ends_the_attempt() {
-        type Change = fn(u64, &mut Standing);
-        let changes: [(Change, Delay); 3] = [
+        type Change = fn(u64, &mut MemberReport);
+        let changes: [(Change, ReapingDelay); 3] = [
             (
                 |id, standing| {
                     if id == 2 {
                         standing.hinted = standing.seen.iter().map(|(p, _)| *p).collect()
                     }
                 },
-                Delay::Hint,
+                ReapingDelay::Hint,
             ),
             (
                 |id, standing| {
@@ -518,7 +532,7 @@ mod tests {
                         standing.instances[0] = ActorId(77)
                     }
                 },
-                Delay::Restarted,
+                ReapingDelay::Restarted,
             ),
             (
                 |id, standing| {
@@ -526,7 +540,7 @@ mod tests {
                         standing.configuration.1 = 8
                     }
                 },
-                Delay::Configuration,
+                ReapingDelay::Configuration,
             ),
         ];
         for (change, delay) in changes {
@@ -535,7 +549,7 @@ mod tests {
             attempt.on_answers(answers(|_, _| (), of, &led));
             attempt.on_waited();
             let outcome = StabilityOutcome { settled: 0, delays: BTreeMap::from([(NodeId(2), delay)]) };
-            assert_eq!(attempt.on_answers(answers(change, of, &led)), Step::Finish(outcome));
+            assert_eq!(attempt.on_answers(answers(change, of, &led)), StabilityAction::Finish(outcome));
         }
     }
 }

@@ -54,14 +54,14 @@ use rondo_storage::store::Store;
 pub use exchange::{Action, Event, Exchange};
 use leftover::Leftover;
 use preparation::Preparation;
-use progress::Arrived;
-pub use progress::{Obstacle, PartitionProgress, Progress};
+use progress::ReceivedTotals;
+pub use progress::{PartitionProgress, Progress, TransferObstacle};
 use receiving::Receiving;
 use shedding::Shedding;
 
 /// What the driver must do next.
 #[derive(Debug)]
-pub enum Step {
+pub enum TransferAction {
     /// Durably remove all rows of this partition, and continue under a new storage instance, so that later dots do not
     /// cover the removed writes. Retry after an error. [`Transfers::on_removed`] must follow.
     Remove(PartitionId),
@@ -102,7 +102,7 @@ pub struct Transfers {
     /// The leftovers that must be removed before the next topology, `preparation.epoch`, is installed.
     preparation: Preparation,
     /// How much has been copied so far, for the estimates that operators see.
-    arrived: Arrived,
+    arrived: ReceivedTotals,
     shedding: Shedding,
     /// The measured round trip to each member that is far away.
     distances: Distances,
@@ -128,7 +128,7 @@ impl Transfers {
             postponed_until: None,
             removing: BTreeSet::new(),
             preparation: Preparation::default(),
-            arrived: Arrived::default(),
+            arrived: ReceivedTotals::default(),
             shedding: Shedding::default(),
             distances: Distances::new(),
             n_min: None,
@@ -166,7 +166,7 @@ impl Transfers {
 
     /// Returns what to do next. `None` means to wait until something has ended, or until the next
     /// [`update`](Self::update).
-    pub fn next(&mut self, now: Duration) -> Option<Step> {
+    pub fn next(&mut self, now: Duration) -> Option<TransferAction> {
         // In order of priority: remove leftovers that hold up a topology, distrust, copy, leave and shed.
         self.next_preparation()
             .or_else(|| self.next_distrust())
@@ -184,7 +184,7 @@ impl Transfers {
         }
     }
 
-    /// Notes that a [`Step::Remove`] or a [`Step::Shed`] is complete.
+    /// Notes that a [`TransferAction::Remove`] or a [`TransferAction::Shed`] is complete.
     pub fn on_removed(&mut self, partition: PartitionId) {
         self.removing.remove(&partition);
 

@@ -23,9 +23,9 @@ pub struct Conversion {
     /// the values back) or `Cleaning` (deleting the copy).
     pub step: ConversionStep,
     /// How much has been copied to the staging bucket.
-    pub copied: Extent,
+    pub copied: StagingExtent,
     /// How much has been written back from the staging bucket.
-    pub filled: Extent,
+    pub filled: StagingExtent,
     /// What the conversion is waiting for, if it cannot proceed.
     pub obstacle: Option<WaitReason>,
     /// A heartbeat counter. It rises every few seconds, so that other nodes see that the runner is alive.
@@ -34,7 +34,7 @@ pub struct Conversion {
 
 /// A part of a staging bucket, counted from its first page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extent {
+pub struct StagingExtent {
     /// The number of pages.
     pub pages: u64,
     /// The number of keys in those pages.
@@ -58,7 +58,7 @@ pub enum WaitReason {
 impl Conversion {
     /// A conversion that has done nothing yet.
     pub fn new(id: u64, runner: NodeId) -> Self {
-        let nothing = Extent::default();
+        let nothing = StagingExtent::default();
         Self { id, runner, step: ConversionStep::Draining, copied: nothing, filled: nothing, obstacle: None, beat: 0 }
     }
 

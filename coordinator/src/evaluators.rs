@@ -79,7 +79,7 @@ pub struct Evaluation {
 
 /// Whether a write may evaluate its condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Permission {
+pub enum EvaluationPermission {
     /// It may. Other evaluators wait for it from now on.
     Granted,
     /// It has to ask other evaluators first.
@@ -138,12 +138,12 @@ impl Evaluators {
     }
 
     /// Decides whether a write of this node may evaluate its condition now.
-    pub fn permission_for(&mut self, ticket: Ticket, evaluation: &Evaluation, now: Now) -> Permission {
+    pub fn permission_for(&mut self, ticket: Ticket, evaluation: &Evaluation, now: Now) -> EvaluationPermission {
         let Evaluation { this, token, .. } = *evaluation;
 
         // A node that has closed its peer port cannot be asked, so no other evaluator would wait for this write.
         if self.is_stopping && evaluation.can_hand_over {
-            return Permission::Stopping;
+            return EvaluationPermission::Stopping;
         }
 
         // This node is one of the replicas that the write has read, so it records the read like any other replica.
@@ -161,7 +161,7 @@ impl Evaluators {
         others.retain(|other| !write.asked.contains(&other.node));
 
         write.is_granted = others.is_empty();
-        if write.is_granted { Permission::Granted } else { Permission::AskFirst { ticket, others } }
+        if write.is_granted { EvaluationPermission::Granted } else { EvaluationPermission::AskFirst { ticket, others } }
     }
 
     /// Answers another evaluator, `asker`, which asks whether its write with this ticket may go ahead. Returns false

@@ -14,7 +14,7 @@ use rondo_ring::{Liveness, NodeId, View};
 
 /// How soon a node can vote on a write, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fitness {
+pub(crate) enum VoterFitness {
     /// It keeps up with the others.
     Prompt,
     /// It is suspect, has stalled, or has stepped down (left its leading role to other replicas), but it may still vote
@@ -24,7 +24,7 @@ pub(crate) enum Fitness {
     Unable,
 }
 
-impl Fitness {
+impl VoterFitness {
     pub(crate) fn of(node: NodeId, view: &View) -> Self {
         let liveness = liveness(view, node);
 

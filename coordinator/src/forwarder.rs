@@ -31,10 +31,10 @@ use rondo_storage::Key;
 use smallvec::SmallVec;
 
 use crate::Now;
-use crate::fitness::Fitness;
+use crate::fitness::VoterFitness;
 use crate::message::{ReplicaError, ReplicaReply};
-use crate::pace::{Awaited, Measure, PACE_MAX, STALL_CHECK_INTERVAL};
-use crate::plan::{Plan, Votes};
+use crate::pace::{AwaitedReply, PACE_MAX, ReplicaTimings, STALL_CHECK_INTERVAL};
+use crate::plan::{Plan, VotesToLead};
 use crate::timers::{CLIENT_PATIENCE_MIN, Timers};
 
 /// How often in a row a common node is asked, at most.
@@ -58,7 +58,7 @@ pub(crate) struct Forwarder {
     /// Whether all nodes must choose the same candidate.
     pub(crate) seeks_common_node: bool,
     /// The votes that a candidate needs to carry out the request: a majority, W replicas, or any W nodes.
-    pub(crate) votes: Votes,
+    pub(crate) votes: VotesToLead,
     /// The turn of the node that was asked last.
     turn: Option<CandidateTurn>,
     /// Whether the next attempt may be brief.
@@ -94,7 +94,7 @@ struct CandidateTurn {
 
 /// How a node has failed a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setback {
+pub(crate) enum ForwardingFailure {
     /// The request has arrived too late to begin. After a stall of either node, it may only seem late.
     Expired,
     /// The node has not got its votes, or its store was not ready in time.
@@ -258,7 +258,7 @@ impl Forwarder {
     }
 
     /// Extends the turn of a late node if the next node would be no quicker. Call it before [`advance`](Self::advance).
-    pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: Measure<'_>, now: Now) {
+    pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: ReplicaTimings<'_>, now: Now) {
         let Some(turn) = self.awaited_turn() else { return };
 
         // Probes cost messages and syncs, which the early wake-ups of a brief attempt must not cause.
@@ -284,13 +284,13 @@ impl Forwarder {
         }
 
         let mut peers = plan.reachable_in_write_set();
-        peers.retain(|peer| *peer != node && Fitness::of(*peer, view).can_vote());
+        peers.retain(|peer| *peer != node && VoterFitness::of(*peer, view).can_vote());
         peers
     }
 
     /// How long the turn of a late node may last, from its beginning. Zero if there is no reason to extend it.
-    fn extended_length(&self, node: NodeId, plan: &Plan, measure: Measure<'_>) -> Now {
-        let Measure { view, pace_of, .. } = measure;
+    fn extended_length(&self, node: NodeId, plan: &Plan, measure: ReplicaTimings<'_>) -> Now {
+        let ReplicaTimings { view, pace_of, .. } = measure;
         let is_needed = plan.needs(node, self.votes, view);
         let is_silent = view.is_silent(node);
 
@@ -303,12 +303,12 @@ impl Forwarder {
         // The next node would have to wait for this node's vote anyway (C22).
         if is_needed {
             // `limit` turns a pace into a timeout, which is a multiple of that pace. `PACE_MAX` gives the longest one.
-            return Awaited::Request.limit(PACE_MAX);
+            return AwaitedReply::Request.limit(PACE_MAX);
         }
 
         // A common node gets as long as the next node would take.
         if self.seeks_common_node && !is_silent {
-            return Awaited::Request.limit(plan.pace_without(node, view, pace_of));
+            return AwaitedReply::Request.limit(plan.pace_without(node, view, pace_of));
         }
 
         Now::ZERO
@@ -331,7 +331,7 @@ impl Forwarder {
 
     /// Makes a node that has just failed the next candidate again, if its attempt was brief, or if it is a common node
     /// and another replica would do no better. Returns true in those cases.
-    pub(crate) fn ask_again(&mut self, from: NodeId, setback: Setback, now: Now) -> bool {
+    pub(crate) fn ask_again(&mut self, from: NodeId, setback: ForwardingFailure, now: Now) -> bool {
         if self.repeat_brief(from) {
             return true;
         }
@@ -377,20 +377,20 @@ impl Forwarder {
 
 impl CandidateTurn {
     /// Whether the node may be asked again in this turn, after this setback.
-    fn allows_retry(&self, setback: Setback, now: Now) -> bool {
+    fn allows_retry(&self, setback: ForwardingFailure, now: Now) -> bool {
         if self.asks >= ASKS_MAX {
             return false;
         }
 
         match setback {
-            Setback::Expired => {
+            ForwardingFailure::Expired => {
                 if mutant("takes slow for silent") {
                     return false;
                 }
                 now < self.began + self.normal_length.max(self.extended_length)
             }
             // The node has really tried and failed. It is asked again only if the next node would be no quicker.
-            Setback::Unfinished => {
+            ForwardingFailure::Unfinished => {
                 let is_extended = self.extended_length > self.normal_length;
                 is_extended && now < self.began + self.extended_length
             }

@@ -45,9 +45,9 @@ use smallvec::SmallVec;
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
+use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent};
 use crate::options::CoordinatorOptions;
-use crate::plan::{Fallbacks, Plan, Purpose};
+use crate::plan::{Fallbacks, Plan, QuorumPurpose};
 use crate::quorum::Decision;
 use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now};
@@ -127,7 +127,7 @@ impl Read {
         now: Now,
     ) -> (Self, Actions) {
         let n = view.replication(request.key.bucket(), request.n);
-        let plan = Plan::new(view, request.key.token(), n, Purpose::Read(request.r));
+        let plan = Plan::new(view, request.key.token(), n, QuorumPurpose::Read(request.r));
         let fallbacks = Fallbacks::new(view, request.key.token(), n, request.quorum);
 
         let mut read = Self::new(request, plan, fallbacks, options, now);
@@ -179,9 +179,9 @@ impl Read {
     pub fn expect_differences(first_actions: &mut Actions) {
         for action in first_actions {
             if let Action::Send { request: ReplicaRequest::Read { want, .. }, .. } = action
-                && *want == Want::Digest
+                && *want == ReplyContent::Digest
             {
-                *want = Want::Object;
+                *want = ReplyContent::Object;
             }
         }
     }
@@ -225,7 +225,7 @@ impl Read {
             // Results from this node's store.
             Event::ReadHere(stored) => {
                 self.store_took = Some(now.saturating_sub(self.began));
-                self.on_value(self.plan.this, ReplicaValue::of(stored, Want::Object));
+                self.on_value(self.plan.this, ReplicaValue::of(stored, ReplyContent::Object));
             }
             Event::NotReadHere => self.on_busy(self.plan.this),
             Event::MergedHere(Ok(())) => self.on_repaired(self.plan.this),

@@ -123,13 +123,13 @@ pub use bucket::{
     Bucket, BucketKind, BucketState, Conditions, FieldError, Indexes, Mode, Property, QuorumKind, RequestedLevel,
 };
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
-pub use conversion::{Conversion, Extent, WaitReason};
+pub use conversion::{Conversion, StagingExtent, WaitReason};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
 pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes, QueryProgress};
 pub use message::{
-    ForwardedWrite, ListQuery, MovedReplicas, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want,
-    ZonedNode,
+    ForwardedWrite, ListQuery, MovedReplicas, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue,
+    ReplyContent, ZonedNode,
 };
 pub use options::{CoordinatorOptions, OptionError};
 pub use put::{Locality, Origin, Write, WriteRequest};
@@ -144,7 +144,7 @@ use bytes::Bytes;
 use rondo_ring::{Epoch, FirstN, NodeId};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{Change, StoreError, Stored, Updated};
+use rondo_storage::store::{Change, StoreError, StoredKey, Updated};
 use smallvec::SmallVec;
 use std::time::Duration;
 
@@ -288,7 +288,7 @@ pub enum Event {
     /// `CatchUp` finished.
     CaughtUp(Box<Result<ReadAnswer, Failure>>),
     /// The response to `RequestPermission`.
-    Permission(evaluators::Permission),
+    Permission(evaluators::EvaluationPermission),
     /// The write of `UpdateHere` is durable here, or it failed and is not stored.
     Durable(Result<(), EngineError>),
     /// `HintHere` finished.
@@ -296,7 +296,7 @@ pub enum Event {
     /// `MergeHere` finished.
     MergedHere(Result<(), StoreError>),
     /// `ReadHere` finished.
-    ReadHere(Stored),
+    ReadHere(StoredKey),
     /// `ReadHere` was given up because the disk is slow.
     NotReadHere,
     /// `Send` finished.

@@ -57,7 +57,7 @@ use crate::message::ListQuery;
 use crate::options::CoordinatorOptions;
 use crate::quorum::{Decision, Quorum};
 use asking::selection_for_replicas;
-use cover::{Cover, SectionId};
+use cover::{PartitionCover, SectionId};
 use digests::DigestComparison;
 use position::Position;
 pub use ranking::QueryProgress;
@@ -130,7 +130,7 @@ pub struct List {
     /// The view when the listing began. It gives the distances to the other nodes.
     view: Arc<View>,
     /// Which replicas are asked for which partitions.
-    cover: Cover,
+    cover: PartitionCover,
     /// Streams are never removed, so an index identifies one.
     streams: Vec<ReplicaStream>,
     /// Set in a listing of a group with values. One replica sends its first page, and the others only a digest of
@@ -171,7 +171,7 @@ impl List {
     ) -> (Self, ListActions) {
         let is_query = request.selection.search.is_some();
         let mut list = Self {
-            cover: Cover::new(view, &request),
+            cover: PartitionCover::new(view, &request),
             streams: Vec::new(),
             comparison: None,
             decided: request.beginning(),
@@ -301,7 +301,7 @@ impl List {
         for stream in &mut self.streams {
             stream.fail();
         }
-        self.cover = Cover::new(view, &self.request);
+        self.cover = PartitionCover::new(view, &self.request);
     }
 
     /// Handles partitions in which the stream's replica is damaged or not trusted. It has no vote on them (C4), so they

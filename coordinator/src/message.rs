@@ -18,7 +18,7 @@ use rondo_ring::{Epoch, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Change, ListPage, ListRange};
-use rondo_storage::versions::Concurrent;
+use rondo_storage::versions::ConcurrentValues;
 
 use crate::Now;
 use crate::answer::{Failure, WriteAnswer};
@@ -48,7 +48,7 @@ pub enum ReplicaRequest {
         /// The key to read.
         key: Key,
         /// Whether to return the whole object or its digest.
-        want: Want,
+        want: ReplyContent,
     },
     /// Like `Read`, from a node that is about to evaluate the condition of a write. The replica records the sender as an
     /// [evaluator](crate::evaluators) of the key, and replies with any others. Only from cluster version 11 on.
@@ -56,7 +56,7 @@ pub enum ReplicaRequest {
         /// The key to read.
         key: Key,
         /// Whether to return the whole object or its digest.
-        want: Want,
+        want: ReplyContent,
     },
     /// Say whether the sender may evaluate a condition, or has to wait for a conditional write that the receiver is
     /// coordinating. Only from cluster version 11 on.
@@ -110,7 +110,7 @@ impl ReplicaRequest {
 
 /// What a `Read` or a `List` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Want {
+pub enum ReplyContent {
     /// The envelope, or the page.
     Object,
     /// Its digest, as a [`ReplicaValue::Digest`].
@@ -127,7 +127,7 @@ pub struct ListQuery {
     /// The maximum number of rows. A replica may return fewer.
     pub rows_max: u32,
     /// Only the listing of a group asks for a digest or for hints. That needs cluster version 9.
-    pub want: Want,
+    pub want: ReplyContent,
 }
 
 impl ListQuery {
@@ -197,7 +197,7 @@ pub enum ReplicaReply {
     /// The merge is durable.
     Merged,
     /// The merge is durable. The replica also holds these versions, which the sender has never seen.
-    MergedConcurrent(Box<Concurrent>),
+    MergedConcurrent(Box<ConcurrentValues>),
     /// The reply to `Read`.
     Value(ReplicaValue),
     /// The reply to `ReadForCondition`, if other nodes have recently evaluated conditions on the key. Otherwise the

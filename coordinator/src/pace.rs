@@ -13,7 +13,7 @@ use rondo_ring::{NodeId, ReplicationFactor, View};
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 
-use crate::fitness::Fitness;
+use crate::fitness::VoterFitness;
 
 /// The slowest pace that stretches timeouts. Anything slower is a fault, and must not stretch them without limit.
 pub(crate) const PACE_MAX: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a node waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Awaited {
+pub enum AwaitedReply {
     /// One response or disk sync of another node.
     Step,
     /// The promises of a majority, which a replica needs to become the leader.
@@ -33,7 +33,7 @@ pub enum Awaited {
     Request,
 }
 
-impl Awaited {
+impl AwaitedReply {
     /// Returns how long to wait at this pace.
     pub fn limit(self, pace: Duration) -> Duration {
         if mutant("takes slow for silent") {
@@ -52,7 +52,7 @@ impl Awaited {
 
 /// The measurements with which a request compares a late node with the other replicas. The server supplies them.
 #[derive(Clone, Copy)]
-pub struct Measure<'a> {
+pub struct ReplicaTimings<'a> {
     /// The newest view of this node.
     pub view: &'a View,
     /// Takes a key, the late node and the other replicas. Checks whether the late node still responds, and measures the
@@ -68,7 +68,7 @@ pub struct Measure<'a> {
 /// is down, a majority may need all the other replicas, so the slowest member sets it.
 pub fn of_majorities(view: &View, n: ReplicationFactor, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
     let members = view.topology().members();
-    let able_members = members.iter().filter(|member| Fitness::of(member.id, view).can_vote());
+    let able_members = members.iter().filter(|member| VoterFitness::of(member.id, view).can_vote());
     let mut paces = Vec::from_iter(able_members.map(|member| pace_of(member.id)));
     paces.sort_unstable();
 

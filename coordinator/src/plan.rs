@@ -27,7 +27,7 @@ use crate::message::{MovedReplicas, ZonedNode};
 use crate::quorum::Quorum;
 use crate::sites::site_of_zone;
 pub(crate) use fallbacks::{FALLBACKS_FOR_SILENCE_MAX, Fallbacks};
-pub(crate) use leaders::Votes;
+pub(crate) use leaders::VotesToLead;
 
 /// The maximum number of moves that a request follows. Moving a partition takes three steps.
 const MOVES_MAX: u8 = 4;
@@ -43,7 +43,7 @@ pub(crate) struct PlannedReplica {
 
 /// The votes that a request needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum QuorumPurpose {
     /// R votes from the read set.
     Read(ConsistencyLevel),
     /// A majority of the read set, and also a majority of its replicas in the client's site. The first alone is not
@@ -55,11 +55,11 @@ pub(crate) enum Purpose {
 
 /// A request for a key, or for all keys in its partition, and how this node saw the cluster when the request began.
 #[derive(Clone, Debug)]
-pub(crate) struct Scope {
+pub(crate) struct RequestScope {
     pub(crate) view: Arc<View>,
     pub(crate) token: Token,
     pub(crate) n: Replication,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: QuorumPurpose,
     /// The node that the client has asked. A local quorum counts in its site (C19).
     pub(crate) entry: NodeId,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Plan {
     /// The replicas that only take writes. Empty unless the partition is moving.
     pub(crate) write_only: SmallVec<PlannedReplica, 1>,
     pub(crate) quorum: Quorum,
-    pub(crate) scope: Scope,
+    pub(crate) scope: RequestScope,
     /// The replicas that a replica has reported. They replace those of the view.
     reported: Option<Box<MovedReplicas>>,
     /// How many moves the request has followed.
@@ -120,7 +120,7 @@ impl PlannedReplica {
     }
 }
 
-impl Purpose {
+impl QuorumPurpose {
     fn level(self) -> ConsistencyLevel {
         match self {
             Self::Read(level) | Self::Write(level) => level,
@@ -131,7 +131,7 @@ impl Purpose {
 
 impl Plan {
     /// Plans a request whose client has asked this node.
-    pub(crate) fn new(view: &Arc<View>, token: Token, n: impl Into<Replication>, purpose: Purpose) -> Self {
+    pub(crate) fn new(view: &Arc<View>, token: Token, n: impl Into<Replication>, purpose: QuorumPurpose) -> Self {
         Self::for_client_of(view.this(), view, token, n.into(), purpose)
     }
 
@@ -141,7 +141,7 @@ impl Plan {
         view: &Arc<View>,
         token: Token,
         n: Replication,
-        purpose: Purpose,
+        purpose: QuorumPurpose,
     ) -> Self {
         let placement = view.placement(token, n);
         let sets = ReplicaSets {
@@ -151,13 +151,13 @@ impl Plan {
             other: placement.other_set().unwrap_or_default(),
         };
 
-        let scope = Scope { view: view.clone(), token, n: placement.n, purpose, entry };
+        let scope = RequestScope { view: view.clone(), token, n: placement.n, purpose, entry };
         Self::with_replicas(scope, sets, |node| view.zone(node))
     }
 
     /// Plans a request for the replicas that another replica has reported, which the view may not know yet.
-    fn as_reported(scope: Scope, moved: &MovedReplicas) -> Self {
-        let scope = Scope { n: moved.n.unwrap_or(scope.n), ..scope };
+    fn as_reported(scope: RequestScope, moved: &MovedReplicas) -> Self {
+        let scope = RequestScope { n: moved.n.unwrap_or(scope.n), ..scope };
         let (read_n, other_n) = scope.n.in_phase(moved.phase);
         let read = first_nodes(&moved.read_set, read_n);
         let other = first_nodes(&moved.other_set, other_n);
@@ -167,12 +167,12 @@ impl Plan {
         Self { reported: Some(Box::new(moved.clone())), ..plan }
     }
 
-    fn with_replicas<'a>(scope: Scope, mut sets: ReplicaSets<'_>, zone_of: impl Fn(NodeId) -> &'a str) -> Self {
+    fn with_replicas<'a>(scope: RequestScope, mut sets: ReplicaSets<'_>, zone_of: impl Fn(NodeId) -> &'a str) -> Self {
         let view: &View = &scope.view;
         let this = view.this();
 
         // Only a write involves the second set of replicas.
-        if !matches!(scope.purpose, Purpose::Write(_)) {
+        if !matches!(scope.purpose, QuorumPurpose::Write(_)) {
             sets.other = &[];
         }
         let client_site = site_of_zone(view.zone(scope.entry));
@@ -224,11 +224,11 @@ impl Plan {
     }
 
     /// Returns a plan for the same replicas without any votes.
-    pub(crate) fn anew(&self, purpose: Purpose) -> Self {
-        let Scope { view, token, n, entry, .. } = &self.scope;
+    pub(crate) fn anew(&self, purpose: QuorumPurpose) -> Self {
+        let RequestScope { view, token, n, entry, .. } = &self.scope;
         let plan = match &self.reported {
             None => Self::for_client_of(*entry, view, *token, *n, purpose),
-            Some(moved) => Self::as_reported(Scope { purpose, ..self.scope.clone() }, moved),
+            Some(moved) => Self::as_reported(RequestScope { purpose, ..self.scope.clone() }, moved),
         };
         Self { moves: self.moves, ..plan }
     }
@@ -312,7 +312,7 @@ impl Plan {
 
 /// Creates the tally of the votes that a request needs from these replicas.
 fn quorum_for<'a>(
-    scope: &Scope,
+    scope: &RequestScope,
     sets: ReplicaSets<'_>,
     site_of: impl Fn(NodeId) -> &'a str + Copy,
     client_site: &str,
@@ -327,7 +327,7 @@ fn quorum_for<'a>(
     let mut quorum = Quorum::new(read_n, level, sets.read, site_of, client_site);
     if !sets.other.is_empty() {
         quorum.add_set(other_n, level, sets.other, site_of, client_site);
-    } else if matches!(scope.purpose, Purpose::ReadBothMajorities) {
+    } else if matches!(scope.purpose, QuorumPurpose::ReadBothMajorities) {
         quorum.add_set(read_n, ConsistencyLevel::Quorum, sets.read, site_of, client_site);
     }
     quorum
@@ -367,7 +367,7 @@ mod tests {
         let first_asked = |of_neighbour: Liveness, token: u64| {
             let liveness = |node| if node == NodeId(3) { of_neighbour } else { Liveness::Up };
             let view = Arc::new(View::new(NodeId(0), topology.clone(), liveness));
-            Plan::new(&view, Token(token << 60), n, Purpose::Read(ConsistencyLevel::Quorum)).read_set[0].node.0
+            Plan::new(&view, Token(token << 60), n, QuorumPurpose::Read(ConsistencyLevel::Quorum)).read_set[0].node.0
         };
         let asked = |liveness| (0..16).map(|token| first_asked(liveness, token)).collect::<Vec<_>>();
         assert!(asked(Liveness::Up).iter().all(|node| [0, 3].contains(node)) && asked(Liveness::Up).contains(&3));

@@ -73,7 +73,7 @@ use rondo_storage::store::StoreError;
 use crate::answer::Outcome;
 pub use crate::message::Origin;
 use crate::options::CoordinatorOptions;
-use crate::plan::{Fallbacks, Plan, Purpose};
+use crate::plan::{Fallbacks, Plan, QuorumPurpose};
 use crate::quorum::Decision;
 pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
@@ -86,7 +86,7 @@ pub use locality::Locality;
 use own_disk::OwnDisk;
 use phase::Phase;
 pub use request::WriteRequest;
-use steps::{OpenStep, OpenSteps, Task};
+use steps::{OpenStep, OpenSteps, ReplicaTask};
 
 /// The state machine of one write. Feed it events until it [is finished](Self::is_finished).
 #[derive(Debug)]
@@ -99,7 +99,7 @@ pub struct Write {
     /// What this node's store is told beside the change: what the write has read, and whether it is a plain overwrite.
     instructions: StoreInstructions,
     phase: Phase,
-    /// The actions whose results are outstanding, each with its node and its `Task`.
+    /// The actions whose results are outstanding, each with its node and its `ReplicaTask`.
     steps: OpenSteps,
     /// The replicas and their votes.
     plan: Plan,
@@ -136,7 +136,7 @@ impl Write {
         let token = request.key.token();
         let n = view.replication(request.key.bucket(), request.n);
         let entry_node = request.locality.entry_node(view);
-        let plan = Plan::for_client_of(entry_node, view, token, n, Purpose::Write(request.w));
+        let plan = Plan::for_client_of(entry_node, view, token, n, QuorumPurpose::Write(request.w));
 
         let mut identity = RequestIdentity::of(&request.change);
         let kind = WriteKind::of(&request, &identity, &plan);
@@ -251,7 +251,7 @@ impl Write {
         let change = self.change_for_store();
         tracing::trace!(target: "rondo::step", "update {key:?} here");
 
-        let step = self.steps.open(self.plan.this, Task::Update);
+        let step = self.steps.open(self.plan.this, ReplicaTask::Update);
         let begin_until = self.begin_until();
         actions.push(Action::UpdateHere { step, key, change, n: self.request.n, hint_for, begin_until });
     }
@@ -298,40 +298,48 @@ impl Write {
     fn on_result(&mut self, step: OpenStep, event: Event, now: Now, actions: &mut Actions) {
         match (step.task, event) {
             // Replies from other nodes.
-            (Task::Merge | Task::Hint, Event::Reply { result, .. }) => self.on_reply(step, &result, now, actions),
-            (Task::Forward, Event::Reply { from, result }) => self.on_forward_reply(from, result, now, actions),
+            (ReplicaTask::Merge | ReplicaTask::Hint, Event::Reply { result, .. }) => {
+                self.on_reply(step, &result, now, actions)
+            }
+            (ReplicaTask::Forward, Event::Reply { from, result }) => self.on_forward_reply(from, result, now, actions),
             // A probe is a read by which a forwarded sloppy write finds out whether it can reach a node.
-            (Task::Probe, Event::Reply { result: Ok(_), .. }) => {}
-            (Task::Probe, Event::Reply { from, result: Err(_) }) => self.on_probe_failed(from),
+            (ReplicaTask::Probe, Event::Reply { result: Ok(_), .. }) => {}
+            (ReplicaTask::Probe, Event::Reply { from, result: Err(_) }) => self.on_probe_failed(from),
 
             // The read before the write.
-            (Task::Read, Event::CaughtUp(read)) => self.on_read(*read, now, actions),
-            (Task::MergeRead, Event::MergedHere(result)) => self.on_read_merged(result, now, actions),
-            (Task::RequestPermission, Event::Permission(permission)) => self.on_permission(permission, now, actions),
-            (Task::AskEvaluator, Event::Reply { from, result }) => self.on_evaluator_reply(from, &result, now, actions),
+            (ReplicaTask::Read, Event::CaughtUp(read)) => self.on_read(*read, now, actions),
+            (ReplicaTask::MergeRead, Event::MergedHere(result)) => self.on_read_merged(result, now, actions),
+            (ReplicaTask::RequestPermission, Event::Permission(permission)) => {
+                self.on_permission(permission, now, actions)
+            }
+            (ReplicaTask::AskEvaluator, Event::Reply { from, result }) => {
+                self.on_evaluator_reply(from, &result, now, actions)
+            }
 
             // Results from this node's store. An outdated step is no longer a vote, for example because the second
             // round has begun.
-            (Task::Update | Task::Merge, event) if step.is_outdated => self.on_first_round_here(&event, actions),
-            (Task::Update, Event::Updated(Ok(version))) => {
+            (ReplicaTask::Update | ReplicaTask::Merge, event) if step.is_outdated => {
+                self.on_first_round_here(&event, actions)
+            }
+            (ReplicaTask::Update, Event::Updated(Ok(version))) => {
                 // The version is only queued. `Event::Durable` follows with the same step number.
                 self.steps.keep_open(step);
                 self.on_updated(version, now, actions);
             }
             // The store cannot decide without versions that only other replicas have, so the write reads them first.
-            (Task::Update, Event::Updated(Err(StoreError::Behind(missing)))) => {
+            (ReplicaTask::Update, Event::Updated(Err(StoreError::Behind(missing)))) => {
                 self.read_replicas(Some(missing), now, actions);
             }
-            (Task::Update, Event::Updated(Err(refused))) => self.on_store_error(refused, now, actions),
-            (Task::Update, Event::OtherN(n)) => self.on_other_n(n, now, actions),
-            (Task::Update, Event::Durable(Ok(()))) | (Task::Merge, Event::MergedHere(Ok(()))) => {
+            (ReplicaTask::Update, Event::Updated(Err(refused))) => self.on_store_error(refused, now, actions),
+            (ReplicaTask::Update, Event::OtherN(n)) => self.on_other_n(n, now, actions),
+            (ReplicaTask::Update, Event::Durable(Ok(()))) | (ReplicaTask::Merge, Event::MergedHere(Ok(()))) => {
                 self.on_durable_here(now, actions);
             }
-            (Task::Update, Event::Durable(Err(_))) | (Task::Merge, Event::MergedHere(Err(_))) => {
+            (ReplicaTask::Update, Event::Durable(Err(_))) | (ReplicaTask::Merge, Event::MergedHere(Err(_))) => {
                 self.on_commit_failed(now, actions);
             }
-            (Task::HintHere, Event::Hinted(result)) => self.on_hinted(&result, now, actions),
-            (Task::Update | Task::Merge | Task::MergeRead, Event::Moved(replicas)) => {
+            (ReplicaTask::HintHere, Event::Hinted(result)) => self.on_hinted(&result, now, actions),
+            (ReplicaTask::Update | ReplicaTask::Merge | ReplicaTask::MergeRead, Event::Moved(replicas)) => {
                 self.on_moved_here(step, &replicas, now, actions);
             }
 

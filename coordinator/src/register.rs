@@ -65,17 +65,17 @@ use rondo_storage::versions::Round;
 
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
-use crate::fitness::Fitness;
+use crate::fitness::VoterFitness;
 use crate::forwarder::Forwarder;
 use crate::message::{Origin, Refusal, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
-use crate::plan::{Plan, Purpose, Votes};
+use crate::plan::{Plan, QuorumPurpose, VotesToLead};
 use crate::quorum::Quorum;
 use crate::timers::Timers;
 use crate::{Now, StepNumber};
 use agreement::Agreement;
 use forwarding::Forwarding;
-use leading::Leading;
+use leading::LeaderPhase;
 
 pub use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 pub use action::{RegisterAction, RegisterActions, RegisterEvent};
@@ -179,7 +179,7 @@ enum RegisterPhase {
     /// Another node was asked to carry out the request as the leader.
     Forwarding(Forwarding),
     /// This node carries out the request as the leader.
-    Leading(Leading),
+    Leading(LeaderPhase),
     /// The request will be planned again: the partition has another leader, or replicas that this node may not know
     /// yet.
     Pausing,
@@ -356,7 +356,7 @@ impl Register {
 
     /// Whether a replica seems able to vote, however slowly.
     fn can_vote(&self, replica: NodeId) -> bool {
-        Fitness::of(replica, &self.plan.scope.view).can_vote()
+        VoterFitness::of(replica, &self.plan.scope.view).can_vote()
     }
 
     /// Starts the request again, each time after a longer pause.
@@ -405,7 +405,9 @@ impl Register {
         // A replica that was asked and has not replied may still take the write later.
         let is_in_flight = match &self.phase {
             RegisterPhase::Forwarding(_) => !self.forwarder.waiting.is_empty(),
-            RegisterPhase::Leading(leading) => matches!(leading, Leading::Proposing { .. } | Leading::Accepting { .. }),
+            RegisterPhase::Leading(leading) => {
+                matches!(leading, LeaderPhase::Proposing { .. } | LeaderPhase::Accepting { .. })
+            }
             RegisterPhase::Agreeing(_) | RegisterPhase::Pausing | RegisterPhase::Answered => false,
         };
         if is_in_flight && self.request.operation.writes() { Outcome::Unknown } else { self.outcome }
@@ -448,7 +450,7 @@ impl Register {
 
 /// Plans for a majority of the key's replicas. While the partition moves, both its old and its new replicas need one.
 fn majority_plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
-    Plan::new(view, request.key.token(), request.n, Purpose::Write(ConsistencyLevel::Quorum))
+    Plan::new(view, request.key.token(), request.n, QuorumPurpose::Write(ConsistencyLevel::Quorum))
 }
 
 /// Whether every replica that has yet to vote seems to be down or stalled in the newest view.
@@ -457,6 +459,6 @@ fn majority_plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
 /// round makes the requests of a competitor fail.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
     // Requests pass over a node that is slow or cannot vote, provided that a majority can do without it.
-    let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, Votes::Majority, view);
+    let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, VotesToLead::Majority, view);
     plan.write_set().filter(|replica| votes.is_asked(replica.node)).all(|replica| is_suspect(replica.node))
 }

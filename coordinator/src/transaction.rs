@@ -6,7 +6,7 @@
 //! the lowest key is the *primary*, and records whether the transaction has committed. The others are *secondaries*.
 //!
 //! The node that the client has asked coordinates, and stores nothing. [`Transaction`] is its state machine. It returns
-//! [`Call`]s, which the driver in `node/server` carries out as requests on single registers:
+//! [`RegisterCall`]s, which the driver in `node/server` carries out as requests on single registers:
 //!
 //! 1. Prepare the primary, and then all secondaries concurrently. To *prepare* a line is to evaluate it and lay its
 //!    intent (`preparing.rs`).
@@ -69,11 +69,11 @@ mod step;
 use rondo_simulation::reached;
 use rondo_storage::Key;
 use rondo_storage::store::{Change, Operation};
-use rondo_storage::versions::intent::{Action, Intent, IntentId, Serial};
+use rondo_storage::versions::intent::{Action, Intent, IntentId, IntentSerial};
 
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
-use reading::{Observation, ReadPass};
+use reading::{KeyObservation, ReadPass};
 use refusing::RefusalInquiry;
 use retries::Committer;
 
@@ -81,8 +81,8 @@ pub use reading::{READS_AT_ONCE, VALIDATIONS_MAX};
 pub use request::{
     Cause, LINES_MAX, Line, READ_BYTES_MAX, TransactionAnswer, TransactionFailure, TransactionRequest, VALUE_BYTES_MAX,
 };
-pub use resolution::{AbortPolicy, Obstacle, Obstacles, Progress, Resolution, Waiter};
-pub use step::{Call, Moment, Reply, Terms, TransactionResult, TransactionStep};
+pub use resolution::{AbortPolicy, BlockingIntent, IntentWaiter, Obstacles, Progress, Resolution};
+pub use step::{ClockReading, RegisterCall, Reply, TransactionOptions, TransactionResult, TransactionStep};
 
 /// After more than this many restarts, a transaction locks all of its keys (N10).
 const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
@@ -103,7 +103,7 @@ pub struct Transaction {
     attempt: u64,
     kind: TransactionKind,
     /// The driver's settings for this transaction, such as the cluster version and the limits on reads.
-    terms: Terms,
+    terms: TransactionOptions,
     deadline: Now,
     phase: TransactionPhase,
     /// The entries whose replies are awaited, in the order of the calls.
@@ -128,11 +128,11 @@ struct Entry {
     /// Whether the entry needs an intent. Otherwise it is validated by reading.
     locks: bool,
     /// The intent that this attempt has laid on the key. A serial tells it from all other intents of that key.
-    intent: Option<Serial>,
+    intent: Option<IntentSerial>,
     /// Whether the key, when it took that intent, may have forgotten the receipt of an earlier attempt.
     is_in_doubt: bool,
     /// What the last read of the key has seen.
-    observation: Option<Observation>,
+    observation: Option<KeyObservation>,
     /// The result of the write, once it is applied.
     written: Option<WriteAnswer>,
 }
@@ -206,7 +206,12 @@ enum AfterRemoval {
 
 impl Transaction {
     /// Starts a request that has passed its [check](TransactionRequest::check). `random` must differ for each call.
-    pub fn start(request: TransactionRequest, terms: Terms, random: u64, moment: Moment) -> (Self, TransactionStep) {
+    pub fn start(
+        request: TransactionRequest,
+        terms: TransactionOptions,
+        random: u64,
+        moment: ClockReading,
+    ) -> (Self, TransactionStep) {
         assert!(terms.checks_at_once > 0, "invariant: each step makes progress");
 
         let kind = request.kind();
@@ -233,7 +238,7 @@ impl Transaction {
     }
 
     /// Handles the replies to the calls of the last step, in their order.
-    pub fn on_replies(&mut self, replies: Vec<Reply>, moment: Moment) -> TransactionStep {
+    pub fn on_replies(&mut self, replies: Vec<Reply>, moment: ClockReading) -> TransactionStep {
         assert_eq!(replies.len(), self.asked.len(), "invariant: each call has one reply");
         let asked = std::mem::take(&mut self.asked);
         let replies: Vec<(usize, Reply)> = asked.into_iter().zip(replies).collect();
@@ -258,7 +263,7 @@ impl Transaction {
         }
     }
 
-    fn begin_attempt(&mut self, moment: Moment) -> TransactionStep {
+    fn begin_attempt(&mut self, moment: ClockReading) -> TransactionStep {
         assert!(
             self.entries.iter().all(|entry| entry.intent.is_none()),
             "invariant: an attempt begins without intents"
@@ -272,7 +277,7 @@ impl Transaction {
         if self.needs_first_pass() { self.read_first_pass(moment) } else { self.lock_keys(moment) }
     }
 
-    fn begin_again(&mut self, moment: Moment) -> TransactionStep {
+    fn restart(&mut self, moment: ClockReading) -> TransactionStep {
         reached("transactions begun again");
         self.attempt = self.attempt.wrapping_add(1);
         self.conflicts = 0;
@@ -339,8 +344,8 @@ impl Transaction {
 
     /// A read of each key that this attempt locks. After a call has timed out, only these reads can tell which intents
     /// the transaction has left behind.
-    pub fn look_at_keys(&self) -> Vec<Call> {
-        self.entries.iter().filter(|entry| entry.locks).map(|entry| Call::read(&entry.key)).collect()
+    pub fn look_at_keys(&self) -> Vec<RegisterCall> {
+        self.entries.iter().filter(|entry| entry.locks).map(|entry| RegisterCall::read(&entry.key)).collect()
     }
 
     /// Whether the current attempt has laid this intent.
@@ -353,7 +358,7 @@ impl Transaction {
         &mut self,
         phase: TransactionPhase,
         entries: Vec<usize>,
-        call_for: impl Fn(&Self, usize) -> Call,
+        call_for: impl Fn(&Self, usize) -> RegisterCall,
     ) -> TransactionStep {
         let calls = entries.iter().map(|&entry| call_for(self, entry)).collect();
         self.phase = phase;
@@ -364,7 +369,7 @@ impl Transaction {
     /// Enters a phase, and returns the step that performs `action` on the intent of each of these entries.
     fn act_on_intents(&mut self, phase: TransactionPhase, entries: Vec<usize>, action: &Action) -> TransactionStep {
         self.call_each(phase, entries, |this, entry| {
-            Call::on_intent(&this.intent_id(entry), this.write_id, action.clone())
+            RegisterCall::on_intent(&this.intent_id(entry), this.write_id, action.clone())
         })
     }
 

@@ -49,7 +49,7 @@ use vitals::Vitals;
 pub use paths::Echo;
 pub use pauses::Pauses;
 pub use probes::{Probe, ProbeResult};
-pub use sample::{DiskSample, PeerSample, Sample, Totals, Traffic, TrafficSample, Work};
+pub use sample::{DiskSample, PeerSample, Sample, Totals, Traffic, TrafficSample, WorkKind};
 pub use verdict::{Cause, Finding, Verdict};
 
 /// What the driver has to do after a check.

@@ -108,7 +108,7 @@ pub use consensus::{catalogue, decisions};
 pub use gossip::{Gossip, arrivals, local_health, members, options};
 pub use members::Members;
 pub use message::{Exchange, Message, MessageError, ProbeReport};
-pub use node_info::{NodeInfo, Stamp};
+pub use node_info::{NodeInfo, RecordVersion};
 pub use options::GossipOptions;
 pub use records::{node_info, registry, update};
 pub use registry::{Entry, EntryVersion, Registry};

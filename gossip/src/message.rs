@@ -20,13 +20,13 @@ use rondo_ring::{ClusterVersion, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::catalogue;
-use crate::consensus::decisions::{self, Answer, Position, Report};
+use crate::consensus::decisions::{self, DecisionResponse, Position, Report};
 use crate::records::compact;
-use crate::records::node_info::{NodeInfo, Stamp};
+use crate::records::node_info::{NodeInfo, RecordVersion};
 use crate::records::registry::{Entry, EntryDigest};
 use crate::records::update::{Digest, Update};
 use bootstrap::{Admission, BootstrapRecord, Candidates, ProposalOutcome};
-use upgrade::{Question, UpgradeReadiness};
+use upgrade::{ReadinessRequest, UpgradeReadiness};
 
 /// First byte of a message that every release may read.
 const FORMAT: u8 = 8;
@@ -39,7 +39,7 @@ const FORMAT_REGION: u8 = 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
     /// The version of the sender's record ([`NodeInfo`]), including its heartbeat.
-    pub stamp: Stamp,
+    pub stamp: RecordVersion,
     /// Bytes that the sender's data uses.
     pub disk_used_bytes: u64,
     /// Bytes that are available for the sender's data.
@@ -139,22 +139,22 @@ pub enum Message {
     /// The receiver has become a member.
     Admitted(Box<Admission>),
     /// A Paxos request about the next topology. The response is `DecisionAnswer`.
-    Decision(Box<decisions::Request<Topology>>),
+    Decision(Box<decisions::DecisionRequest<Topology>>),
     /// The response to a `Decision`.
-    DecisionAnswer(Box<Answer<Topology>>),
+    DecisionAnswer(Box<DecisionResponse<Topology>>),
     /// The sender's progress, for the voter that computes the next topology (G17). The response is `Ok`.
     Report(Box<Report>),
     /// The sender once more has all the data that it should have. The text says what was missing. The response is `Ok`.
     Repaired(String),
     /// Asks whether the cluster version can rise (G18). The response is `Version`. Release 0.1.0 declines this request
     /// as malformed.
-    AskVersion(Question),
+    AskVersion(ReadinessRequest),
     /// Which cluster version the sender supports, and whether it has agreed to an upgrade.
     Version(UpgradeReadiness),
     /// A request about the catalogue, from cluster version 7 on. The response is `CatalogueAnswer`.
-    Catalogue(Box<catalogue::Request>),
+    Catalogue(Box<catalogue::CatalogueRequest>),
     /// The response to a `Catalogue` request.
-    CatalogueAnswer(Box<catalogue::Answer>),
+    CatalogueAnswer(Box<catalogue::CatalogueResponse>),
     /// Asks for the time, from cluster version 8 on. The number is the sender's monotonic clock in µs, by which the
     /// sender recognises a late response. The response is `Time`.
     AskTime(u64),
@@ -229,9 +229,10 @@ mod tests {
         let message = Message::AskOutcome(7);
         assert_eq!(Message::decode(&message.encode()), Ok(message));
         let node = NodeId(u128::MAX);
-        let update = Update { node, stamp: Stamp::default(), accusers: vec![node, NodeId(1)], down: true, info: None };
+        let update =
+            Update { node, stamp: RecordVersion::default(), accusers: vec![node, NodeId(1)], down: true, info: None };
         let exchange = Exchange {
-            stamp: Stamp { incarnation: 1, heartbeat: 2 },
+            stamp: RecordVersion { incarnation: 1, heartbeat: 2 },
             disk_used_bytes: 3,
             disk_available_bytes: 4,
             wall_us: 9,

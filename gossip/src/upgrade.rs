@@ -1,7 +1,7 @@
 //! Raises the cluster version once every member runs a release that supports a higher one.
 //!
 //! 1. A member whose release is ahead of the cluster version polls all members for the version that they support.
-//! 2. When there has been no [`Obstacle`] for the settle time, the voter that drives topology changes asks each member
+//! 2. When there has been no [`UpgradeObstacle`] for the settle time, the voter that drives topology changes asks each member
 //!    for a [`Pledge`]: a durable promise not to go back to an earlier release (G18).
 //! 3. With all pledges, that voter proposes the same topology with the higher version.
 //!
@@ -29,9 +29,9 @@ use rondo_ring::{ClusterVersion, NodeId, Topology};
 
 use crate::consensus::decisions::{Decided, Decisions, Position};
 use crate::message::Message;
-pub use crate::message::upgrade::{Pledge, Question, UpgradeReadiness};
+pub use crate::message::upgrade::{Pledge, ReadinessRequest, UpgradeReadiness};
 pub use options::UpgradeOptions;
-pub use status::{Obstacle, Stage, Status};
+pub use status::{Stage, Status, UpgradeObstacle};
 
 /// Interval between two rounds of requests.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -129,7 +129,7 @@ impl Upgrade {
     }
 
     /// Responds to a member's request, and gives the pledge that it asks for if this node can.
-    pub fn handle(&mut self, request: Question, decisions: &mut Decisions<Topology>) -> UpgradeReadiness {
+    pub fn handle(&mut self, request: ReadinessRequest, decisions: &mut Decisions<Topology>) -> UpgradeReadiness {
         self.held = self.held.max(request.held);
         let position = decisions.known().position();
 
@@ -169,7 +169,7 @@ impl Upgrade {
         decisions: &mut Decisions<Topology>,
         down: &BTreeSet<NodeId>,
         now: Duration,
-    ) -> Vec<(NodeId, Question)> {
+    ) -> Vec<(NodeId, ReadinessRequest)> {
         if decisions.known().cluster_version() >= self.highest {
             self.ordered_at = None;
             self.responses.clear();
@@ -223,23 +223,23 @@ impl Upgrade {
     }
 
     /// Everything that keeps the version from rising, except for a hold.
-    fn obstacles(&self, topology: &Topology, down: &BTreeSet<NodeId>) -> Vec<Obstacle> {
+    fn obstacles(&self, topology: &Topology, down: &BTreeSet<NodeId>) -> Vec<UpgradeObstacle> {
         let mut obstacles: Vec<_> =
             topology.members().iter().filter_map(|member| self.obstacle_of(member.id, down)).collect();
         if topology.is_changing() {
-            obstacles.push(Obstacle::Moving);
+            obstacles.push(UpgradeObstacle::Moving);
         }
         obstacles
     }
 
-    fn obstacle_of(&self, member: NodeId, down: &BTreeSet<NodeId>) -> Option<Obstacle> {
+    fn obstacle_of(&self, member: NodeId, down: &BTreeSet<NodeId>) -> Option<UpgradeObstacle> {
         if down.contains(&member) {
-            return Some(Obstacle::Down(member));
+            return Some(UpgradeObstacle::Down(member));
         }
 
         match self.responses.get(&member) {
-            None => Some(Obstacle::Silent(member)),
-            Some(response) if response.highest < self.highest => Some(Obstacle::Earlier(member)),
+            None => Some(UpgradeObstacle::Silent(member)),
+            Some(response) if response.highest < self.highest => Some(UpgradeObstacle::Earlier(member)),
             Some(_) => None,
         }
     }
@@ -263,7 +263,7 @@ impl Upgrade {
         let obstacles = self.obstacles(topology, down);
 
         // An order gets its full time as long as only responses are missing.
-        let only_awaits_responses = obstacles.iter().all(|obstacle| matches!(obstacle, Obstacle::Silent(_)));
+        let only_awaits_responses = obstacles.iter().all(|obstacle| matches!(obstacle, UpgradeObstacle::Silent(_)));
         let order_timeout = if only_awaits_responses { ORDER_MAX } else { ORDER_MIN };
         if self.ordered_at.is_some_and(|ordered_at| now >= ordered_at + order_timeout) {
             self.ordered_at = None;
@@ -323,13 +323,18 @@ impl Upgrade {
     }
 
     /// The next round of requests, if it is due. `pledge` is the pledge to ask for.
-    fn requests(&mut self, topology: &Topology, pledge: Option<Pledge>, now: Duration) -> Vec<(NodeId, Question)> {
+    fn requests(
+        &mut self,
+        topology: &Topology,
+        pledge: Option<Pledge>,
+        now: Duration,
+    ) -> Vec<(NodeId, ReadinessRequest)> {
         if now < self.next_round {
             return Vec::new();
         }
         self.next_round = now + ASK_INTERVAL;
 
-        let request = Question { held: self.held, pledge, is_ordered: self.is_ordered() };
+        let request = ReadinessRequest { held: self.held, pledge, is_ordered: self.is_ordered() };
         let asks_all = self.announces_hold || request.is_ordered || pledge.is_some();
         self.announces_hold = false;
 

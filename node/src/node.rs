@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use crate::checks;
 use crate::pod::{self, PodAgent};
 use crate::stop::{DrainSignals, OpenConnections, StopSignals, drain_node};
-use crate::workers::Workers;
+use crate::workers::WorkerThreads;
 
 /// How long an idle thread for blocking work lives. While partitions move, dozens of these threads read the disk, and
 /// each keeps memory of its own until it ends.
@@ -63,7 +63,7 @@ struct Node {
     http: Arc<SharedHttpState>,
     /// The certificate of the client port, if that port uses TLS.
     tls: Option<Arc<TlsIdentity>>,
-    workers: Arc<Workers>,
+    workers: Arc<WorkerThreads>,
     drain: DrainSignals,
     /// `None` outside Kubernetes.
     pod_agent: Option<Arc<PodAgent>>,
@@ -120,7 +120,7 @@ impl Node {
         let drain = DrainSignals::default();
         let make_services = server.worker();
         let http_for_workers = http.clone();
-        let workers = Workers::start(worker_count, tls.clone(), &drain, move || {
+        let workers = WorkerThreads::start(worker_count, tls.clone(), &drain, move || {
             let (service, peer_server) = make_services();
             (Http::new(Arc::new(service), http_for_workers.clone()), peer_server)
         })?;
@@ -152,8 +152,8 @@ impl Node {
                 // These two calls replace the process with a new one, and return only if that fails.
                 // A node that was removed while it was away joins again as a new node. An outdated node has found that
                 // its disk is an old copy, and restarts to be refilled.
-                MembershipEnd::Removed => return Err(server.begin_again()),
-                MembershipEnd::Outdated => return Err(server.start_again()),
+                MembershipEnd::Removed => return Err(server.restart_as_new_node()),
+                MembershipEnd::Outdated => return Err(server.restart_as_old_copy()),
             },
         };
 
@@ -189,7 +189,7 @@ impl Node {
 async fn accept_clients(
     listener: TcpListener,
     http: Arc<SharedHttpState>,
-    workers: Arc<Workers>,
+    workers: Arc<WorkerThreads>,
     open: OpenConnections,
     closed: watch::Receiver<bool>,
 ) {
@@ -200,7 +200,7 @@ async fn accept_clients(
 /// Distributes the connections of peers to the workers, until `closed` becomes true.
 async fn accept_peers(
     listener: TcpListener,
-    workers: Arc<Workers>,
+    workers: Arc<WorkerThreads>,
     open: OpenConnections,
     mut closed: watch::Receiver<bool>,
 ) {

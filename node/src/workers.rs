@@ -23,7 +23,7 @@ use crate::stop::{CountedConnection, DrainSignals};
 use placement::Placement;
 
 /// Threads that serve connections until this is dropped. Open connections end with them.
-pub(crate) struct Workers {
+pub(crate) struct WorkerThreads {
     placement: Arc<Placement>,
     /// Each worker's HTTP server.
     http: Arc<PerWorker<Arc<Http>>>,
@@ -41,7 +41,7 @@ pub(crate) struct Workers {
     _alive: watch::Sender<()>,
 }
 
-impl Workers {
+impl WorkerThreads {
     /// Starts `count` threads, at least one. Each of them calls `make_servers` once, inside its runtime, before this
     /// returns.
     pub(crate) fn start(

@@ -5,13 +5,13 @@
 //! a *block*. `assign.rs` fills each block as if its region were the whole cluster, so a change in one region moves
 //! nothing in another (R9). A cluster without regions has a single block.
 //!
-//! `Places` has the number of replica slots of each region, and is empty in a cluster without regions. `Replicas` is
+//! `ReplicaSlots` has the number of replica slots of each region, and is empty in a cluster without regions. `Replicas` is
 //! one row, as indexes into a list of members.
 
 use crate::assign;
 use crate::ids::NodeId;
 use crate::layout::Member;
-use crate::regions::{Places, region_of};
+use crate::regions::{ReplicaSlots, region_of};
 use crate::table::Replicas;
 
 /// The replica slots of one region in all rows.
@@ -27,7 +27,7 @@ struct Block<'a> {
 }
 
 /// The rows of a new cluster's layout. `members` are sorted by id.
-pub(crate) fn bootstrap(members: &[Member], places: &Places, partitions: usize, n: usize) -> Vec<Replicas> {
+pub(crate) fn bootstrap(members: &[Member], places: &ReplicaSlots, partitions: usize, n: usize) -> Vec<Replicas> {
     let blocks = split_into_blocks(members, places, n);
     assign_and_join(&blocks, partitions, |block| assign::bootstrap(&block.members, partitions, block.slots))
 }
@@ -35,7 +35,7 @@ pub(crate) fn bootstrap(members: &[Member], places: &Places, partitions: usize, 
 /// The rows after a change. `previous_rows` hold indexes into `previous_members`.
 pub(crate) fn successor(
     members: &[Member],
-    places: &Places,
+    places: &ReplicaSlots,
     previous_members: &[Member],
     previous_rows: &[Replicas],
     n: usize,
@@ -48,7 +48,7 @@ pub(crate) fn successor(
 }
 
 /// The blocks of the first `n` replica slots. A slot for which its region has no member does not count.
-fn split_into_blocks<'a>(members: &[Member], places: &'a Places, n: usize) -> Vec<Block<'a>> {
+fn split_into_blocks<'a>(members: &[Member], places: &'a ReplicaSlots, n: usize) -> Vec<Block<'a>> {
     let mut regions = Vec::from_iter(places.iter().map(|(region, count)| (Some(region), usize::from(count))));
     if places.is_empty() {
         regions.push((None, n));

@@ -6,7 +6,7 @@
 //!
 //! A [`Topology`](crate::Topology) has one layout, or two while partitions move.
 //!
-//! Q is the number of partitions. A partition's *preference list* is its row, followed by its fallbacks. `Places` has
+//! Q is the number of partitions. A partition's *preference list* is its row, followed by its fallbacks. `ReplicaSlots` has
 //! the number of replica slots of each region.
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::blocks;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 use crate::preference::Preferences;
-use crate::regions::Places;
+use crate::regions::ReplicaSlots;
 use crate::table::Replicas;
 use crate::view::NodeList;
 
@@ -246,7 +246,7 @@ impl Layout {
         n: ReplicationFactor,
     ) -> Result<Self, LayoutError> {
         let members = sorted_and_checked(members)?;
-        let places = Places::initial(&members, n);
+        let places = ReplicaSlots::initial(&members, n);
         let rows = blocks::bootstrap(&members, &places, partitions.get().into(), n.get().into());
         Ok(Self::assemble(Epoch(1), partitions, n, members, rows))
     }
@@ -255,7 +255,7 @@ impl Layout {
     pub fn successor(&self, members: Vec<Member>) -> Result<Self, LayoutError> {
         let members = sorted_and_checked(members)?;
         let epoch = self.epoch.0.checked_add(1).ok_or(LayoutError::Epoch(self.epoch.0))?;
-        let places = Places::initial(&members, self.n);
+        let places = ReplicaSlots::initial(&members, self.n);
         Ok(self.successor_with(Epoch(epoch), members, self.n, &places))
     }
 
@@ -266,7 +266,7 @@ impl Layout {
         epoch: Epoch,
         members: Vec<Member>,
         n: ReplicationFactor,
-        places: &Places,
+        places: &ReplicaSlots,
     ) -> Self {
         let rows = blocks::successor(&members, places, &self.members, &self.rows, n.get().into());
         Self::assemble(epoch, self.partitions, n, members, rows)

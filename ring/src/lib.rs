@@ -46,7 +46,7 @@
 //!   neighbours as possible.
 //! - **R8** A preference list has min(members, 12) distinct nodes: the replicas, then fallbacks. Each fallback is in a
 //!   zone that is least represented in the list so far.
-//! - **R9** With regions, a row has the first N [replica slots](Places) for which there are members. R1 to R7 hold
+//! - **R9** With regions, a row has the first N [replica slots](ReplicaSlots) for which there are members. R1 to R7 hold
 //!   within each region, and a change in one region moves nothing in another while all slots are filled. Fallbacks come
 //!   in turn from the regions of the row.
 //! - **R10** The keys of a [`KeyGroup`] are in one partition, for every Q.
@@ -109,7 +109,7 @@ pub use ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Tok
 pub use key_group::KeyGroup;
 pub use layout::{Layout, LayoutError, Member, Move};
 pub use partition_set::PartitionSet;
-pub use regions::Places;
+pub use regions::ReplicaSlots;
 pub use rondo_simulation::{self as simulation, Random};
 pub use topology::{Compatibility, FirstN, Phase, Placement, Replication, Topology, TopologyMember};
 pub use view::{Liveness, Measurements, Responsiveness, View};

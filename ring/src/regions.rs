@@ -1,6 +1,6 @@
 //! The names of regions, and how the replica slots are divided among them (docs/decisions/0090-regions.md).
 //!
-//! Each position in a partition's list of replicas, a *replica slot*, belongs to a region. [`Places`] says how many
+//! Each position in a partition's list of replicas, a *replica slot*, belongs to a region. [`ReplicaSlots`] says how many
 //! slots each region has; "place" is the word that flags and JSON use for a slot.
 //!
 //! A member has no separate field for its region. Instead, the *full name* of its zone begins with the region, as in
@@ -49,7 +49,7 @@ pub fn full_zone(region: Option<&str>, zone: &str) -> String {
 /// one in `us`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(String, u8)>")]
-pub struct Places(Vec<(String, u8)>);
+pub struct ReplicaSlots(Vec<(String, u8)>);
 
 /// Why a list of replica slots is invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub enum PlacesError {
     TooMany(usize),
 }
 
-impl TryFrom<Vec<(String, u8)>> for Places {
+impl TryFrom<Vec<(String, u8)>> for ReplicaSlots {
     type Error = PlacesError;
 
     fn try_from(places: Vec<(String, u8)>) -> Result<Self, PlacesError> {
@@ -88,7 +88,7 @@ impl TryFrom<Vec<(String, u8)>> for Places {
     }
 }
 
-impl FromStr for Places {
+impl FromStr for ReplicaSlots {
     type Err = PlacesError;
 
     fn from_str(text: &str) -> Result<Self, PlacesError> {
@@ -108,7 +108,7 @@ fn parse_entry(word: &str) -> Option<(String, u8)> {
     Some((region.into(), count))
 }
 
-impl fmt::Display for Places {
+impl fmt::Display for ReplicaSlots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let entries = Vec::from_iter(self.iter().map(|(region, count)| format!("{region}={count}")));
         f.write_str(&entries.join(" "))
@@ -129,7 +129,7 @@ impl NewRegion<'_> {
     }
 }
 
-impl Places {
+impl ReplicaSlots {
     /// The replica slots of a cluster that is bootstrapped with these members. The largest region comes first, and
     /// regions of equal size are in the order of their names.
     pub(crate) fn initial(members: &[Member], n: ReplicationFactor) -> Self {

@@ -31,14 +31,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use advance::{Copied, Facts};
+pub use advance::{PartitionCopied, TopologyFacts};
 pub use changes::{Change, ChangeRefused};
 pub use compatibility::Compatibility;
 pub use foreign::ForeignBuckets;
 pub use former::FormerMembers;
 pub use later_regions::LaterSources;
 pub use losses::Losses;
-pub use placement::{Handover, Placement};
+pub use placement::{IncomingReplica, Placement};
 pub use plan::{NodePlan, Plan};
 pub use recover::Recovery;
 pub use regions::RegionRefused;
@@ -48,7 +48,7 @@ pub use stored::TopologyError;
 use crate::ClusterVersion;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, Member};
-use crate::regions::{Places, region_of};
+use crate::regions::{ReplicaSlots, region_of};
 use resize::Resizes;
 
 /// Whether a member stays in the cluster.
@@ -146,7 +146,7 @@ pub struct Topology {
     /// The members that have gone most recently.
     former: FormerMembers,
     /// The replica slots of each region.
-    places: Places,
+    places: ReplicaSlots,
     /// The recoveries that may have lost acknowledged writes.
     losses: Losses,
     /// Whether the cluster keeps the API behaviour of release 0.4.0.
@@ -196,7 +196,7 @@ impl Topology {
             epoch: Epoch(1),
             recovery_id: 0,
             voters: Vec::new(),
-            places: Places::initial(layout.members(), layout.n()),
+            places: ReplicaSlots::initial(layout.members(), layout.n()),
             members,
             n: layout.n(),
             next: None,

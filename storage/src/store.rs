@@ -74,17 +74,17 @@ use rondo_ring::{ClusterVersion, Epoch, PartitionCount, PartitionId, Token};
 pub use buckets::deleted_keys::DeletedKeys;
 pub use buckets::generations::{BucketRule, BucketRules, ConversionStep};
 pub use buckets::late_writes::LateWrite;
-pub use buckets::sizes::{Footprint, SizeReport, Sizes};
+pub use buckets::sizes::{Footprint, QuotaSizes, SizeReport};
 pub use directory::copy_room::DiskFigures;
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
 pub use directory::old_disks::{OldDisks, OldObjects};
-pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, assess_start};
+pub use directory::starts::{NodeStart, ReportedDisk, StartHistory, StartVerdict, assess_start};
 pub use directory::{DataDirectory, FORMAT, SEEDS_FILE, folders_set_aside};
 pub use error::{DirectoryError, StoreError};
 pub use hints::{Hint, HintCount, HintPage, KeyHints, Omission};
 pub use indexes::IndexId;
-pub use list::{Departed, IndexState, ListPage, ListRange, Listed, Selection};
+pub use list::{DepartedKeys, IndexState, ListPage, ListRange, Listed, Selection};
 pub use options::StoreOptions;
 pub use partitions::fence::Fence;
 pub use partitions::removal::{BucketFilter, PartitionRemoval};
@@ -97,10 +97,10 @@ pub use recovery::quarantine::PartitionSyncStatus;
 pub use recovery::rebuild::Rebuild;
 pub use recovery::troubled_keys::KeyTrouble;
 pub use register::snapshot::RegisterSnapshot;
-pub use register::{MajorityRead, Proposal, Proposed};
-pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
+pub use register::{LeaderRequest, LeaderResponse, MajorityRead};
+pub use rounds::{Candidacy, LEASE, LeaderGroup, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
-pub use rows::heads::Found;
+pub use rows::heads::HeadRead;
 pub use rows::in_flight::EarlierWrites;
 pub use rows::observer::WriteObserver;
 pub use rows::prefetch::RowPart;
@@ -111,7 +111,7 @@ pub use status::StoreStatus;
 
 pub use crate::versions::row::register::{Operation, RegisterOutcome};
 pub use crate::versions::{
-    Attempt, BlindPut, Change, Condition, Expiration, Findings, LARGE_ROW_BYTES, MergeOutcome, StableContext, Ttl,
+    Attempt, BlindPut, Change, Condition, Expiration, LARGE_ROW_BYTES, MergeOutcome, ReadFindings, StableContext, Ttl,
     TtlError, Updated, siblings_bytes_max,
 };
 
@@ -137,7 +137,7 @@ use status::Counters;
 
 /// The state of a key on this disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stored {
+pub enum StoredKey {
     /// The key was never written here.
     Missing,
     /// An envelope with a valid checksum.
@@ -157,7 +157,7 @@ struct ServingState {
     used_partitions: session::UsedPartitions,
     fences: fence::Fences,
     stable: stable::StableContexts,
-    rounds: rounds::Rounds,
+    rounds: rounds::LeaderRounds,
 }
 
 impl ServingState {
@@ -167,7 +167,7 @@ impl ServingState {
         let used_partitions = session::UsedPartitions::new(partitions);
         let stable = stable::StableContexts::load(engine, partitions);
         let fences = fence::Fences::new(partitions);
-        let (rounds, forgotten) = rounds::Rounds::load(engine, partitions, now);
+        let (rounds, forgotten) = rounds::LeaderRounds::load(engine, partitions, now);
 
         (Self { trees: Arc::new(trees), used_partitions, fences, stable, rounds }, forgotten)
     }
@@ -424,19 +424,19 @@ impl Store {
     /// `planned` is the epoch of the topology with which the request was planned. The only error is
     /// [`StoreError::Moved`]: the replicas of the key's partition have changed since, so what this node holds must not
     /// count as a vote (S5).
-    pub fn read(&self, key: &Key, planned: Epoch) -> Result<Stored, StoreError> {
+    pub fn read(&self, key: &Key, planned: Epoch) -> Result<StoredKey, StoreError> {
         self.core.unless_moved(key, planned, self.stored(key))
     }
 
     /// Like [`read`](Self::read), but returns [`StoreError::NeedsDisk`] if it would have to wait for the disk (S4).
-    pub fn try_read(&self, key: &Key, planned: Epoch) -> Result<Stored, StoreError> {
+    pub fn try_read(&self, key: &Key, planned: Epoch) -> Result<StoredKey, StoreError> {
         let stored = self.core.read(key, IoMode::NonBlocking).ok_or(StoreError::NeedsDisk)?;
         self.core.unless_moved(key, planned, stored)
     }
 
     /// The published state of a key, whatever the topology. For inspections and tests. May wait for the disk.
-    pub fn stored(&self, key: &Key) -> Stored {
-        self.core.read(key, IoMode::Blocking).unwrap_or(Stored::Unknown(None))
+    pub fn stored(&self, key: &Key) -> StoredKey {
+        self.core.read(key, IoMode::Blocking).unwrap_or(StoredKey::Unknown(None))
     }
 
     /// The storage instance for which this store currently makes dots. It changes after a failed write.
@@ -445,10 +445,10 @@ impl Store {
     }
 
     /// Decodes the object. `None` if there is no envelope or it is invalid.
-    pub fn decode(stored: &Stored) -> Option<Object> {
+    pub fn decode(stored: &StoredKey) -> Option<Object> {
         match stored {
-            Stored::Found(envelope) | Stored::Unknown(Some(envelope)) => Object::decode(envelope).ok(),
-            Stored::Missing | Stored::Unknown(None) => None,
+            StoredKey::Found(envelope) | StoredKey::Unknown(Some(envelope)) => Object::decode(envelope).ok(),
+            StoredKey::Missing | StoredKey::Unknown(None) => None,
         }
     }
 

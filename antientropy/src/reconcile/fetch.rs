@@ -18,15 +18,15 @@ use bytes::Bytes;
 use rondo_storage::versions::Object;
 
 use super::{DifferingRow, Reconciliation, RepairAction, RepairStage, partition_of, summary_of};
-use crate::compare::Pair;
-use crate::question::{Question, ROWS_MAX, ValueRequest};
+use crate::compare::ReplicaPair;
+use crate::request::{AntiEntropyRequest, ROWS_MAX, ValueRequest};
 
 /// Up to this many rows are always fetched together.
 const FEW_ROWS: usize = 4;
 
 impl Reconciliation {
     /// Asks the other node for its objects in the next rows.
-    pub(super) fn fetch(&mut self, pair: &Pair<'_>) -> RepairAction {
+    pub(super) fn fetch(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         // The first request is for one row. Its age shows early that this node is behind, even on a slow link where a
         // whole page takes long.
         let is_first_of_many = !self.has_fetched && self.to_fetch.len() > FEW_ROWS;
@@ -38,10 +38,10 @@ impl Reconciliation {
 
         self.overlap.on_page_begun(pair.store.clock().now_us());
         self.stage = RepairStage::Fetching { asked };
-        RepairAction::Ask(Question::Values(requests))
+        RepairAction::Ask(AntiEntropyRequest::Values(requests))
     }
 
-    fn value_request(&self, differing: &DifferingRow, pair: &Pair<'_>) -> ValueRequest {
+    fn value_request(&self, differing: &DifferingRow, pair: &ReplicaPair<'_>) -> ValueRequest {
         // Tried with an empty object, this finds out whether the stable context covers any local version.
         let summary = match self.cover_replaced(&differing.row, Object::default(), pair) {
             Ok(None) => summary_of(pair, differing),
@@ -59,7 +59,7 @@ impl Reconciliation {
         mut asked: Vec<DifferingRow>,
         mut rows: Vec<(Bytes, Bytes)>,
         examined: usize,
-        pair: &Pair<'_>,
+        pair: &ReplicaPair<'_>,
     ) -> RepairAction {
         if examined == 0 || examined > asked.len() {
             return RepairAction::Failed;
@@ -108,7 +108,7 @@ impl Reconciliation {
     }
 
     /// Queues the rows that still differ after the merge, which now contain more here than on the other node.
-    pub(super) fn after_merge(&mut self, examined: Vec<DifferingRow>, pair: &Pair<'_>) -> RepairAction {
+    pub(super) fn after_merge(&mut self, examined: Vec<DifferingRow>, pair: &ReplicaPair<'_>) -> RepairAction {
         for differing in examined {
             if !differing.is_held {
                 continue;
@@ -125,7 +125,7 @@ impl Reconciliation {
 }
 
 /// Returns this node's envelope of a row, if the object's context names a storage instance that no longer writes.
-fn envelope_with_retired_instances(pair: &Pair<'_>, row: &Bytes) -> Option<Bytes> {
+fn envelope_with_retired_instances(pair: &ReplicaPair<'_>, row: &Bytes) -> Option<Bytes> {
     let stable = pair.store.stability().context(partition_of(pair, row));
     let Ok(Some(envelope)) = pair.store.row(row) else { return None };
     if stable.gone.is_empty() {

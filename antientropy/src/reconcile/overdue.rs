@@ -1,7 +1,7 @@
 //! Counts the *overdue* rows of a round: the repaired rows that are too old to be writes in flight.
 //!
 //! A node that lacks such rows is behind, which the cluster status reports (`backlog.rs`). The round shows each page
-//! that it fetches or sends to [`Overdue`], and uses the counts to estimate how many keys each of the two nodes still
+//! that it fetches or sends to [`OverdueRows`], and uses the counts to estimate how many keys each of the two nodes still
 //! lacks. A round is one comparison and repair between two nodes, and a page is the rows in one of its messages.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ const SAMPLE_ROWS: usize = 4;
 
 /// The overdue rows that a round has found so far.
 #[derive(Debug, Default)]
-pub(super) struct Overdue {
+pub(super) struct OverdueRows {
     /// The number of rows that this node lacked.
     here: u64,
     /// The number of rows that the other node lacked.
@@ -25,7 +25,7 @@ pub(super) struct Overdue {
     oldest: Duration,
 }
 
-impl Overdue {
+impl OverdueRows {
     pub(super) fn note_fetched(&mut self, rows: &[(Bytes, Bytes)], now_us: u64) {
         self.here += self.count(rows, now_us);
     }

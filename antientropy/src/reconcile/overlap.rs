@@ -9,7 +9,7 @@
 //! long as rows keep arriving. The other round notices nothing. So no lock is needed, and if the other round fails, the
 //! yielding round takes over after one pause.
 //!
-//! Each round reports its pages to an [`Overlap`], and checks [`Overlap::pause`] before it moves the next one. A
+//! Each round reports its pages to an [`ConcurrentTransfers`], and checks [`ConcurrentTransfers::pause`] before it moves the next one. A
 //! *round* is one comparison and repair between two nodes, and a *page* is the rows in one of its messages.
 
 use std::time::Duration;
@@ -28,7 +28,7 @@ const LONG_PAUSE: Duration = Duration::from_secs(8);
 
 /// What a round knows of other transfers of its rows.
 #[derive(Debug, Default)]
-pub(super) struct Overlap {
+pub(super) struct ConcurrentTransfers {
     /// When the round last began to fetch or send a page.
     page_began_us: u64,
     page_rows: usize,
@@ -36,7 +36,7 @@ pub(super) struct Overlap {
     pause: Option<Duration>,
 }
 
-impl Overlap {
+impl ConcurrentTransfers {
     /// How long the round has to wait before it lists its rows again. `None` if it may move the next page.
     pub(super) fn pause(&self) -> Option<Duration> {
         self.pause
@@ -100,8 +100,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// After a page of ten rows.
-    fn after_page(row_bytes: usize, took: Duration, changed: u64) -> Overlap {
-        let mut overlap = Overlap::default();
+    fn after_page(row_bytes: usize, took: Duration, changed: u64) -> ConcurrentTransfers {
+        let mut overlap = ConcurrentTransfers::default();
         overlap.on_page_begun(1);
         overlap.on_page_rows(&vec![(Bytes::new(), Bytes::from(vec![0; row_bytes])); 10]);
         overlap.on_page_merged(changed, 1 + took.as_micros() as u64);

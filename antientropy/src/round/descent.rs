@@ -1,14 +1,14 @@
 //! The middle of a round: finds the Merkle leaves that differ between the two nodes, and confirms that they do.
 //!
 //! The descent asks the other node for the digests a few levels below each tree node that differs, until it reaches the
-//! leaves. The *frontier* is the queue of the groups of tree nodes that are still to be asked for. A `Group` names some
+//! leaves. The *frontier* is the queue of the groups of tree nodes that are still to be asked for. A `DigestRequest` names some
 //! nodes at `depth` in one partition's tree, and asks for the digests `below` levels under them.
 //!
 //! A write that has reached only one of the two nodes so far also makes a leaf differ, but needs no repair (A4). So an
 //! ordinary round pauses, and compares the leaves again by their *difference*, the XOR of the two digests. A leaf with
 //! the same difference as before is repaired. A leaf with another difference is checked again after a further pause.
 //!
-//! The methods here fill these fields of `Round`:
+//! The methods here fill these fields of `RepairRound`:
 //! - `leaves`: the leaves that differ, and await a check. They lie at the depth `height`.
 //! - `changing`: those whose difference the current check has found changed.
 //! - `persistent`: those whose difference has lasted. `repair_persistent` begins their repair.
@@ -23,9 +23,9 @@ use bytes::Bytes;
 use rondo_ring::PartitionId;
 
 use super::leaves::{DifferingNode, differences, take_groups};
-use super::{Action, LEAVES_MAX, LEVELS, QUESTION_DIGESTS_MAX, Round, RoundPurpose, RoundState};
-use crate::compare::{Pair, digests};
-use crate::question::{Group, Question};
+use super::{Action, LEAVES_MAX, LEVELS, QUESTION_DIGESTS_MAX, RepairRound, RoundPurpose, RoundState};
+use crate::compare::{ReplicaPair, digests};
+use crate::request::{AntiEntropyRequest, DigestRequest};
 
 /// Maximum number of tree nodes in a group. The digests below them take 32 KiB.
 const GROUP_NODES_MAX: usize = 64;
@@ -33,16 +33,16 @@ const GROUP_NODES_MAX: usize = 64;
 /// key that is written all the time could hide a lost write in the same leaf forever.
 const CHECKS_MAX: u32 = 3;
 
-impl Round {
+impl RepairRound {
     /// Begins the descent by asking for the roots themselves, in a round that has not compared them yet.
-    pub(super) fn descend_from_roots(&mut self, partitions: Vec<PartitionId>, pair: &Pair<'_>) -> Action {
-        let root = |partition| Group { partition, depth: 0, below: 0, nodes: vec![0] };
+    pub(super) fn descend_from_roots(&mut self, partitions: Vec<PartitionId>, pair: &ReplicaPair<'_>) -> Action {
+        let root = |partition| DigestRequest { partition, depth: 0, below: 0, nodes: vec![0] };
         let frontier = partitions.into_iter().map(root).collect();
         self.descend(frontier, pair)
     }
 
     /// Asks for the next groups of the frontier, or ends the descent if there are none.
-    pub(super) fn descend(&mut self, mut frontier: VecDeque<Group>, pair: &Pair<'_>) -> Action {
+    pub(super) fn descend(&mut self, mut frontier: VecDeque<DigestRequest>, pair: &ReplicaPair<'_>) -> Action {
         if self.leaves.len() >= LEAVES_MAX {
             self.partial.extend(frontier.drain(..).map(|group| group.partition));
         }
@@ -53,18 +53,18 @@ impl Round {
             return self.wait_or_repair(pair);
         }
 
-        let question = Question::Digests(asked.clone());
+        let request = AntiEntropyRequest::Digests(asked.clone());
         self.state = RoundState::Descending { asked, frontier };
-        Action::Ask(question)
+        Action::Ask(request)
     }
 
     /// Takes the other node's digests. Leaves that differ are collected, and other tree nodes join the frontier.
     pub(super) fn on_digests(
         &mut self,
-        asked: &[Group],
-        mut frontier: VecDeque<Group>,
+        asked: &[DigestRequest],
+        mut frontier: VecDeque<DigestRequest>,
         theirs: &[Option<Bytes>],
-        pair: &Pair<'_>,
+        pair: &ReplicaPair<'_>,
     ) -> Action {
         for (group, differing) in self.compare_digests(asked, theirs, pair) {
             let partition = group.partition;
@@ -78,7 +78,7 @@ impl Round {
             let below = LEVELS.min(self.height - depth);
             let indexes: Vec<u32> = differing.into_iter().map(|node| node.index).collect();
             for nodes in indexes.chunks(GROUP_NODES_MAX) {
-                frontier.push_back(Group { partition, depth, below, nodes: nodes.to_vec() });
+                frontier.push_back(DigestRequest { partition, depth, below, nodes: nodes.to_vec() });
             }
         }
 
@@ -89,10 +89,10 @@ impl Round {
     /// noted in `partial`, for example while either node is rebuilding its tree.
     fn compare_digests<'g>(
         &mut self,
-        asked: &'g [Group],
+        asked: &'g [DigestRequest],
         theirs: &[Option<Bytes>],
-        pair: &Pair<'_>,
-    ) -> Vec<(&'g Group, Vec<DifferingNode>)> {
+        pair: &ReplicaPair<'_>,
+    ) -> Vec<(&'g DigestRequest, Vec<DifferingNode>)> {
         let mut compared = Vec::with_capacity(asked.len());
 
         for (group, theirs) in asked.iter().zip(theirs) {
@@ -113,7 +113,7 @@ impl Round {
     }
 
     /// Whether the group is a root, and an earlier round has traced its difference to keys that the nodes do not share.
-    fn is_explained(&self, group: &Group, differing: &[DifferingNode]) -> bool {
+    fn is_explained(&self, group: &DigestRequest, differing: &[DifferingNode]) -> bool {
         let is_root = group.depth + group.below == 0;
         let [node] = differing else { return false };
 
@@ -121,7 +121,7 @@ impl Round {
     }
 
     /// Pauses before the next check of the differing leaves, or begins the repair if no check is needed.
-    fn wait_or_repair(&mut self, pair: &Pair<'_>) -> Action {
+    fn wait_or_repair(&mut self, pair: &ReplicaPair<'_>) -> Action {
         if let RoundPurpose::Complete { .. } | RoundPurpose::Push(_) = self.purpose {
             return self.repair_all(pair);
         }
@@ -135,7 +135,7 @@ impl Round {
     }
 
     /// Begins a check of the differing leaves, after the pause.
-    pub(super) fn check_again(&mut self, pair: &Pair<'_>) -> Action {
+    pub(super) fn check_again(&mut self, pair: &ReplicaPair<'_>) -> Action {
         self.checks += 1;
 
         let mut groups = VecDeque::new();
@@ -144,7 +144,7 @@ impl Round {
             let indexes: Vec<u32> = leaves.iter().map(|leaf| leaf.index).collect();
 
             for nodes in indexes.chunks(QUESTION_DIGESTS_MAX) {
-                groups.push_back(Group { partition, depth: self.height, below: 0, nodes: nodes.to_vec() });
+                groups.push_back(DigestRequest { partition, depth: self.height, below: 0, nodes: nodes.to_vec() });
             }
         }
 
@@ -152,12 +152,12 @@ impl Round {
     }
 
     /// Asks for the next leaves of the current check, or ends the check if none are left.
-    fn confirm(&mut self, mut left: VecDeque<Group>, pair: &Pair<'_>) -> Action {
+    fn confirm(&mut self, mut left: VecDeque<DigestRequest>, pair: &ReplicaPair<'_>) -> Action {
         let asked = take_groups(&mut left);
         if !asked.is_empty() {
-            let question = Question::Digests(asked.clone());
+            let request = AntiEntropyRequest::Digests(asked.clone());
             self.state = RoundState::Confirming { asked, left };
-            return Action::Ask(question);
+            return Action::Ask(request);
         }
 
         self.leaves = std::mem::take(&mut self.changing);
@@ -172,10 +172,10 @@ impl Round {
     /// Takes the other node's digests for a check. Leaves that no longer differ drop out.
     pub(super) fn on_confirmation(
         &mut self,
-        asked: &[Group],
-        left: VecDeque<Group>,
+        asked: &[DigestRequest],
+        left: VecDeque<DigestRequest>,
         theirs: &[Option<Bytes>],
-        pair: &Pair<'_>,
+        pair: &ReplicaPair<'_>,
     ) -> Action {
         for (group, differing) in self.compare_digests(asked, theirs, pair) {
             for node in differing {

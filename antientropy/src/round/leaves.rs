@@ -1,7 +1,7 @@
 //! The parts of a Merkle tree in which two nodes differ, and the functions with which a round collects them.
 //!
-//! A round asks for digests in [`Group`]s, and compares them with its own. It notes the XOR of two unequal digests as
-//! their *difference*. In the end, it joins the leaves that differ into [`Span`]s, whose rows are then repaired.
+//! A round asks for digests in [`DigestRequest`]s, and compares them with its own. It notes the XOR of two unequal digests as
+//! their *difference*. In the end, it joins the leaves that differ into [`LeafSpan`]s, whose rows are then repaired.
 //!
 //! A group names some nodes of one tree level, and asks for the 2^`below` digests that lie `below` levels under each.
 //! For example, node 3 with `below` = 2 stands for the digests 12 to 15 of the lower level. A span is a run of adjacent
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use rondo_ring::PartitionId;
 
-use crate::question::{Group, Span, unpacked};
+use crate::request::{DigestRequest, LeafSpan, unpacked};
 
 /// A leaf that differs, with the exclusive-or of its two digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ impl DifferingNode {
 }
 
 /// Takes as many groups from the front of the queue as one question can contain.
-pub(super) fn take_groups(groups: &mut VecDeque<Group>) -> Vec<Group> {
+pub(super) fn take_groups(groups: &mut VecDeque<DigestRequest>) -> Vec<DigestRequest> {
     let mut taken = Vec::new();
     let mut digest_count = 0;
 
@@ -53,7 +53,7 @@ pub(super) fn take_groups(groups: &mut VecDeque<Group>) -> Vec<Group> {
 
 /// Compares this node's digests for a group with the other node's, which are still encoded. The indexes in the result
 /// refer to the level of the digests, which is `group.below` levels under the group's nodes.
-pub(super) fn differences(group: &Group, ours: &[u64], theirs: &[u8]) -> Vec<DifferingNode> {
+pub(super) fn differences(group: &DigestRequest, ours: &[u64], theirs: &[u8]) -> Vec<DifferingNode> {
     let indexes = group.nodes.iter().flat_map(|node| {
         let first = node << group.below;
         first..first + (1 << group.below)
@@ -68,13 +68,13 @@ pub(super) fn differences(group: &Group, ours: &[u64], theirs: &[u8]) -> Vec<Dif
 }
 
 /// Joins adjacent leaves into spans. The leaves must be sorted.
-pub(super) fn spans(leaves: &[Leaf]) -> VecDeque<Span> {
-    let mut spans: VecDeque<Span> = VecDeque::new();
+pub(super) fn spans(leaves: &[Leaf]) -> VecDeque<LeafSpan> {
+    let mut spans: VecDeque<LeafSpan> = VecDeque::new();
 
     for &Leaf { partition, index, .. } in leaves {
         match spans.back_mut() {
             Some(span) if span.partition == partition && span.last + 1 == index => span.last = index,
-            _ => spans.push_back(Span { partition, first: index, last: index }),
+            _ => spans.push_back(LeafSpan { partition, first: index, last: index }),
         }
     }
 

@@ -130,11 +130,11 @@ fn a_far_pair_compares_less_often_and_lets_hints_go_first() {
 fn rows_come_from_one_far_node_at_a_time_but_no_pair_waits_for_ever() {
     let mut schedule = with_far(&[SMALL, GREAT, NodeId(4)]);
     for now in (0..30).map(Duration::from_secs) {
-        schedule.on_rows(Supply::Round(SMALL), now);
+        schedule.on_rows(CatchUpMethod::Round(SMALL), now);
         assert!(!schedule.puts_off(SMALL, now) && schedule.next(now).is_none(), "{now:?}");
     }
     assert!(schedule.next(PUT_OFF_MAX).is_some() && schedule.next(PUT_OFF_MAX).is_none());
-    schedule.on_rows(Supply::Hints, PUT_OFF_MAX);
+    schedule.on_rows(CatchUpMethod::Hints, PUT_OFF_MAX);
     assert!(schedule.puts_off(SMALL, PUT_OFF_MAX) && !schedule.puts_off(SMALL, PUT_OFF_MAX + ARRIVING_FOR));
 }
 

@@ -16,14 +16,14 @@
 
 use std::time::Duration;
 
-use rondo_ring::topology::Copied;
+use rondo_ring::topology::PartitionCopied;
 use rondo_ring::{Epoch, NodeId, PartitionId, Phase, Topology};
 use rondo_storage::store::Store;
 
 use super::exchange::{Exchange, ExchangeStatus};
-use super::progress::Arrived;
+use super::progress::ReceivedTotals;
 use super::receiving::{FULLY_TRUSTED, LaterSourcesState, Receiving};
-use super::{Step, Transfers, partitions};
+use super::{TransferAction, Transfers, partitions};
 
 /// Maximum number of partitions that a node copies at a time.
 const COPYING_MAX: usize = 8;
@@ -53,7 +53,7 @@ impl Transfers {
 
         self.waiting = partitions(topology).filter(|&partition| self.receives_later(topology, partition)).count();
         if self.receiving.is_empty() && self.waiting == 0 {
-            self.arrived = Arrived::default();
+            self.arrived = ReceivedTotals::default();
         }
     }
 
@@ -90,7 +90,7 @@ impl Transfers {
     }
 
     /// Begins to distrust the partitions whose copies have skipped sources.
-    pub(super) fn next_distrust(&mut self) -> Option<Step> {
+    pub(super) fn next_distrust(&mut self) -> Option<TransferAction> {
         let mut copies = Vec::new();
         for (&partition, receiving) in &mut self.receiving {
             if receiving.later_state == LaterSourcesState::Skipped {
@@ -99,10 +99,10 @@ impl Transfers {
             }
         }
 
-        if copies.is_empty() { None } else { Some(Step::Distrust(copies)) }
+        if copies.is_empty() { None } else { Some(TransferAction::Distrust(copies)) }
     }
 
-    /// Notes that the partitions of a [`Step::Distrust`] are distrusted.
+    /// Notes that the partitions of a [`TransferAction::Distrust`] are distrusted.
     pub fn on_distrusted(&mut self, copies: &[(PartitionId, Epoch)]) {
         for (&partition, receiving) in &mut self.receiving {
             if receiving.later_state == LaterSourcesState::Distrusting && copies.contains(&(partition, receiving.since))
@@ -113,7 +113,7 @@ impl Transfers {
     }
 
     /// Begins an exchange for the first partition that is waiting for one, if the limit allows it.
-    pub(super) fn next_copy(&mut self) -> Option<Step> {
+    pub(super) fn next_copy(&mut self) -> Option<TransferAction> {
         // Near and far copies share one budget, in which a near copy counts as several far ones.
         let weight = |partition| if self.has_far_source(partition) { 1 } else { FAR_COPYING_MAX / COPYING_MAX };
         let budget_used: usize = self.running().map(|(partition, _)| weight(*partition)).sum();
@@ -129,7 +129,7 @@ impl Transfers {
 
                 let is_last = receiving.sources_done + 1 == receiving.sources.len();
                 let exchange = Exchange::copy(partition, source, receiving.since, is_last);
-                return Some(Step::Run(Box::new(exchange)));
+                return Some(TransferAction::Run(Box::new(exchange)));
             }
         }
 
@@ -202,7 +202,7 @@ impl Transfers {
 
     /// The complete copies, for the voters. Report them until the topology has moved on. A partition that has lost rows
     /// since its copy is left out until it is refilled.
-    pub fn copied(&self, store: &Store) -> Vec<Copied> {
+    pub fn copied(&self, store: &Store) -> Vec<PartitionCopied> {
         let untrusted = store.recovery().untrusted();
         let partly_trusted = store.recovery().partly_trusted();
 
@@ -216,7 +216,7 @@ impl Transfers {
             };
 
             if receiving.is_complete(n_trusted) {
-                copied.push(Copied { receiver: self.this, partition, since: receiving.since });
+                copied.push(PartitionCopied { receiver: self.this, partition, since: receiving.since });
             }
         }
 

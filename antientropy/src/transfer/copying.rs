@@ -12,8 +12,8 @@
 //! Finally, the receiver syncs everything to disk. Only then is the copy from this source complete (A8).
 //!
 //! The server carries out the returned `Action`. `Move` sends a question and merges a page of rows at the same time,
-//! and `Event::Moved` reports both results. `Sync` puts the merged rows on disk. An `Obstacle` says why a step has
-//! failed. The `Pair` has this node's store and view, and the source as its `peer`. A source is *far* if its round trip
+//! and `Event::Moved` reports both results. `Sync` puts the merged rows on disk. An `TransferObstacle` says why a step has
+//! failed. The `ReplicaPair` has this node's store and view, and the source as its `peer`. A source is *far* if its round trip
 //! is long.
 
 use bytes::Bytes;
@@ -21,10 +21,10 @@ use rondo_ring::{Epoch, PartitionId};
 use rondo_storage::versions::Round;
 
 use super::exchange::{Action, Event, is_row_of};
-use super::pass::Pass;
-use super::progress::Obstacle;
-use crate::compare::{Pair, digests};
-use crate::question::{Answer, Group, Question, RowPage, packed};
+use super::pass::PartitionScan;
+use super::progress::TransferObstacle;
+use crate::compare::{ReplicaPair, digests};
+use crate::request::{AntiEntropyRequest, AntiEntropyResponse, DigestRequest, RowPage, packed};
 
 /// Copies the rows that differ. While one page is merged, the next one is on its way. After a failure, the same page is
 /// merged or requested again.
@@ -43,7 +43,7 @@ pub(super) struct Copying {
     /// Whether the next question is for the root, so that a far source need not send leaves that are all equal.
     compares_roots: bool,
     /// The rows that are still to be requested. `None` until the trees are compared.
-    pub(super) remaining: Option<Pass>,
+    pub(super) remaining: Option<PartitionScan>,
     /// The page that is being merged.
     rows: Vec<(Bytes, Bytes)>,
     /// Whether merging that page has failed. A full disk can refuse it for days, so the next page is not fetched with
@@ -82,7 +82,7 @@ impl Copying {
         }
     }
 
-    pub(super) fn step(&mut self, event: Event, pair: &Pair<'_>) -> Result<Action, Obstacle> {
+    pub(super) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
         match event {
             Event::Continue => Ok(self.next_action(pair)),
             Event::Moved { answer, merged: true } => {
@@ -96,14 +96,14 @@ impl Copying {
             // Any answer is dropped and requested again later, so that at most two pages are in memory.
             Event::Moved { merged: false, .. } => {
                 self.has_merge_failed = !self.rows.is_empty();
-                Err(Obstacle::Disk)
+                Err(TransferObstacle::Disk)
             }
             Event::Synced(true) => self.on_synced(pair),
-            Event::Synced(false) => Err(Obstacle::Disk),
+            Event::Synced(false) => Err(TransferObstacle::Disk),
         }
     }
 
-    fn on_synced(&mut self, pair: &Pair<'_>) -> Result<Action, Obstacle> {
+    fn on_synced(&mut self, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
         // The write of the promises reports no result. If any write has failed since, they are written and synced
         // again.
         if let Some(promises) = &self.queued_promises
@@ -122,11 +122,11 @@ impl Copying {
         Ok(Action::Finish)
     }
 
-    fn next_action(&mut self, pair: &Pair<'_>) -> Action {
-        let question = if self.has_merge_failed { None } else { self.next_question(pair) };
-        self.is_asking = question.is_some();
+    fn next_action(&mut self, pair: &ReplicaPair<'_>) -> Action {
+        let request = if self.has_merge_failed { None } else { self.next_question(pair) };
+        self.is_asking = request.is_some();
 
-        if question.is_none() && self.rows.is_empty() {
+        if request.is_none() && self.rows.is_empty() {
             assert!(
                 self.has_promises && self.has_stable_context,
                 "A8: a copy includes the promises and the stable context"
@@ -134,63 +134,74 @@ impl Copying {
             return Action::Sync;
         }
 
-        Action::Move { question, rows: self.rows.clone() }
+        Action::Move { request, rows: self.rows.clone() }
     }
 
     /// The next question for the source, or `None` if everything has been requested.
-    fn next_question(&self, pair: &Pair<'_>) -> Option<Question> {
+    fn next_question(&self, pair: &ReplicaPair<'_>) -> Option<AntiEntropyRequest> {
         let partition = self.partition;
         let since = self.since;
 
         // The promises must come first. A source that is being refilled answers this question with `Recovering`,
         // whereas it would answer the next one with an empty context.
         if !self.has_promises {
-            return Some(Question::Rounds { partition, since });
+            return Some(AntiEntropyRequest::Rounds { partition, since });
         }
         if !self.has_stable_context {
-            return Some(Question::StableContexts { partitions: vec![partition], replication: pair.replication });
+            return Some(AntiEntropyRequest::StableContexts {
+                partitions: vec![partition],
+                replication: pair.replication,
+            });
         }
 
         // This question names no topology, but the answer about the promises has shown that it is installed (A8).
         if self.compares_roots {
-            return Some(Question::Digests(vec![self.root()]));
+            return Some(AntiEntropyRequest::Digests(vec![self.root()]));
         }
 
-        let Some(remaining) = &self.remaining else { return Some(Question::Leaves { partition, since }) };
+        let Some(remaining) = &self.remaining else { return Some(AntiEntropyRequest::Leaves { partition, since }) };
         if remaining.is_over() {
             return None;
         }
 
         let (spans, after) = remaining.next_page();
-        Some(Question::Rows { spans, after, since })
+        Some(AntiEntropyRequest::Rows { spans, after, since })
     }
 
-    fn on_answer(&mut self, answer: Option<Answer>, pair: &Pair<'_>) -> Result<(), Obstacle> {
+    fn on_answer(
+        &mut self,
+        answer: Option<AntiEntropyResponse>,
+        pair: &ReplicaPair<'_>,
+    ) -> Result<(), TransferObstacle> {
         match answer {
-            None => Err(Obstacle::NoAnswer),
-            Some(Answer::NotInstalled) => Err(Obstacle::NotInstalled),
-            Some(Answer::Recovering) => {
+            None => Err(TransferObstacle::NoAnswer),
+            Some(AntiEntropyResponse::NotInstalled) => Err(TransferObstacle::NotInstalled),
+            Some(AntiEntropyResponse::Recovering) => {
                 // The source may have lacked rows in the earlier pages too, and its refill also brings it promises and
                 // a context. So the copy begins again.
                 self.remaining = None;
                 self.has_promises = false;
                 self.has_stable_context = false;
-                Err(Obstacle::Recovering)
+                Err(TransferObstacle::Recovering)
             }
-            Some(Answer::Rows(page)) => self.on_page(page, pair),
+            Some(AntiEntropyResponse::Rows(page)) => self.on_page(page, pair),
             Some(answer) if self.remaining.is_none() => self.on_answer_before_rows(answer, pair),
-            Some(_) => Err(Obstacle::NoAnswer),
+            Some(_) => Err(TransferObstacle::NoAnswer),
         }
     }
 
     /// Takes the answer to one of the steps 1 to 3.
-    fn on_answer_before_rows(&mut self, answer: Answer, pair: &Pair<'_>) -> Result<(), Obstacle> {
+    fn on_answer_before_rows(
+        &mut self,
+        answer: AntiEntropyResponse,
+        pair: &ReplicaPair<'_>,
+    ) -> Result<(), TransferObstacle> {
         match answer {
-            Answer::Rounds(rounds) if !self.has_promises => {
+            AntiEntropyResponse::Rounds(rounds) if !self.has_promises => {
                 self.queue_promises(rounds, pair)?;
                 self.has_promises = true;
             }
-            Answer::StableContexts(contexts) if !self.has_stable_context && contexts.len() == 1 => {
+            AntiEntropyResponse::StableContexts(contexts) if !self.has_stable_context && contexts.len() == 1 => {
                 // From now on, the store's ordinary merges refuse objects that have no write beyond this context.
                 pair.store.stability().expect_copy(self.partition, &contexts[0]);
                 self.has_stable_context = true;
@@ -199,19 +210,21 @@ impl Copying {
                     self.avoid_leaves(pair);
                 }
             }
-            Answer::Digests(roots) if self.compares_roots && roots.len() == 1 => {
+            AntiEntropyResponse::Digests(roots) if self.compares_roots && roots.len() == 1 => {
                 self.compares_roots = false;
 
                 // If the roots are equal, there is nothing to copy. Otherwise the leaves are requested next.
                 let our_root = digests(pair.store, &self.root()).map(|root| packed(&root));
                 if our_root.is_some() && our_root == roots[0] {
-                    self.remaining = Some(Pass::empty());
+                    self.remaining = Some(PartitionScan::empty());
                 }
             }
-            Answer::Digests(leaves) if self.has_promises && self.has_stable_context && leaves.len() == 1 => {
-                self.remaining = Some(Pass::new(pair.store, self.partition, leaves[0].as_ref()));
+            AntiEntropyResponse::Digests(leaves)
+                if self.has_promises && self.has_stable_context && leaves.len() == 1 =>
+            {
+                self.remaining = Some(PartitionScan::new(pair.store, self.partition, leaves[0].as_ref()));
             }
-            _ => return Err(Obstacle::NoAnswer),
+            _ => return Err(TransferObstacle::NoAnswer),
         }
 
         Ok(())
@@ -219,34 +232,34 @@ impl Copying {
 
     /// Tries to save a far source from sending its leaves. A node without rows simply asks for all of them. A node with
     /// rows has usually got them from an earlier source, so the roots are likely to be equal.
-    fn avoid_leaves(&mut self, pair: &Pair<'_>) {
+    fn avoid_leaves(&mut self, pair: &ReplicaPair<'_>) {
         let has_rows = pair.store.merkle().root(self.partition).is_some_and(|root| root != 0);
         self.compares_roots = has_rows;
 
         if !has_rows {
             // Without the source's leaves to compare, the pass covers the whole partition.
-            self.remaining = Some(Pass::new(pair.store, self.partition, None));
+            self.remaining = Some(PartitionScan::new(pair.store, self.partition, None));
         }
     }
 
     /// The request for the root of the partition's tree.
-    fn root(&self) -> Group {
-        Group { partition: self.partition, depth: 0, below: 0, nodes: vec![0] }
+    fn root(&self) -> DigestRequest {
+        DigestRequest { partition: self.partition, depth: 0, below: 0, nodes: vec![0] }
     }
 
-    fn queue_promises(&mut self, rounds: Vec<Round>, pair: &Pair<'_>) -> Result<(), Obstacle> {
+    fn queue_promises(&mut self, rounds: Vec<Round>, pair: &ReplicaPair<'_>) -> Result<(), TransferObstacle> {
         let generation = pair.store.generation();
-        pair.store.registers().take_over_promises(self.partition, &rounds).map_err(|_| Obstacle::Disk)?;
+        pair.store.registers().take_over_promises(self.partition, &rounds).map_err(|_| TransferObstacle::Disk)?;
 
         self.queued_promises = Some(QueuedPromises { rounds, generation });
         Ok(())
     }
 
     /// Takes a page of rows, which the next action merges.
-    fn on_page(&mut self, page: RowPage, pair: &Pair<'_>) -> Result<(), Obstacle> {
-        let Some(remaining) = &mut self.remaining else { return Err(Obstacle::NoAnswer) };
+    fn on_page(&mut self, page: RowPage, pair: &ReplicaPair<'_>) -> Result<(), TransferObstacle> {
+        let Some(remaining) = &mut self.remaining else { return Err(TransferObstacle::NoAnswer) };
         if !remaining.advance(&page) {
-            return Err(Obstacle::NoAnswer);
+            return Err(TransferObstacle::NoAnswer);
         }
 
         self.rows = page.rows;

@@ -8,22 +8,22 @@
 //! copy waits and retries, whereas leaving ends and is scheduled again later.
 //!
 //! A *source* is an old replica from which this node copies. A partition moves in *phases*, each of which begins with a
-//! new topology. The `Pair` has this node's store and view, and the other node as its `peer`.
+//! new topology. The `ReplicaPair` has this node's store and view, and the other node as its `peer`.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_backoff::Backoff;
-use rondo_ring::topology::Handover;
+use rondo_ring::topology::IncomingReplica;
 use rondo_ring::{Epoch, NodeId, PartitionId};
 use rondo_storage::Key;
 
 use super::copying::Copying;
-use super::leaving::Leaving;
-use super::pass::Pass;
-use super::progress::Obstacle;
-use crate::compare::Pair;
-use crate::question::{Answer, Question};
+use super::leaving::LeavingComparison;
+use super::pass::PartitionScan;
+use super::progress::TransferObstacle;
+use crate::compare::ReplicaPair;
+use crate::request::{AntiEntropyRequest, AntiEntropyResponse};
 
 /// How long a copy waits after its first failure, before it retries. Usually the source is just about to install the
 /// topology, which the receiver got a moment earlier.
@@ -39,7 +39,7 @@ pub enum Event {
     /// The result of [`Action::Move`].
     Moved {
         /// The answer to the question. `None` if there was no question or no answer.
-        answer: Option<Answer>,
+        answer: Option<AntiEntropyResponse>,
         /// Whether all rows are merged. True if there were none.
         merged: bool,
     },
@@ -53,7 +53,7 @@ pub enum Action {
     /// Ask the other node, and at the same time merge rows here. [`Event::Moved`] follows when both have ended.
     Move {
         /// The question. It waits for its turn if the throttle of either node demands a pause.
-        question: Option<Question>,
+        request: Option<AntiEntropyRequest>,
         /// Row keys and envelopes, to be merged with interval durability
         /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)). They are certain to be on disk only after
         /// `Sync`.
@@ -82,7 +82,7 @@ pub(super) enum ExchangeStatus {
 #[derive(Debug)]
 enum Purpose {
     Copy(Copying),
-    Leave(Leaving),
+    Leave(LeavingComparison),
 }
 
 /// The state machine of an exchange about one partition with one other node. It reads the store and never waits.
@@ -95,7 +95,7 @@ pub struct Exchange {
     purpose: Purpose,
     pub(super) status: ExchangeStatus,
     /// Why the last step has failed, if it has. It is shown to operators.
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) obstacle: Option<TransferObstacle>,
     /// The share that is done, from 0 to 1.
     pub(super) share: f64,
     backoff: Backoff,
@@ -110,7 +110,7 @@ impl Exchange {
 
     /// Sends a replica the rows that it lacks.
     pub(super) fn leave(partition: PartitionId, replica: NodeId, since: Epoch) -> Self {
-        Self::new(partition, replica, since, Purpose::Leave(Leaving::new(partition, since)))
+        Self::new(partition, replica, since, Purpose::Leave(LeavingComparison::new(partition, since)))
     }
 
     fn new(partition: PartitionId, peer: NodeId, since: Epoch, purpose: Purpose) -> Self {
@@ -138,7 +138,7 @@ impl Exchange {
 
     /// Takes an event and returns the next action. Reads from the disk. `pair` must have the current view, so that the
     /// exchange ends when the partition has moved on.
-    pub fn step(&mut self, event: Event, pair: &Pair<'_>) -> Action {
+    pub fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Action {
         // The end of a pause only begins a retry. The obstacle remains until the result of the retry is known.
         if event != Event::Continue {
             self.obstacle = None;
@@ -177,7 +177,7 @@ impl Exchange {
     }
 
     /// The rows that are still to be moved. `None` until the trees are compared.
-    fn remaining(&self) -> Option<&Pass> {
+    fn remaining(&self) -> Option<&PartitionScan> {
         match &self.purpose {
             Purpose::Copy(copying) => copying.remaining.as_ref(),
             Purpose::Leave(leaving) => leaving.remaining.as_ref(),
@@ -185,7 +185,7 @@ impl Exchange {
     }
 
     /// Whether the current topology still calls for this exchange.
-    fn is_still_needed(&self, pair: &Pair<'_>) -> bool {
+    fn is_still_needed(&self, pair: &ReplicaPair<'_>) -> bool {
         let this = pair.view.this();
         let placement = pair.view.placement_of(self.partition, pair.n_max);
 
@@ -198,8 +198,9 @@ impl Exchange {
         if placement.since != self.since {
             return false;
         }
-        // A `Handover` names a new replica and its sources. It is unrelated to the handover of a drained node.
-        let is_from_peer = |handover: Handover| handover.receiver == this && handover.sources.contains(&self.peer);
+        // A `IncomingReplica` names a new replica and its sources. It is unrelated to the handover of a drained node.
+        let is_from_peer =
+            |handover: IncomingReplica| handover.receiver == this && handover.sources.contains(&self.peer);
         pair.view.topology().handovers(self.partition).into_iter().any(is_from_peer)
     }
 
@@ -225,7 +226,7 @@ impl Exchange {
 }
 
 /// Whether this is the row of a valid key in the partition. Only such a row can be merged.
-pub(super) fn is_row_of(pair: &Pair<'_>, partition: PartitionId, row: &[u8]) -> bool {
+pub(super) fn is_row_of(pair: &ReplicaPair<'_>, partition: PartitionId, row: &[u8]) -> bool {
     let key = Key::from_row(Bytes::copy_from_slice(row));
     key.is_ok_and(|key| pair.view.partition_of(key.token()) == partition)
 }

@@ -6,18 +6,18 @@
 //! 2. It *offers* a page of the rows in those ranges as summaries, and the replica says which of them it lacks.
 //! 3. It sends those rows, and continues with the next page once the replica has stored them.
 //!
-//! Each `Action::Move` sends one question, and `Event::Moved` brings its answer. An `Obstacle` says why the attempt has
-//! failed. The `Pair` has this node's store and view, and the replica as its `peer`.
+//! Each `Action::Move` sends one question, and `Event::Moved` brings its answer. An `TransferObstacle` says why the attempt has
+//! failed. The `ReplicaPair` has this node's store and view, and the replica as its `peer`.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
 use rondo_storage::versions::Object;
 
 use super::exchange::{Action, Event, is_row_of};
-use super::pass::{self, Pass};
-use super::progress::Obstacle;
-use crate::compare::Pair;
-use crate::question::{Answer, Question, ValueRequest};
+use super::pass::{self, PartitionScan};
+use super::progress::TransferObstacle;
+use crate::compare::ReplicaPair;
+use crate::request::{AntiEntropyRequest, AntiEntropyResponse, ValueRequest};
 
 #[derive(Debug)]
 enum LeavingStage {
@@ -32,53 +32,55 @@ enum LeavingStage {
 /// Compares the rows here with those of a replica, and sends what the replica lacks. Any failure ends the comparison,
 /// and the next one finds what is left.
 #[derive(Debug)]
-pub(super) struct Leaving {
+pub(super) struct LeavingComparison {
     partition: PartitionId,
     /// The topology that the replica must have installed.
     since: Epoch,
     stage: LeavingStage,
     /// The rows that are still to be offered. `None` until the trees are compared.
-    pub(super) remaining: Option<Pass>,
+    pub(super) remaining: Option<PartitionScan>,
     /// The root of this node's tree when the comparison began.
     root: Option<u64>,
 }
 
-impl Leaving {
+impl LeavingComparison {
     pub(super) fn new(partition: PartitionId, since: Epoch) -> Self {
         Self { partition, since, stage: LeavingStage::Comparing, remaining: None, root: None }
     }
 
-    pub(super) fn step(&mut self, event: Event, pair: &Pair<'_>) -> Result<Action, Obstacle> {
+    pub(super) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
         let Event::Moved { answer, .. } = event else { return self.begin_comparison(pair) };
         let stage = std::mem::replace(&mut self.stage, LeavingStage::Comparing);
 
         match (stage, answer) {
-            (LeavingStage::Comparing, Some(Answer::Digests(leaves))) if leaves.len() == 1 => {
-                self.remaining = Some(Pass::new(pair.store, self.partition, leaves[0].as_ref()));
+            (LeavingStage::Comparing, Some(AntiEntropyResponse::Digests(leaves))) if leaves.len() == 1 => {
+                self.remaining = Some(PartitionScan::new(pair.store, self.partition, leaves[0].as_ref()));
                 self.offer_next_page(pair)
             }
-            (LeavingStage::Offering(rows), Some(Answer::Lacking(indexes))) => self.send(&rows, &indexes, pair),
-            (LeavingStage::Sending, Some(Answer::Merged)) => self.offer_next_page(pair),
-            (_, Some(Answer::NotInstalled)) => Err(Obstacle::NotInstalled),
-            _ => Err(Obstacle::NoAnswer),
+            (LeavingStage::Offering(rows), Some(AntiEntropyResponse::Lacking(indexes))) => {
+                self.send(&rows, &indexes, pair)
+            }
+            (LeavingStage::Sending, Some(AntiEntropyResponse::Merged)) => self.offer_next_page(pair),
+            (_, Some(AntiEntropyResponse::NotInstalled)) => Err(TransferObstacle::NotInstalled),
+            _ => Err(TransferObstacle::NoAnswer),
         }
     }
 
-    fn begin_comparison(&mut self, pair: &Pair<'_>) -> Result<Action, Obstacle> {
-        let root = pair.store.merkle().root(self.partition).ok_or(Obstacle::Disk)?;
+    fn begin_comparison(&mut self, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
+        let root = pair.store.merkle().root(self.partition).ok_or(TransferObstacle::Disk)?;
         self.root = Some(root);
 
-        let question = Question::Leaves { partition: self.partition, since: self.since };
-        Ok(self.ask(LeavingStage::Comparing, question))
+        let request = AntiEntropyRequest::Leaves { partition: self.partition, since: self.since };
+        Ok(self.ask(LeavingStage::Comparing, request))
     }
 
-    fn ask(&mut self, stage: LeavingStage, question: Question) -> Action {
+    fn ask(&mut self, stage: LeavingStage, request: AntiEntropyRequest) -> Action {
         self.stage = stage;
-        Action::Move { question: Some(question), rows: Vec::new() }
+        Action::Move { request: Some(request), rows: Vec::new() }
     }
 
     /// Offers the next page that has any rows, or finishes after the last one.
-    fn offer_next_page(&mut self, pair: &Pair<'_>) -> Result<Action, Obstacle> {
+    fn offer_next_page(&mut self, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
         while let Some(remaining) = &mut self.remaining
             && !remaining.is_over()
         {
@@ -87,17 +89,17 @@ impl Leaving {
             let read = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
 
             // Damaged rows are skipped. They are of no use to the replica, and nothing repairs them here.
-            let Ok((page, _damaged_rows)) = read else { return Err(Obstacle::Disk) };
+            let Ok((page, _damaged_rows)) = read else { return Err(TransferObstacle::Disk) };
             if !remaining.advance(&page) {
-                return Err(Obstacle::Disk);
+                return Err(TransferObstacle::Disk);
             }
             if page.rows.is_empty() {
                 continue;
             }
 
             let summaries: Option<Vec<_>> = page.rows.iter().map(summarise).collect();
-            let question = Question::Offer(summaries.ok_or(Obstacle::Disk)?);
-            return Ok(self.ask(LeavingStage::Offering(page.rows), question));
+            let request = AntiEntropyRequest::Offer(summaries.ok_or(TransferObstacle::Disk)?);
+            return Ok(self.ask(LeavingStage::Offering(page.rows), request));
         }
 
         // Rows that have arrived here since the comparison began may not have been offered, so it begins again.
@@ -110,10 +112,15 @@ impl Leaving {
     }
 
     /// Sends the offered rows that the replica lacks. `indexes` are their positions in `offered`.
-    fn send(&mut self, offered: &[(Bytes, Bytes)], indexes: &[u32], pair: &Pair<'_>) -> Result<Action, Obstacle> {
+    fn send(
+        &mut self,
+        offered: &[(Bytes, Bytes)],
+        indexes: &[u32],
+        pair: &ReplicaPair<'_>,
+    ) -> Result<Action, TransferObstacle> {
         let mut lacking = Vec::new();
         for &index in indexes {
-            let row = offered.get(index as usize).ok_or(Obstacle::NoAnswer)?;
+            let row = offered.get(index as usize).ok_or(TransferObstacle::NoAnswer)?;
             lacking.push(row.clone());
         }
 
@@ -121,7 +128,7 @@ impl Leaving {
             return self.offer_next_page(pair);
         }
 
-        Ok(self.ask(LeavingStage::Sending, Question::Keep(lacking)))
+        Ok(self.ask(LeavingStage::Sending, AntiEntropyRequest::Keep(lacking)))
     }
 }
 

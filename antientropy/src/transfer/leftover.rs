@@ -15,7 +15,7 @@ use rondo_ring::topology::{Placement, Role};
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 
 use super::exchange::{Exchange, ExchangeStatus};
-use super::progress::{Obstacle, PartitionProgress};
+use super::progress::{PartitionProgress, TransferObstacle};
 
 /// The pause after an exchange in which the replica could not take the rows.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub(super) struct Leftover {
     served: Vec<NodeId>,
     /// The share of the current exchange that is done, from 0 to 1.
     share: f64,
-    obstacle: Option<Obstacle>,
+    obstacle: Option<TransferObstacle>,
 }
 
 impl Leftover {

@@ -1,6 +1,6 @@
 //! Goes through the rows of a partition page by page, leaving out the Merkle leaves that are equal on both nodes.
 //!
-//! Each leaf covers a range of tokens, and a [`Span`] is a run of adjacent leaves. A [`Pass`] is a cursor over the
+//! Each leaf covers a range of tokens, and a [`LeafSpan`] is a run of adjacent leaves. A [`PartitionScan`] is a cursor over the
 //! spans that differ, and [`read`] reads one page at that cursor. A node that copies a partition keeps the cursor while
 //! its source reads the pages. A node that leaves a partition does both itself.
 
@@ -11,22 +11,22 @@ use rondo_ring::{PartitionId, Token};
 use rondo_storage::store::{Store, StoreError};
 
 use crate::listing::token_of;
-use crate::question::{ROWS_MAX, RowPage, SPANS_MAX, Span, VALUES_BYTES_MAX, unpacked};
+use crate::request::{LeafSpan, ROWS_MAX, RowPage, SPANS_MAX, VALUES_BYTES_MAX, unpacked};
 
 /// Maximum number of scans for one page. The page ends after them, even if it has no rows that are wanted.
 const SCANS_MAX: usize = 64;
 
 /// The part of a partition that is still to be read.
 #[derive(Clone, Debug)]
-pub(super) struct Pass {
-    spans: VecDeque<Span>,
+pub(super) struct PartitionScan {
+    spans: VecDeque<LeafSpan>,
     /// The last row that is done in the first span.
     after: Option<Bytes>,
     /// The number of leaves in the spans at the beginning.
     leaves: u64,
 }
 
-impl Pass {
+impl PartitionScan {
     /// Begins a pass through the leaves that differ from those of the other node, or through all leaves if one of the
     /// two trees cannot be compared. `theirs` has the other node's leaf digests, 8 bytes each.
     pub(super) fn new(store: &Store, partition: PartitionId, theirs: Option<&Bytes>) -> Self {
@@ -34,7 +34,7 @@ impl Pass {
             (Some(ours), Some(theirs)) if theirs.len() == size_of_val(&ours[..]) => differing(partition, &ours, theirs),
             _ => {
                 let leaves = store.merkle().leaf_count().unwrap_or(1);
-                VecDeque::from([Span { partition, first: 0, last: leaves as u32 - 1 }])
+                VecDeque::from([LeafSpan { partition, first: 0, last: leaves as u32 - 1 }])
             }
         };
 
@@ -51,7 +51,7 @@ impl Pass {
     }
 
     /// The spans that the next page is taken from, and the row after which it begins.
-    pub(super) fn next_page(&self) -> (Vec<Span>, Option<Bytes>) {
+    pub(super) fn next_page(&self) -> (Vec<LeafSpan>, Option<Bytes>) {
         (self.spans.iter().take(SPANS_MAX).copied().collect(), self.after.clone())
     }
 
@@ -82,18 +82,18 @@ impl Pass {
     }
 }
 
-fn leaf_count(span: &Span) -> u64 {
+fn leaf_count(span: &LeafSpan) -> u64 {
     u64::from(span.last - span.first) + 1
 }
 
 /// The share of the span's tokens up to this one.
-fn share_of(store: &Store, span: &Span, token: Token) -> f64 {
+fn share_of(store: &Store, span: &LeafSpan, token: Token) -> f64 {
     let Some((first, last)) = tokens_of(store, span) else { return 0.0 };
     token.0.saturating_sub(first.0) as f64 / (last.0 - first.0) as f64
 }
 
 /// The first and the last token of a span. `None` if the span is not valid.
-fn tokens_of(store: &Store, span: &Span) -> Option<(Token, Token)> {
+fn tokens_of(store: &Store, span: &LeafSpan) -> Option<(Token, Token)> {
     let (first, _) = store.merkle().leaf_tokens(span.partition, span.first as usize)?;
     let (_, last) = store.merkle().leaf_tokens(span.partition, span.last as usize)?;
     if first <= last { Some((first, last)) } else { None }
@@ -119,7 +119,7 @@ impl LeafDigests {
 
 /// Joins the leaves that differ into spans. Leaves that are empty on both nodes cost nothing to read, so they join the
 /// spans beside them. A copy to an empty node is therefore one span.
-fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Span> {
+fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<LeafSpan> {
     let mut leaves = Vec::with_capacity(ours.len());
     for (index, (&ours, theirs)) in (0..).zip(ours.iter().zip(unpacked(theirs))) {
         leaves.push(LeafDigests { index, ours, theirs });
@@ -128,7 +128,7 @@ fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Sp
     leaves
         .chunk_by(|a, b| a.has_equal_rows() == b.has_equal_rows())
         .filter(|run| run.iter().any(LeafDigests::differ))
-        .map(|run| Span { partition, first: run[0].index, last: run[run.len() - 1].index })
+        .map(|run| LeafSpan { partition, first: run[0].index, last: run[run.len() - 1].index })
         .collect()
 }
 
@@ -136,7 +136,7 @@ fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Sp
 /// as large as `pages` ordinary ones. Also returns the number of rows that were left out because they are damaged.
 pub(crate) fn read(
     store: &Store,
-    spans: &[Span],
+    spans: &[LeafSpan],
     after: Option<Bytes>,
     pages: usize,
     is_wanted: impl Fn(&[u8]) -> bool,
@@ -190,7 +190,7 @@ fn finish_span(page: &mut RowPage) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::question::packed;
+    use crate::request::packed;
 
     #[test]
     fn only_leaves_that_differ_are_passed_and_empty_ones_join_them() {

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondo_ring::topology::ForeignBuckets;
 use rondo_ring::{Epoch, PartitionId, ReplicationFactor, Topology};
 
-use super::{Step, Transfers, partitions};
+use super::{TransferAction, Transfers, partitions};
 
 /// What this node has to do before it may install the next topology.
 #[derive(Debug, Default)]
@@ -116,14 +116,14 @@ impl Transfers {
     }
 
     /// Begins the next removal that the next topology is waiting for.
-    pub(super) fn next_preparation(&mut self) -> Option<Step> {
+    pub(super) fn next_preparation(&mut self) -> Option<TransferAction> {
         let (&partition, scope) =
             self.preparation.to_remove.iter().find(|(partition, _)| !self.removing.contains(partition))?;
         self.removing.insert(partition);
 
         match scope {
-            RemovalScope::WholePartition => Some(Step::Remove(partition)),
-            RemovalScope::Buckets(buckets) => Some(Step::Shed(partition, buckets.clone())),
+            RemovalScope::WholePartition => Some(TransferAction::Remove(partition)),
+            RemovalScope::Buckets(buckets) => Some(TransferAction::Shed(partition, buckets.clone())),
         }
     }
 }

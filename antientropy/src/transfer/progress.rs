@@ -14,7 +14,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a partition makes no progress at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Obstacle {
+pub enum TransferObstacle {
     /// The other node does not answer, or cannot.
     NoAnswer,
     /// The other node has not installed the topology in which the partition's present phase began.
@@ -37,7 +37,7 @@ pub struct PartitionProgress {
     /// The share that is done, from 0 to 1.
     pub share: f64,
     /// Why the partition makes no progress. `None` if it does.
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<TransferObstacle>,
 }
 
 impl PartitionProgress {
@@ -68,7 +68,7 @@ pub struct Progress {
 
 /// What has arrived since this node last had nothing to copy.
 #[derive(Debug, Default)]
-pub(super) struct Arrived {
+pub(super) struct ReceivedTotals {
     pub(super) bytes: u64,
     /// How many partitions were copied. One that was copied in part counts as its share.
     pub(super) partitions: f64,
@@ -83,7 +83,7 @@ struct RateSample {
     bytes: u64,
 }
 
-impl Arrived {
+impl ReceivedTotals {
     pub(super) fn add(&mut self, bytes: u64, now: Duration) {
         let first_sample = RateSample { at: now, bytes: self.bytes };
         let [_, newer] = *self.samples.get_or_insert([first_sample; 2]);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_rest_is_estimated_from_what_has_arrived() {
-        let mut arrived = Arrived { partitions: 1.0, ..Arrived::default() };
+        let mut arrived = ReceivedTotals { partitions: 1.0, ..ReceivedTotals::default() };
         let mut progress = Progress { receiving: vec![copying(0.5), copying(0.5)], waiting: 2, ..Progress::default() };
         arrived.estimate(&mut progress, S);
         assert_eq!((progress.bytes_expected, progress.time_left), (Some(0), None), "nothing has arrived yet");
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_rate_forgets_what_was_long_ago() {
-        let mut arrived = Arrived::default();
+        let mut arrived = ReceivedTotals::default();
         (0..30).for_each(|second| arrived.add(1_000, second * S));
         (30..60).for_each(|second| arrived.add(10, second * S));
         assert!((9.0..11.0).contains(&arrived.rate(60 * S)), "{}", arrived.rate(60 * S));

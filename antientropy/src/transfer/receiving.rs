@@ -13,7 +13,7 @@ use rondo_ring::topology::LaterSources;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 
 use super::exchange::ExchangeStatus;
-use super::progress::{Obstacle, PartitionProgress};
+use super::progress::{PartitionProgress, TransferObstacle};
 
 /// The "greatest trusted N" of a partition whose reads count for all buckets.
 pub(super) const FULLY_TRUSTED: u8 = u8::MAX;
@@ -36,7 +36,7 @@ pub(super) struct Receiving {
     /// The part of `bytes` that is not merged yet.
     pub(super) unmerged_bytes: u64,
     /// Why the current exchange makes no progress. `None` if it does.
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) obstacle: Option<TransferObstacle>,
     /// The later sources, if the copy can do without them. They are at the end of `sources`.
     later: Option<LaterSources>,
     pub(super) later_state: LaterSourcesState,
@@ -87,7 +87,8 @@ impl Receiving {
             return;
         }
 
-        let is_unreachable = view.liveness(source) == Liveness::Down || self.obstacle == Some(Obstacle::NoAnswer);
+        let is_unreachable =
+            view.liveness(source) == Liveness::Down || self.obstacle == Some(TransferObstacle::NoAnswer);
         if is_unreachable {
             self.sources_done = self.sources.len();
             self.exchange = None;

@@ -17,7 +17,7 @@ use rondo_storage::store::Store;
 
 use super::exchange::Exchange;
 use super::leftover::{Leftover, LeftoverStage};
-use super::{Step, Transfers, partitions};
+use super::{TransferAction, Transfers, partitions};
 
 /// Maximum number of partitions that a node leaves at a time.
 const LEAVING_MAX: usize = 2;
@@ -73,12 +73,12 @@ impl Transfers {
 
     /// Removes a partition whose rows the replicas have, or else begins the next exchange that offers rows to a
     /// replica.
-    pub(super) fn next_leaving(&mut self, now: Duration) -> Option<Step> {
+    pub(super) fn next_leaving(&mut self, now: Duration) -> Option<TransferAction> {
         let compared = self.leaving.iter().find(|(_, leftover)| leftover.stage == LeftoverStage::Compared);
         if let Some((&partition, _)) = compared {
             self.leaving.remove(&partition);
             self.removing.insert(partition);
-            return Some(Step::Remove(partition));
+            return Some(TransferAction::Remove(partition));
         }
 
         // `serves_first` is the latest result of `should_postpone_leaving`.
@@ -100,7 +100,7 @@ impl Transfers {
                 leftover.stage = LeftoverStage::Comparing;
 
                 let exchange = Exchange::leave(partition, replica, leftover.since);
-                return Some(Step::Run(Box::new(exchange)));
+                return Some(TransferAction::Run(Box::new(exchange)));
             }
         }
 
@@ -109,14 +109,14 @@ impl Transfers {
 
     /// Sheds one partition at a time. Nothing is shed while another topology is waiting to be installed, because this
     /// node may own more buckets in that topology.
-    pub(super) fn next_shedding(&mut self, now: Duration) -> Option<Step> {
+    pub(super) fn next_shedding(&mut self, now: Duration) -> Option<TransferAction> {
         if !self.removing.is_empty() || self.preparation.epoch.is_some() {
             return None;
         }
 
         let (partition, buckets) = self.shedding.next(now)?;
         self.removing.insert(partition);
-        Some(Step::Shed(partition, buckets))
+        Some(TransferAction::Shed(partition, buckets))
     }
 
     /// The resize for which this node has shed all the rows that it no longer owns. It is reported to the voters. A

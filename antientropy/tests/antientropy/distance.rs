@@ -1,7 +1,7 @@
 //! Partitions that are copied from far sources.
 
-use rondo_antientropy::Question;
-use rondo_antientropy::transfer::Step;
+use rondo_antientropy::AntiEntropyRequest;
+use rondo_antientropy::transfer::TransferAction;
 use rondo_ring::topology::Change;
 
 use crate::moves::{Cluster, Fault, id, index};
@@ -23,7 +23,7 @@ fn a_near_source_comes_before_a_far_one() {
     cluster.install(3);
     cluster.update(3);
     let mut choices = 0;
-    while let Some(Step::Run(exchange)) = cluster.movers[3].transfers.next(Default::default()) {
+    while let Some(TransferAction::Run(exchange)) = cluster.movers[3].transfers.next(Default::default()) {
         let handovers = cluster.topology.handovers(exchange.subject().0);
         if handovers.iter().any(|it| it.receiver == id(3) && it.sources.len() > 1) {
             assert_eq!(index(exchange.peer()), 1);
@@ -45,7 +45,7 @@ fn a_far_source_sends_its_leaves_only_if_it_differs() {
     let differing = cluster.topology.current().partition_of(rare.token());
     lose(&mut cluster);
     cluster.settle(|_, question| {
-        assert!(!matches!(question, Question::Leaves { partition, .. } if *partition != differing));
+        assert!(!matches!(question, AntiEntropyRequest::Leaves { partition, .. } if *partition != differing));
         Fault::None
     });
     let receiver = (0..4).find(|node| !before.contains(node)).unwrap();

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use rondo_antientropy::round::{Action, Event};
-use rondo_antientropy::stability::standing;
-use rondo_antientropy::{Answer, PairState, Question, Round};
+use rondo_antientropy::stability::member_report;
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, PairState, RepairRound};
 use rondo_ring::topology::Change;
 use rondo_ring::{NodeId, PartitionId};
 use rondo_storage::Key;
@@ -52,7 +52,7 @@ fn is_copied(cluster: &Cluster, partition: PartitionId) -> bool {
 }
 
 /// Gives the copy many more steps than it needs.
-fn check_copy_waits(cluster: &mut Cluster, partition: PartitionId, fault: impl Fn(&Question) -> Fault) {
+fn check_copy_waits(cluster: &mut Cluster, partition: PartitionId, fault: impl Fn(&AntiEntropyRequest) -> Fault) {
     (0..100).for_each(|_| _ = cluster.work_once(NEW, &mut |_, question| fault(question)));
     assert!(!is_copied(cluster, partition));
 }
@@ -69,11 +69,11 @@ fn check_copy_ends_whole(cluster: &mut Cluster, partition: PartitionId, source: 
 
 #[test]
 fn a_copy_repeats_each_question_that_its_source_refuses() {
-    let kinds: [fn(&Question) -> bool; 4] = [
-        |question| matches!(question, Question::Rounds { .. }),
-        |question| matches!(question, Question::StableContexts { .. }),
-        |question| matches!(question, Question::Leaves { .. }),
-        |question| matches!(question, Question::Rows { .. }),
+    let kinds: [fn(&AntiEntropyRequest) -> bool; 4] = [
+        |question| matches!(question, AntiEntropyRequest::Rounds { .. }),
+        |question| matches!(question, AntiEntropyRequest::StableContexts { .. }),
+        |question| matches!(question, AntiEntropyRequest::Leaves { .. }),
+        |question| matches!(question, AntiEntropyRequest::Rows { .. }),
     ];
     for is_refused in kinds {
         let (mut cluster, partition, source) = joining();
@@ -144,14 +144,18 @@ fn differing(value: Option<Bytes>) -> (World, Key, PartitionId) {
     (world, key, partition)
 }
 
-fn complete_round(world: &World, partition: PartitionId) -> Round {
-    Round::complete(&world.pair(0, 1), PairState::default(), vec![partition])
+fn complete_round(world: &World, partition: PartitionId) -> RepairRound {
+    RepairRound::complete(&world.pair(0, 1), PairState::default(), vec![partition])
 }
 
 #[test]
 fn a_complete_round_fails_without_the_stable_contexts() {
     let (world, _, partition) = differing(None);
-    for answer in [Answer::Refused, Answer::NotInstalled, Answer::StableContexts(Vec::new())] {
+    for answer in [
+        AntiEntropyResponse::Refused,
+        AntiEntropyResponse::NotInstalled,
+        AntiEntropyResponse::StableContexts(Vec::new()),
+    ] {
         let (mut round, pair) = (complete_round(&world, partition), world.pair(0, 1));
         round.step(Event::Begin, &pair);
         let action = round.step(Event::Answered(answer), &pair);
@@ -164,9 +168,9 @@ fn digests_that_are_missing_do_not_count_as_equal() {
     let (world, _, partition) = differing(None);
     let (mut round, pair) = (complete_round(&world, partition), world.pair(0, 1));
     round.step(Event::Begin, &pair);
-    round.step(Event::Answered(Answer::StableContexts(vec![StableContext::default()])), &pair);
-    let action = round.step(Event::Answered(Answer::Digests(vec![Some(Bytes::new())])), &pair);
-    assert!(matches!(action, Action::Ask(Question::Versions { .. })), "{action:?}");
+    round.step(Event::Answered(AntiEntropyResponse::StableContexts(vec![StableContext::default()])), &pair);
+    let action = round.step(Event::Answered(AntiEntropyResponse::Digests(vec![Some(Bytes::new())])), &pair);
+    assert!(matches!(action, Action::Ask(AntiEntropyRequest::Versions { .. })), "{action:?}");
 }
 
 #[test]
@@ -182,7 +186,7 @@ fn a_row_that_one_replica_cannot_decode_is_not_taken_for_deleted() {
 fn a_complete_round_fails_if_it_cannot_read_a_row_that_may_be_deleted() {
     let (mut world, _, partition) = differing(None);
     let outcome = world.run(complete_round(&world, partition), 0, 1, &mut |world, question| {
-        if matches!(question, Question::Versions { .. }) {
+        if matches!(question, AntiEntropyRequest::Versions { .. }) {
             world.nodes[0].engine.refuse_reads();
         }
         true
@@ -199,7 +203,7 @@ fn hints_that_could_not_be_counted_delay_reaping() {
     world.restart(0);
     let Node { engine, store, view } = &world.nodes[0];
     engine.answer_reads();
-    let hinted = || standing(&world.pair(0, 1), &all, store.stability().counters_used(), 0, &[]).hinted;
+    let hinted = || member_report(&world.pair(0, 1), &all, store.stability().counters_used(), 0, &[]).hinted;
     assert_eq!(hinted(), all);
     store.tick();
     assert_eq!(hinted(), [view.partition_of(key(1).token())]);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rondo_ring::Random;
 use rondo_storage::Key;
 use rondo_storage::engine::MemoryEngine;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 
 /// The replicas of a key, by the N of its bucket.
 fn replicas(world: &World, key: &Key) -> Vec<usize> {
@@ -101,7 +101,9 @@ fn writes_go_on_meanwhile() {
     });
     for (row, envelope) in lost {
         let key = Key::from_row(row).unwrap();
-        let Stored::Found(here) = world.nodes[2].store.stored(&key) else { panic!("{key:?} does not count as a vote") };
+        let StoredKey::Found(here) = world.nodes[2].store.stored(&key) else {
+            panic!("{key:?} does not count as a vote")
+        };
         let decode = |envelope| rondo_storage::versions::Object::decode(envelope).unwrap();
         assert!(decode(&here).context.covers(&decode(&envelope).context), "{key:?}");
     }

@@ -3,11 +3,11 @@
 use crate::world::{World, key};
 use bytes::Bytes;
 use rondo_antientropy::answer::{Reply, reply};
-use rondo_antientropy::{Answer, Group, PairState, Question, Round, Span};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, DigestRequest, LeafSpan, PairState, RepairRound};
 use rondo_ring::{Epoch, PartitionId, Random};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Keyspace};
-use rondo_storage::store::{IoMode, PartitionSyncStatus, Stored};
+use rondo_storage::store::{IoMode, PartitionSyncStatus, StoredKey};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -72,7 +72,7 @@ fn a_write_under_way_is_no_reason_for_a_repair() {
     let mut arrived = false;
     let outcome = world.spoiled_round(0, 1, PairState::default(), |world, question| {
         // The write arrives after the first check and before the second.
-        if let (Question::Digests(groups), false) = (question, arrived)
+        if let (AntiEntropyRequest::Digests(groups), false) = (question, arrived)
             && groups.iter().any(|group| group.below == 0)
         {
             arrived = true;
@@ -164,7 +164,7 @@ fn a_damaged_row_is_replaced_by_what_the_other_has() {
     let mut world = filled(8, 100);
     world.put(&[0, 2], &key(5), Some(b"newer"));
     world.nodes[1].engine.damage_row(Keyspace::Objects, key(5).row());
-    assert!(matches!(world.nodes[1].store.stored(&key(5)), Stored::Unknown(None)));
+    assert!(matches!(world.nodes[1].store.stored(&key(5)), StoredKey::Unknown(None)));
     let outcome = world.round(0, 1, PairState::default());
     assert!(outcome.succeeded && outcome.keys_differing >= 1, "{outcome:?}");
     let rows = [0, 1].map(|at| world.nodes[at].store.row(key(5).row()).unwrap());
@@ -181,25 +181,28 @@ fn nonsense_is_refused() {
     };
     let group = |partition, depth, below, nodes: &[u32]| {
         let partition = PartitionId(partition);
-        Question::Digests(vec![Group { partition, depth, below, nodes: nodes.to_vec() }])
+        AntiEntropyRequest::Digests(vec![DigestRequest { partition, depth, below, nodes: nodes.to_vec() }])
     };
-    let span = |partition, first, last| Span { partition: PartitionId(partition), first, last };
-    let versions = |spans| Question::Versions { spans, after: None, upto: None };
-    assert_eq!(ask(Question::Values(vec![])), Answer::Refused);
-    assert_eq!(ask(group(0, 0, 63, &[0])), Answer::Refused, "more digests than an answer can hold");
-    assert_eq!(ask(group(0, 0, 200, &[0])), Answer::Refused);
+    let span = |partition, first, last| LeafSpan { partition: PartitionId(partition), first, last };
+    let versions = |spans| AntiEntropyRequest::Versions { spans, after: None, upto: None };
+    assert_eq!(ask(AntiEntropyRequest::Values(vec![])), AntiEntropyResponse::Refused);
+    assert_eq!(ask(group(0, 0, 63, &[0])), AntiEntropyResponse::Refused, "more digests than an answer can hold");
+    assert_eq!(ask(group(0, 0, 200, &[0])), AntiEntropyResponse::Refused);
     // There is no partition 9.
     for impossible in [group(9, 0, 6, &[0]), group(0, 16, 6, &[0]), group(0, 6, 6, &[64]), group(0, 255, 0, &[0])] {
-        assert_eq!(ask(impossible), Answer::Digests(vec![None]));
+        assert_eq!(ask(impossible), AntiEntropyResponse::Digests(vec![None]));
     }
-    assert_eq!(ask(versions(vec![span(9, 0, 0)])), Answer::Refused);
+    assert_eq!(ask(versions(vec![span(9, 0, 0)])), AntiEntropyResponse::Refused);
     let (nowhere, since) = (PartitionId(9), Epoch(0));
-    assert_eq!(ask(Question::Rounds { partition: nowhere, since }), Answer::Refused);
-    assert_eq!(ask(Question::StableContexts { partitions: vec![nowhere], replication: 1 }), Answer::Refused);
-    let empty = Answer::Versions { rows: vec![], upto: None, sync_status: PartitionSyncStatus::Complete };
+    assert_eq!(ask(AntiEntropyRequest::Rounds { partition: nowhere, since }), AntiEntropyResponse::Refused);
+    assert_eq!(
+        ask(AntiEntropyRequest::StableContexts { partitions: vec![nowhere], replication: 1 }),
+        AntiEntropyResponse::Refused
+    );
+    let empty = AntiEntropyResponse::Versions { rows: vec![], upto: None, sync_status: PartitionSyncStatus::Complete };
     assert_eq!(ask(versions(vec![span(0, u32::MAX, u32::MAX)])), empty, "the leaf does not exist");
     let (own, other) = ((Bytes::from_static(b"no row"), Bytes::new()), key(1).row().clone());
-    let taken = reply(&pair, Question::Merge(vec![own, (other.clone(), Bytes::new())]));
+    let taken = reply(&pair, AntiEntropyRequest::Merge(vec![own, (other.clone(), Bytes::new())]));
     assert_eq!(taken, Reply::Merge(vec![(other, Bytes::new())]), "a row without a valid key is left out");
 }
 
@@ -261,7 +264,7 @@ fn a_push_gives_the_other_node_everything_and_writes_nothing_here() {
     }
     let before = world.rows(0);
 
-    let push = Round::push(&world.pair(0, 1), (0..4).map(PartitionId).collect());
+    let push = RepairRound::push(&world.pair(0, 1), (0..4).map(PartitionId).collect());
     assert!(world.run(push, 0, 1, &mut |_, _| true).succeeded);
 
     assert_eq!(world.values, 30, "A5: a full disk could not take the others");

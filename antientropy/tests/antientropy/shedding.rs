@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rondo_antientropy::Transfers;
-use rondo_antientropy::transfer::Step;
-use rondo_ring::topology::Facts;
+use rondo_antientropy::transfer::TransferAction;
+use rondo_ring::topology::TopologyFacts;
 use rondo_ring::{Epoch, Liveness, PartitionCount, PartitionId, Replication, ReplicationFactor, Topology, View};
 
 use crate::moves::{Cluster, id, member};
@@ -17,11 +17,13 @@ fn a_replica_sheds_a_bucket_before_it_receives_it() {
         Topology::bootstrap((0..3).map(member).collect(), PartitionCount::new(8).unwrap(), three).unwrap();
     let factors = [("b".into(), Replication { before: one, after: three })].into();
     let installed = (0..3).map(|at| (id(at), bootstrapped.epoch())).collect();
-    let filling = bootstrapped.advance(&Facts { factors, installed, ..Facts::default() }).unwrap();
+    let filling = bootstrapped.advance(&TopologyFacts { factors, installed, ..TopologyFacts::default() }).unwrap();
 
     let (mut transfers, mut shed) = (Transfers::new(id(0), Epoch(1)), Vec::new());
     while !transfers.may_install(&filling, three) {
-        let Some(Step::Shed(partition, buckets)) = transfers.next(Duration::ZERO) else { panic!("nothing is shed") };
+        let Some(TransferAction::Shed(partition, buckets)) = transfers.next(Duration::ZERO) else {
+            panic!("nothing is shed")
+        };
         assert!(buckets.contains("b", one) && !buckets.contains("other", three));
         transfers.on_removed(partition);
         shed.push(partition);
@@ -40,7 +42,7 @@ fn after_a_start_a_replica_sheds_narrow_buckets_once_and_reports_no_move() {
     assert!(transfers.may_install(&topology, one));
     for now in (0..60).map(Duration::from_secs) {
         transfers.update(store, &view, three);
-        while let Some(Step::Shed(partition, buckets)) = transfers.next(now) {
+        while let Some(TransferAction::Shed(partition, buckets)) = transfers.next(now) {
             assert!(now >= Duration::from_secs(10) && buckets.contains("b", one) && !buckets.contains("other", three));
             assert!(transfers.progress(now).leaving.is_empty());
             transfers.on_removed(partition);

@@ -12,8 +12,8 @@ use crate::moves::{Cluster, Fault, id, index, member, partitions};
 use crate::world::key;
 use bytes::Bytes;
 use rondo_antientropy::answer::{Reply, reply_installed};
-use rondo_antientropy::transfer::{Obstacle, Step};
-use rondo_antientropy::{Answer, PairState, Question, Span};
+use rondo_antientropy::transfer::{TransferAction, TransferObstacle};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, LeafSpan, PairState};
 use rondo_ring::topology::Change;
 use rondo_ring::{Epoch, PartitionId, Phase, Random, ReplicationFactor};
 use rondo_storage::Key;
@@ -41,7 +41,7 @@ fn filled_with(partitions: u16, keys: u64, value: &[u8]) -> Cluster {
     cluster
 }
 
-pub(crate) fn all_well(_: &mut Cluster, _: &Question) -> Fault {
+pub(crate) fn all_well(_: &mut Cluster, _: &AntiEntropyRequest) -> Fault {
     Fault::None
 }
 
@@ -133,7 +133,7 @@ fn writes_go_on_meanwhile() {
         let (mut random, mut acknowledged, mut number) = (Random::new(seed), Vec::new(), 10_000);
         let mut cluster = filled(8, 1_000);
         cluster.decide(&[Change::Join(member(NEW))]);
-        let mut write = |cluster: &mut Cluster, _: &Question| {
+        let mut write = |cluster: &mut Cluster, _: &AntiEntropyRequest| {
             // At most one node misses the writes.
             let missed = Some(random.index(10));
             for _ in 0..5 {
@@ -170,7 +170,7 @@ fn a_failed_page_repeats_a_page() {
     cluster.decide(&[Change::Join(member(NEW))]);
     let mut random = Random::new(5);
     cluster.settle(|_, question| match question {
-        Question::Rows { .. } => {
+        AntiEntropyRequest::Rows { .. } => {
             [Fault::None, Fault::None, Fault::QuestionLost, Fault::AnswerLost, Fault::MergeFailed][random.index(5)]
         }
         _ => Fault::None,
@@ -216,13 +216,20 @@ fn operators_see_how_far_it_is() {
 fn strangers_get_nothing() {
     let cluster = filled(8, 100);
     let since = cluster.topology.epoch();
-    let is_refused =
-        |question| reply_installed(&cluster.world.pair(0, NEW), since, question) == Reply::Answer(Answer::Refused);
-    assert!(is_refused(Question::Leaves { partition: PartitionId(8), since }), "there is no such partition");
-    let span = Span { partition: PartitionId(0), first: 0, last: 9 };
-    assert!(is_refused(Question::Rows { spans: vec![span], after: None, since }), "the other node is no receiver");
+    let is_refused = |question| {
+        reply_installed(&cluster.world.pair(0, NEW), since, question) == Reply::Answer(AntiEntropyResponse::Refused)
+    };
+    assert!(is_refused(AntiEntropyRequest::Leaves { partition: PartitionId(8), since }), "there is no such partition");
+    let span = LeafSpan { partition: PartitionId(0), first: 0, last: 9 };
+    assert!(
+        is_refused(AntiEntropyRequest::Rows { spans: vec![span], after: None, since }),
+        "the other node is no receiver"
+    );
     let foreign = (0..).map(key).find(|key| !cluster.replicas(key.row()).contains(&0)).unwrap();
-    assert!(is_refused(Question::Keep(vec![(foreign.row().clone(), Bytes::new())])), "the row does not belong here");
+    assert!(
+        is_refused(AntiEntropyRequest::Keep(vec![(foreign.row().clone(), Bytes::new())])),
+        "the row does not belong here"
+    );
 }
 
 #[test]
@@ -258,12 +265,12 @@ fn a_larger_page_has_the_rows_of_four() {
     (0..=NEW).for_each(|at| cluster.install(at));
     let (partition, source) = copies(&cluster, NEW)[0];
     let last = cluster.world.nodes[source].store.merkle().leaf_count().unwrap() as u32 - 1;
-    let (spans, since) = (vec![Span { partition, first: 0, last }], cluster.topology.epoch());
+    let (spans, since) = (vec![LeafSpan { partition, first: 0, last }], cluster.topology.epoch());
     let rows = |installed, question| match reply_installed(&cluster.world.pair(source, NEW), installed, question) {
-        Reply::Answer(Answer::Rows(page)) => Some(page.rows),
+        Reply::Answer(AntiEntropyResponse::Rows(page)) => Some(page.rows),
         _ => None,
     };
-    let question = Question::Rows { spans, after: None, since };
+    let question = AntiEntropyRequest::Rows { spans, after: None, since };
     let larger = question.enlarged().unwrap();
     assert_eq!(rows(Epoch(0), larger.clone()), None, "A8");
     let (few, many) = (rows(since, question).unwrap(), rows(since, larger).unwrap());
@@ -277,8 +284,8 @@ fn a_copy_is_complete_only_with_the_promises_of_its_source() {
     (0..=NEW).for_each(|at| cluster.install(at));
     let (partition, source) = copies(&cluster, NEW)[0];
     cluster.world.nodes[source].store.registers().take_over_promises(partition, &[Round(5)]).unwrap();
-    let mut fails_the_promises = |cluster: &mut Cluster, question: &Question| {
-        if matches!(question, Question::Rounds { partition: asked, .. } if *asked == partition) {
+    let mut fails_the_promises = |cluster: &mut Cluster, question: &AntiEntropyRequest| {
+        if matches!(question, AntiEntropyRequest::Rounds { partition: asked, .. } if *asked == partition) {
             cluster.world.nodes[NEW].engine.fail_next(EngineError::Write("on request".into()));
         }
         Fault::None

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use rondo_coordinator::staleness::Delays;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Now, Origin, QuorumKind, Read, ReadRequest,
-    ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Want, Write, WriteRequest,
+    ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent, StepNumber, Write, WriteRequest,
 };
 use rondo_ring::{Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, Stored, Updated};
+use rondo_storage::store::{BlindPut, Change, StoredKey, Updated};
 use rondo_storage::versions::{ActorId, Conflict, Dot, Metadata, Object, Sibling};
 
 use super::distributions::N;
@@ -97,7 +97,7 @@ enum Task {
     Visible(usize, Bytes),
     BeginRead,
     /// The read reaches a replica.
-    ReadReplica(usize, Want),
+    ReadReplica(usize, ReplyContent),
     Read(Event),
 }
 
@@ -201,7 +201,7 @@ impl Run<'_> {
 
     fn act_for_read(&mut self, action: Action) -> Option<bool> {
         match action {
-            Action::ReadHere { .. } => self.ask(0, Want::Object),
+            Action::ReadHere { .. } => self.ask(0, ReplyContent::Object),
             Action::Send { to, request: ReplicaRequest::Read { want, .. }, .. } => {
                 self.ask(self.cluster.index(to), want);
             }
@@ -220,12 +220,12 @@ impl Run<'_> {
         None
     }
 
-    fn ask(&mut self, replica: usize, want: Want) {
+    fn ask(&mut self, replica: usize, want: ReplyContent) {
         self.after(self.trial.delays[replica].read_ms, Task::ReadReplica(replica, want));
     }
 
-    fn read_replica(&mut self, replica: usize, want: Want) {
-        let stored = self.holds[replica].clone().map_or(Stored::Missing, Stored::Found);
+    fn read_replica(&mut self, replica: usize, want: ReplyContent) {
+        let stored = self.holds[replica].clone().map_or(StoredKey::Missing, StoredKey::Found);
         let event = match replica {
             0 => Event::ReadHere(stored),
             other => {
@@ -250,7 +250,7 @@ fn change() -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }

@@ -56,9 +56,11 @@ impl Replicas {
                 let evaluation =
                     Evaluation { this: id(node), token: KEY, also_ask: NodeList::new(), asked, can_hand_over: true };
                 match self.evaluators[node].permission_for(ticket, &evaluation, now) {
-                    Permission::Granted => Next::Evaluate,
-                    Permission::AskFirst { others, .. } => Next::Ask(others.iter().map(|other| other.node).collect()),
-                    Permission::Stopping => panic!("no node stops"),
+                    EvaluationPermission::Granted => Next::Evaluate,
+                    EvaluationPermission::AskFirst { others, .. } => {
+                        Next::Ask(others.iter().map(|other| other.node).collect())
+                    }
+                    EvaluationPermission::Stopping => panic!("no node stops"),
                 }
             }
             Next::Ask(mut nodes) => {

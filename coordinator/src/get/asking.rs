@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 
 use super::{HeldCopy, PendingRequest, Read, ReplicaState, ReplicasToAsk};
 use crate::answer::Failure;
-use crate::message::{ReplicaRequest, Want};
+use crate::message::{ReplicaRequest, ReplyContent};
 use crate::{Action, Actions, Now, StepNumber};
 
 /// Whether the read fetches an object although the same object may already be on its way from another replica.
@@ -47,9 +47,13 @@ impl Read {
     }
 
     /// What to ask the next replica for. A digest is enough if the read has an object, or has already asked for one.
-    fn next_want(&self) -> Want {
+    fn next_want(&self) -> ReplyContent {
         let is_fetching = self.replicas.iter().any(|replica| replica.pending == PendingRequest::Object);
-        if is_fetching || !self.merged.is_empty() || self.is_frugal { Want::Digest } else { Want::Object }
+        if is_fetching || !self.merged.is_empty() || self.is_frugal {
+            ReplyContent::Digest
+        } else {
+            ReplyContent::Object
+        }
     }
 
     /// Asks the driver for permission to hedge, if a replica is late and another one can be asked.
@@ -91,7 +95,7 @@ impl Read {
         let unasked = self.replicas.iter().position(|replica| self.plan.quorum.could_use(replica.node));
         let Some(index) = unasked else { return };
 
-        let want = if self.merged.is_empty() && !self.is_frugal { Want::Object } else { Want::Digest };
+        let want = if self.merged.is_empty() && !self.is_frugal { ReplyContent::Object } else { ReplyContent::Digest };
         self.ask(index, want, now, actions);
     }
 
@@ -106,7 +110,7 @@ impl Read {
 
         for index in 0..self.replicas.len() {
             if self.replicas[index].pending == PendingRequest::Unasked {
-                self.ask(index, Want::Object, now, actions);
+                self.ask(index, ReplyContent::Object, now, actions);
             }
         }
         self.fetch(now, FetchMode::Hedge, actions);
@@ -157,7 +161,7 @@ impl Read {
             if self.is_frugal {
                 return self.turn_away(actions);
             }
-            self.ask(index, Want::Object, now, actions);
+            self.ask(index, ReplyContent::Object, now, actions);
         }
     }
 
@@ -167,7 +171,7 @@ impl Read {
     }
 
     /// Sends a request to the replica or fallback with this index.
-    pub(super) fn ask(&mut self, index: usize, want: Want, now: Now, actions: &mut Actions) {
+    pub(super) fn ask(&mut self, index: usize, want: ReplyContent, now: Now, actions: &mut Actions) {
         let to = self.replicas[index].node;
         self.plan.quorum.ask(to);
         if to == self.plan.this {
@@ -176,11 +180,11 @@ impl Read {
 
         let late_at = now + self.patience_for(index);
         let replica = &mut self.replicas[index];
-        let want = if replica.is_fallback { Want::Hinted } else { want };
+        let want = if replica.is_fallback { ReplyContent::Hinted } else { want };
         replica.late_at = late_at;
         replica.pending = match want {
-            Want::Object | Want::Hinted => PendingRequest::Object,
-            Want::Digest => PendingRequest::Digest,
+            ReplyContent::Object | ReplyContent::Hinted => PendingRequest::Object,
+            ReplyContent::Digest => PendingRequest::Digest,
         };
 
         let deadline = if replica.liveness == Liveness::Down {

@@ -14,7 +14,7 @@ use rondo_ring::{Epoch, NodeId};
 use super::Read;
 use super::replica::{PendingRequest, ReplicaState};
 use crate::answer::{Failure, Outcome, ReadAnswer};
-use crate::message::Want;
+use crate::message::ReplyContent;
 use crate::{Action, Actions, Event, Now};
 
 /// The state machine of such a read. Its quorum must be strict, because fallbacks are not repaired.
@@ -75,7 +75,7 @@ impl SettledRead {
         for index in 0..read.replicas.len() {
             let ReplicaState { node, pending, .. } = read.replicas[index];
             if pending == PendingRequest::Unasked && read.plan.quorum.counts(node) {
-                read.ask(index, Want::Digest, now, actions);
+                read.ask(index, ReplyContent::Digest, now, actions);
             }
         }
 

@@ -12,7 +12,7 @@ use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
 
 use super::{FetchMode, HeldCopy, Read, ReplicaState};
-use crate::message::Want;
+use crate::message::ReplyContent;
 use crate::quorum::Decision;
 use crate::{Actions, Now};
 
@@ -74,7 +74,7 @@ impl Read {
     pub(super) fn ask_fallback(&mut self, node: NodeId, now: Now, actions: &mut Actions) {
         let index = self.replicas.len();
         self.replicas.push(ReplicaState { is_fallback: true, ..ReplicaState::new(node, Liveness::Up, None) });
-        self.ask(index, Want::Object, now, actions);
+        self.ask(index, ReplyContent::Object, now, actions);
     }
 
     /// Returns true while fallbacks that have nothing must not vote. They would take the place of replicas that may

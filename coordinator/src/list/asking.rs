@@ -21,7 +21,7 @@ use super::position::Position;
 use super::stream::{PendingPage, ReplicaStream};
 use super::{List, ListAction, ListActions, ListRequest};
 use crate::Now;
-use crate::message::{ListQuery, Want};
+use crate::message::{ListQuery, ReplyContent};
 use crate::timers::Timers;
 
 /// The maximum number of rows requested from a replica at once.
@@ -152,7 +152,7 @@ impl List {
             partitions: stream.partitions.clone(),
             keys: keys.clone(),
         };
-        let want = if stream.is_fallback { Want::Hinted } else { Want::Object };
+        let want = if stream.is_fallback { ReplyContent::Hinted } else { ReplyContent::Object };
         let query = Box::new(ListQuery { range, rows_max: self.rows_wanted(stream), want });
 
         let from = stream.node;

@@ -1,6 +1,6 @@
 //! Chooses the nodes that a listing asks, so that every partition gets a read quorum.
 //!
-//! Many partitions have the same replicas, above all in a small cluster. The [`Cover`] therefore divides the partitions
+//! Many partitions have the same replicas, above all in a small cluster. The [`PartitionCover`] therefore divides the partitions
 //! into *sections* with the same replicas, and keeps one quorum for each section. A node that is asked for a section
 //! votes on all keys in it.
 //!
@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use super::ListRequest;
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::plan::{Fallbacks, Plan, Purpose};
+use crate::plan::{Fallbacks, Plan, QuorumPurpose};
 use crate::quorum::{Decision, Quorum};
 
 /// The index of a section in its cover.
@@ -32,7 +32,7 @@ pub(super) type SectionsByNode = BTreeMap<NodeId, Vec<SectionId>>;
 /// Partitions with the same replicas and the same state in this listing.
 #[derive(Clone, Debug)]
 struct Section {
-    /// Can be empty after a [split](Cover::split).
+    /// Can be empty after a [split](PartitionCover::split).
     partitions: PartitionSet,
     /// The replicas, nearest first.
     replicas: SmallVec<NodeId, 7>,
@@ -46,7 +46,7 @@ struct Section {
 impl Section {
     /// A section with the replicas of this token, and no partitions yet.
     fn new(view: &Arc<View>, token: Token, n: Replication, r: ConsistencyLevel, kind: QuorumKind) -> Self {
-        let Plan { read_set, quorum, .. } = Plan::new(view, token, n, Purpose::Read(r));
+        let Plan { read_set, quorum, .. } = Plan::new(view, token, n, QuorumPurpose::Read(r));
         Self {
             partitions: PartitionSet::empty(view.partitions()),
             replicas: read_set.into_iter().map(|replica| replica.node).collect(),
@@ -96,7 +96,7 @@ impl Section {
 
 /// The partitions that can have keys of the listing, in sections.
 #[derive(Debug)]
-pub(super) struct Cover {
+pub(super) struct PartitionCover {
     /// The number of partitions in the ring.
     partition_count: PartitionCount,
     /// The epoch of the topology that names the replicas.
@@ -108,7 +108,7 @@ pub(super) struct Cover {
     sections: Vec<Section>,
 }
 
-impl Cover {
+impl PartitionCover {
     /// Takes all replicas from one view, so that a listing never mixes two layouts.
     pub(super) fn new(view: &Arc<View>, request: &ListRequest) -> Self {
         let partition_count = view.partitions();

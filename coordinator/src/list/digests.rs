@@ -11,7 +11,7 @@ use rondo_storage::store::ListPage;
 
 use super::{List, ListAction, ListActions};
 use crate::Now;
-use crate::message::{ListQuery, Want};
+use crate::message::{ListQuery, ReplyContent};
 
 /// The first pages of a listing, while they are compared. Streams are named by their index.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl List {
         }
 
         for request in others.iter_mut() {
-            request.query.want = Want::Digest;
+            request.query.want = ReplyContent::Digest;
         }
         self.comparison = Some(DigestComparison {
             source: source.stream,

@@ -20,11 +20,11 @@ mod register;
 use bytes::Bytes;
 use rondo_ring::{NodeId, ReplicationFactor};
 use rondo_storage::engine::Durability;
-use rondo_storage::versions::{CausalContext, Concurrent};
+use rondo_storage::versions::{CausalContext, ConcurrentValues};
 
 use self::answer::{put_answer, put_failure, take_answer, take_failure};
 use crate::answer::WriteAnswer;
-use crate::message::{Refusal, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
+use crate::message::{Refusal, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent};
 use crate::wire::{
     CONTEXT_BYTES_MAX, OBJECT_BYTES_MAX, VERSION, WireError, put_bytes, put_key, put_len, take_bytes, take_key,
     take_u8, take_u32, take_u64,
@@ -231,12 +231,12 @@ impl ReplicaReply {
             reply_kind::MERGED_WITH_DOTS => {
                 let dots = take_context(input)?;
                 let values = take_u32(input)?;
-                let concurrent = Concurrent { dots, values, document: None };
+                let concurrent = ConcurrentValues { dots, values, document: None };
                 Ok(Self::MergedConcurrent(Box::new(concurrent)))
             }
             reply_kind::MERGED_WITH_DOCUMENT => {
                 let document = Some(take_object(input)?);
-                let concurrent = Concurrent { dots: CausalContext::default(), values: 0, document };
+                let concurrent = ConcurrentValues { dots: CausalContext::default(), values: 0, document };
                 Ok(Self::MergedConcurrent(Box::new(concurrent)))
             }
             reply_kind::FORWARD_SUCCEEDED => Ok(Self::Forwarded(Ok(take_answer(input)?))),
@@ -268,19 +268,19 @@ fn check_version(input: &mut Bytes) -> Result<(), WireError> {
     }
 }
 
-fn want_code(want: Want) -> u8 {
+fn want_code(want: ReplyContent) -> u8 {
     match want {
-        Want::Object => 0,
-        Want::Digest => 1,
-        Want::Hinted => 2,
+        ReplyContent::Object => 0,
+        ReplyContent::Digest => 1,
+        ReplyContent::Hinted => 2,
     }
 }
 
-fn take_want(input: &mut Bytes) -> Result<Want, WireError> {
+fn take_want(input: &mut Bytes) -> Result<ReplyContent, WireError> {
     match take_u8(input)? {
-        0 => Ok(Want::Object),
-        1 => Ok(Want::Digest),
-        2 => Ok(Want::Hinted),
+        0 => Ok(ReplyContent::Object),
+        1 => Ok(ReplyContent::Digest),
+        2 => Ok(ReplyContent::Hinted),
         _ => Err(WireError::Value("kind of read")),
     }
 }

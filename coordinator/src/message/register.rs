@@ -4,7 +4,7 @@
 //! promised it a *round* (a ballot number). Other nodes forward their clients' requests to the leader, which asks the
 //! replicas to accept each new version. A replica that has promised a later round replies with `Outvoted` instead.
 //!
-//! A `Group` here is not the glossary's. It is the unit of leadership: the registers of one partition that have the
+//! A `LeaderGroup` here is not the glossary's. It is the unit of leadership: the registers of one partition that have the
 //! same N. The replies `Merged`, `Missing` and `LowDisk` are not in `RegisterReply`, because ordinary requests use them
 //! too.
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Candidacy, Group, Operation};
+use rondo_storage::store::{Candidacy, LeaderGroup, Operation};
 use rondo_storage::versions::intent::IntentAnswer;
 use rondo_storage::versions::{Dot, Round};
 
@@ -24,7 +24,7 @@ pub enum RegisterMessage {
     /// Promise to accept nothing from an earlier round (Paxos phase 1). Answered with `Promised` or `Outvoted`.
     Promise {
         /// The keys that the sender wants to lead.
-        group: Group,
+        group: LeaderGroup,
         /// The round to promise.
         round: Round,
         /// True if the sender was refilled, and needs the promises of all replicas.
@@ -34,7 +34,7 @@ pub enum RegisterMessage {
     /// `Promised` or `Outvoted`.
     Lease {
         /// The keys that the sender leads.
-        group: Group,
+        group: LeaderGroup,
         /// The leader's round.
         round: Round,
     },

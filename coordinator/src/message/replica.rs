@@ -1,25 +1,25 @@
 //! Builds a replica's replies from the results of its store, and classifies replies for the node that receives them.
 
 use rondo_storage::engine::EngineError;
-use rondo_storage::store::{StoreError, Stored};
+use rondo_storage::store::{StoreError, StoredKey};
 use rondo_storage::versions::{ConcurrentDots, Object};
 
 use super::register::RegisterReply;
-use super::{Refusal, ReplicaReply, ReplicaValue, Want};
+use super::{Refusal, ReplicaReply, ReplicaValue, ReplyContent};
 use crate::answer::Failure;
 
 impl ReplicaValue {
     /// Creates the reply to a `Read` from what the store holds: the node's own copy, or its hints for other nodes.
-    pub fn of(stored: Stored, want: Want) -> Self {
+    pub fn of(stored: StoredKey, want: ReplyContent) -> Self {
         let envelope = match stored {
-            Stored::Found(envelope) => envelope,
-            Stored::Missing => return Self::Missing,
-            Stored::Unknown(readable) => return Self::Unknown(readable),
+            StoredKey::Found(envelope) => envelope,
+            StoredKey::Missing => return Self::Missing,
+            StoredKey::Unknown(readable) => return Self::Unknown(readable),
         };
 
         match want {
-            Want::Object | Want::Hinted => Self::Object(envelope),
-            Want::Digest => Object::digest(&envelope).map_or(Self::Unknown(None), Self::Digest),
+            ReplyContent::Object | ReplyContent::Hinted => Self::Object(envelope),
+            ReplyContent::Digest => Object::digest(&envelope).map_or(Self::Unknown(None), Self::Digest),
         }
     }
 }

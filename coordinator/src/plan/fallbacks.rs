@@ -114,7 +114,7 @@ impl Fallbacks {
 mod tests {
     use super::*;
     use crate::consistency_level::ConsistencyLevel;
-    use crate::plan::{Plan, Purpose};
+    use crate::plan::{Plan, QuorumPurpose};
     use crate::quorum::Decision;
     use rondo_ring::ReplicationFactor;
     use rondo_ring::{Layout, Member, PartitionCount};
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn a_stand_in_counts_for_one_replica() {
         let view = view(|_| Liveness::Up);
-        let mut plan = Plan::new(&view, Token(0), n(), Purpose::Write(ConsistencyLevel::Count(2)));
+        let mut plan = Plan::new(&view, Token(0), n(), QuorumPurpose::Write(ConsistencyLevel::Count(2)));
         let replicas: Vec<NodeId> = plan.read_set.iter().map(|replica| replica.node).collect();
         let mut fallbacks = Fallbacks::new(&view, Token(0), n(), QuorumKind::Sloppy);
         let quorum = &mut plan.quorum;
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn a_replica_and_its_stand_in_are_one_vote() {
         let view = view(|_| Liveness::Up);
-        let fresh = || Plan::new(&view, Token(0), n(), Purpose::Write(ConsistencyLevel::All));
+        let fresh = || Plan::new(&view, Token(0), n(), QuorumPurpose::Write(ConsistencyLevel::All));
         let (replica, by) = (fresh().read_set[1].node, NodeId(99));
         let mut plan = fresh();
         plan.quorum.add_fallback(replica, by);

@@ -1,7 +1,7 @@
 //! Decides which replica leads a register, evaluates a condition or coordinates a write when some replicas are
 //! unhealthy (C13, C21, C22).
 //!
-//! Normally that is the first replica in the preference list. If its [`Fitness`] is slow or unable to vote, requests
+//! Normally that is the first replica in the preference list. If its [`VoterFitness`] is slow or unable to vote, requests
 //! *pass over* it and go to its *successor*, the next replica. But a node is never passed over if its successor would
 //! need its vote. [`Plan::needs`] is that rule. It prevents this race among three replicas:
 //!
@@ -26,14 +26,14 @@ use rondo_ring::{Liveness, NodeId, View};
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::{Plan, Purpose};
+use super::{Plan, QuorumPurpose};
 use crate::consistency_level::ConsistencyLevel;
-use crate::fitness::Fitness;
+use crate::fitness::VoterFitness;
 use crate::quorum::Quorum;
 
 /// The votes that a node needs to carry out a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Votes {
+pub(crate) enum VotesToLead {
     /// A majority, for a leader or an evaluator. This must not depend on W, or requests with different W could choose
     /// different evaluators.
     #[default]
@@ -46,30 +46,30 @@ pub(crate) enum Votes {
 
 impl Plan {
     /// Whether a successor of `node` would have to wait for its vote (C22).
-    pub(crate) fn needs(&self, node: NodeId, votes: Votes, view: &View) -> bool {
+    pub(crate) fn needs(&self, node: NodeId, votes: VotesToLead, view: &View) -> bool {
         if mutant("passes over needed nodes") {
             return false;
         }
-        if votes == Votes::Sloppy {
+        if votes == VotesToLead::Sloppy {
             return false;
         }
         let quorum = self.quorum_of(votes);
 
         // The node is not needed if fitter replicas make a quorum. They must be fitter, because a successor gains
         // nothing by waiting for one slow replica instead of another.
-        let fitness = Fitness::of(node, view);
-        if quorum.is_met_by(|other| other != node && Fitness::of(other, view).can_replace(fitness)) {
+        let fitness = VoterFitness::of(node, view);
+        if quorum.is_met_by(|other| other != node && VoterFitness::of(other, view).can_replace(fitness)) {
             return false;
         }
 
         // If there is no quorum even with its vote, no successor can compete with it, and waiting would only delay the
         // failure.
-        quorum.is_met_by(|other| other == node || Fitness::of(other, view).can_vote())
+        quorum.is_met_by(|other| other == node || VoterFitness::of(other, view).can_vote())
     }
 
     /// Whether requests turn away from a node without waiting for it.
-    pub(crate) fn passes_over(&self, node: NodeId, votes: Votes, view: &View) -> bool {
-        Fitness::of(node, view) != Fitness::Prompt && !self.needs(node, votes, view)
+    pub(crate) fn passes_over(&self, node: NodeId, votes: VotesToLead, view: &View) -> bool {
+        VoterFitness::of(node, view) != VoterFitness::Prompt && !self.needs(node, votes, view)
     }
 
     /// The replicas that may lead a register or evaluate a condition, in the order in which they are asked.
@@ -84,7 +84,8 @@ impl Plan {
 
         // `None` sorts first. So the avoided replicas come last, and among them the fittest comes first.
         replicas.sort_by_key(|replica| {
-            let demotion = if avoided.contains(&replica.node) { Some(Fitness::of(replica.node, view)) } else { None };
+            let demotion =
+                if avoided.contains(&replica.node) { Some(VoterFitness::of(replica.node, view)) } else { None };
             (demotion, replica.rank)
         });
         replicas.iter().map(|replica| replica.node).collect()
@@ -92,7 +93,7 @@ impl Plan {
 
     fn avoids_as_leader(&self, node: NodeId) -> bool {
         let view = &self.scope.view;
-        if node == self.this { self.steps_down(view) } else { self.passes_over(node, Votes::Majority, view) }
+        if node == self.this { self.steps_down(view) } else { self.passes_over(node, VotesToLead::Majority, view) }
     }
 
     /// The order of the [leaders](Self::leaders) after a replica has declined to lead. That replica cannot write, so it
@@ -103,17 +104,17 @@ impl Plan {
     /// 3. A declines. If C took the lead now, B and C would outvote each other.
     pub(crate) fn leaders_after_decline(&self, declined: NodeId) -> NodeList {
         let view = &self.scope.view;
-        let majority = self.quorum_of(Votes::Majority);
+        let majority = self.quorum_of(VotesToLead::Majority);
         let mut leaders = self.leaders();
 
-        let is_prompt = |node| node != declined && Fitness::of(node, view) == Fitness::Prompt;
+        let is_prompt = |node| node != declined && VoterFitness::of(node, view) == VoterFitness::Prompt;
         if majority.is_met_by(is_prompt) {
             return leaders;
         }
 
         // The slow replicas are needed, so they keep their places in the preference list.
         leaders.sort_by_key(|&node| {
-            let cannot_vote = !Fitness::of(node, view).can_vote();
+            let cannot_vote = !VoterFitness::of(node, view).can_vote();
 
             // A node that declines the requests of its peers must not lead its own, or it would outvote their leader.
             let declines = node == self.this && self.steps_down(view);
@@ -136,8 +137,8 @@ impl Plan {
             return true;
         }
 
-        let majority = self.quorum_of(Votes::Majority);
-        let can_vote = |node| Fitness::of(node, &self.scope.view).can_vote();
+        let majority = self.quorum_of(VotesToLead::Majority);
+        let can_vote = |node| VoterFitness::of(node, &self.scope.view).can_vote();
         let has_majority_without = majority.is_met_by(|node| can_vote(node) && !nodes.contains(&node));
         has_majority_without || !majority.is_met_by(can_vote)
     }
@@ -147,7 +148,7 @@ impl Plan {
         if mutant("leads with a sick disk") {
             return false;
         }
-        if !self.passes_over(self.this, Votes::Majority, view) {
+        if !self.passes_over(self.this, VotesToLead::Majority, view) {
             return false;
         }
 
@@ -159,16 +160,17 @@ impl Plan {
 
         // A node steps down only for a fitter replica later in the list. If all declined, no request could succeed.
         let Some(own_rank) = self.rank_of(self.this) else { return false };
-        let own_fitness = Fitness::of(self.this, view);
+        let own_fitness = VoterFitness::of(self.this, view);
         self.read_set
             .iter()
             .filter(|replica| replica.rank > own_rank && self.quorum.counts(replica.node))
-            .any(|successor| Fitness::of(successor.node, view).can_replace(own_fitness))
+            .any(|successor| VoterFitness::of(successor.node, view).can_replace(own_fitness))
     }
 
     /// Whether the other replicas can meet the quorum of the request without this node, however slowly.
     pub(crate) fn others_suffice(&self, view: &View) -> bool {
-        self.quorum_of(Votes::Requested).is_met_by(|node| node != self.this && Fitness::of(node, view).can_vote())
+        self.quorum_of(VotesToLead::Requested)
+            .is_met_by(|node| node != self.this && VoterFitness::of(node, view).can_vote())
     }
 
     /// The [pace](crate::pace) of the slowest replica in the quickest majority without `node`. A successor of that node
@@ -177,13 +179,13 @@ impl Plan {
     pub(crate) fn pace_without(&self, node: NodeId, view: &View, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
         let mut paces = SmallVec::<(Duration, NodeId), 7>::new();
         for other in self.write_set() {
-            if other.node != node && Fitness::of(other.node, view).can_vote() {
+            if other.node != node && VoterFitness::of(other.node, view).can_vote() {
                 paces.push((pace_of(other.node), other.node));
             }
         }
         paces.sort_unstable();
 
-        let majority = self.quorum_of(Votes::Majority);
+        let majority = self.quorum_of(VotesToLead::Majority);
         let mut quickest = NodeList::new();
         for (pace, voter) in paces {
             quickest.push(voter);
@@ -196,11 +198,11 @@ impl Plan {
 
     /// Returns an empty tally for these votes. For a write with a local quorum, a majority is that of the client's
     /// site.
-    fn quorum_of(&self, votes: Votes) -> Quorum {
+    fn quorum_of(&self, votes: VotesToLead) -> Quorum {
         let purpose = match (votes, self.scope.purpose) {
-            (Votes::Requested | Votes::Sloppy, requested) => requested,
-            (Votes::Majority, local @ Purpose::Write(ConsistencyLevel::LocalQuorum)) => local,
-            (Votes::Majority, _) => Purpose::Write(ConsistencyLevel::Quorum),
+            (VotesToLead::Requested | VotesToLead::Sloppy, requested) => requested,
+            (VotesToLead::Majority, local @ QuorumPurpose::Write(ConsistencyLevel::LocalQuorum)) => local,
+            (VotesToLead::Majority, _) => QuorumPurpose::Write(ConsistencyLevel::Quorum),
         };
         self.anew(purpose).quorum
     }

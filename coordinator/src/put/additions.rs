@@ -12,7 +12,7 @@
 
 use std::num::NonZeroU32;
 
-use rondo_storage::store::{Change, Findings};
+use rondo_storage::store::{Change, ReadFindings};
 use rondo_storage::versions::{CausalContext, Dot, Metadata, Series};
 
 use super::kind::{ConcurrentVersions, OverwriteMark, WriteKind};
@@ -34,11 +34,7 @@ pub(super) struct RequestIdentity {
 
 impl RequestIdentity {
     pub(super) fn of(change: &Change) -> Self {
-        Self {
-            write_id: change.metadata.write_id,
-            is_repeated: change.attempt.is_repeated,
-            series: change.attempt.series,
-        }
+        Self { write_id: change.metadata.write_id, is_repeated: change.attempt.is_retry, series: change.attempt.series }
     }
 
     /// Takes a write that needs no majority out of its client's series.
@@ -62,7 +58,7 @@ impl RequestIdentity {
     /// Writes this identity into a copy of the client's change.
     pub(super) fn apply_to(&self, change: &mut Change) {
         change.metadata.write_id = self.write_id;
-        change.attempt.is_repeated = self.is_repeated;
+        change.attempt.is_retry = self.is_repeated;
         change.attempt.series = self.series;
     }
 }
@@ -72,7 +68,7 @@ impl RequestIdentity {
 #[derive(Debug, Default)]
 pub(super) struct StoreInstructions {
     /// What the read before the write has found.
-    pub(super) findings: Findings,
+    pub(super) findings: ReadFindings,
     /// Whether the version gets the overwrite mark.
     pub(super) is_overwrite: bool,
     /// The site to which that mark is limited, as a number derived from its name.
@@ -84,7 +80,7 @@ impl StoreInstructions {
     pub(super) fn new(kind: &WriteKind, plan: &Plan) -> Self {
         // A weak write goes ahead without having read a majority of the replicas.
         let is_weak = !kind.needs_majority && plan.read_set.len() > 1;
-        Self { findings: Findings { is_weak, ..Findings::default() }, ..Self::default() }
+        Self { findings: ReadFindings { is_weak, ..ReadFindings::default() }, ..Self::default() }
     }
 }
 

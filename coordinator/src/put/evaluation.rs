@@ -22,14 +22,14 @@ use rondo_simulation::{mutant, reached};
 
 use super::kind::QuorumSize;
 use super::own_disk::OwnDisk;
-use super::{Phase, Task, Write};
+use super::{Phase, ReplicaTask, Write};
 use crate::answer::Outcome;
 use crate::consistency_level::ConsistencyLevel;
-use crate::evaluators::{Evaluation, Evaluator, Permission, Ticket};
+use crate::evaluators::{Evaluation, EvaluationPermission, Evaluator, Ticket};
 use crate::fitness::liveness;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::pace::STALL_CHECK_INTERVAL;
-use crate::plan::Purpose;
+use crate::plan::QuorumPurpose;
 use crate::quorum::Decision;
 use crate::timers::Timers;
 use crate::{Action, Actions, Now};
@@ -103,7 +103,7 @@ impl Write {
             can_hand_over: self.can_leave_to_successor(),
         };
 
-        let step = self.steps.open(self.plan.this, Task::RequestPermission);
+        let step = self.steps.open(self.plan.this, ReplicaTask::RequestPermission);
         actions.push(Action::RequestPermission(step, Box::new(evaluation)));
     }
 
@@ -134,15 +134,15 @@ impl Write {
     }
 
     /// Handles this node's decision on whether the write may evaluate its condition.
-    pub(super) fn on_permission(&mut self, permission: Permission, now: Now, actions: &mut Actions) {
+    pub(super) fn on_permission(&mut self, permission: EvaluationPermission, now: Now, actions: &mut Actions) {
         if self.is_answered {
             return self.fail_here(actions);
         }
 
         match permission {
-            Permission::Granted => self.update(actions),
-            Permission::AskFirst { ticket, others } => self.ask_evaluators(ticket, &others, now, actions),
-            Permission::Stopping => self.hand_over(now, actions),
+            EvaluationPermission::Granted => self.update(actions),
+            EvaluationPermission::AskFirst { ticket, others } => self.ask_evaluators(ticket, &others, now, actions),
+            EvaluationPermission::Stopping => self.hand_over(now, actions),
         }
     }
 
@@ -216,12 +216,12 @@ impl Write {
 
         let Some(others) = &mut self.other_evaluators else { return };
         for evaluator in &mut others.awaited {
-            if self.steps.awaits(evaluator.node, Task::AskEvaluator) {
+            if self.steps.awaits(evaluator.node, ReplicaTask::AskEvaluator) {
                 continue;
             }
             evaluator.sent_at = now;
 
-            let step = self.steps.open(evaluator.node, Task::AskEvaluator);
+            let step = self.steps.open(evaluator.node, ReplicaTask::AskEvaluator);
             let request = ReplicaRequest::MayEvaluate { key: self.request.key.clone(), ticket: others.ticket };
             actions.push(Action::Send { step, to: evaluator.node, request, deadline: self.request.deadline });
         }
@@ -259,7 +259,7 @@ impl Write {
 
         let mut silent = NodeList::new();
         for evaluator in &others.awaited {
-            if !self.steps.awaits(evaluator.node, Task::AskEvaluator) {
+            if !self.steps.awaits(evaluator.node, ReplicaTask::AskEvaluator) {
                 continue;
             }
 
@@ -299,7 +299,7 @@ impl Write {
         }
 
         // The writes of the other evaluators may have reached a majority since this write has read the key.
-        self.steps.close_all(Task::AskEvaluator);
+        self.steps.close_all(ReplicaTask::AskEvaluator);
         self.wake_at_deadline(actions);
         self.read_for_condition(now, actions);
     }
@@ -327,7 +327,7 @@ impl Write {
         }
 
         let level = if self.request.stays_in_site() { ConsistencyLevel::LocalQuorum } else { ConsistencyLevel::Quorum };
-        let majority = self.plan.anew(Purpose::Write(level)).quorum;
+        let majority = self.plan.anew(QuorumPurpose::Write(level)).quorum;
         majority.is_met_by(|replica| self.plan.quorum.has_voted_itself(replica))
     }
 }

@@ -39,13 +39,13 @@ mod report;
 use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, NodeId, View};
 
-use super::{Origin, Phase, Task, Write};
+use super::{Origin, Phase, ReplicaTask, Write};
 use crate::answer::{Failure, Outcome};
 use crate::forwarder::Limits;
 use crate::message::{ForwardedWrite, MovedReplicas, ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::pace::Measure;
+use crate::pace::ReplicaTimings;
 use crate::{Action, Actions, Now};
-use attempts::{Attempt, ForwardContext, ForwardDecision};
+use attempts::{ForwardAttempt, ForwardContext, ForwardDecision};
 pub(super) use attempts::{Forwarding, Stall};
 
 /// The attempts of other nodes, kept after this node has taken over the write from them.
@@ -82,7 +82,7 @@ impl Write {
     /// Gives a late coordinator more time if the other replicas would be no quicker. `measure` supplies their current
     /// speeds. The driver calls this before each wake-up, and before each reply that may mean that the coordinator
     /// lacked time.
-    pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
+    pub fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         if !self.is_answered
             && let Phase::Forwarding(forwarding) = &mut self.phase
         {
@@ -109,7 +109,7 @@ impl Write {
         // The client is certain to be waiting only until `exclusive_until`.
         let is_client_waiting = !self.is_answered && now < self.exclusive_until;
         if is_pause_over && is_client_waiting {
-            return self.begin_again(now, actions);
+            return self.restart(now, actions);
         }
 
         self.advance_forwarding(now, actions, Forwarding::on_wake);
@@ -209,7 +209,7 @@ impl Write {
         actions.push(Action::WakeAt(wake_at));
     }
 
-    fn send_forward(&mut self, Attempt { to, limits, is_first }: Attempt, actions: &mut Actions) {
+    fn send_forward(&mut self, ForwardAttempt { to, limits, is_first }: ForwardAttempt, actions: &mut Actions) {
         let Limits { remaining_ms, start_within_ms } = limits;
         let mut write = Box::new(ForwardedWrite {
             key: self.request.key.clone(),
@@ -226,7 +226,7 @@ impl Write {
 
         if !is_first {
             if self.marks_retries() {
-                write.change.attempt.is_repeated = true;
+                write.change.attempt.is_retry = true;
             }
 
             // An extra line is one of very many writes that a batch has in progress. A replica may refuse it as busy
@@ -234,7 +234,7 @@ impl Write {
             write.change.attempt.is_extra = false;
         }
 
-        let step = self.steps.open(to, Task::Forward);
+        let step = self.steps.open(to, ReplicaTask::Forward);
         let request = ReplicaRequest::Forward(write);
         actions.push(Action::Send { step, to, request, deadline: self.request.deadline });
     }

@@ -15,7 +15,7 @@ use rondo_ring::{Liveness, NodeId};
 use rondo_storage::store::StoreError;
 
 use super::phase::LocalCommit;
-use super::{Task, Write};
+use super::{ReplicaTask, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
@@ -50,7 +50,7 @@ impl Write {
 
         for target in targets {
             let key = self.request.key.clone();
-            let step = self.steps.open(self.plan.this, Task::HintHere);
+            let step = self.steps.open(self.plan.this, ReplicaTask::HintHere);
             actions.push(Action::HintHere { step, target, key, object: object.clone(), durability });
         }
     }

@@ -15,7 +15,7 @@ use super::kind::QuorumSize;
 use super::{Write, WriteRequest};
 use crate::bucket::Conditions;
 use crate::consistency_level::ConsistencyLevel;
-use crate::plan::Purpose;
+use crate::plan::QuorumPurpose;
 
 /// What decides where a write is coordinated. It is not sent with a forwarded write: each node fills it in for itself.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,20 +77,20 @@ impl Write {
 
     /// The quorum for the read before the write. It overlaps the quorum of every earlier write with the same W from the
     /// same site.
-    pub(super) fn votes_to_read(&self) -> Purpose {
+    pub(super) fn votes_to_read(&self) -> QuorumPurpose {
         if self.request.stays_in_site() && !self.asks_for_room() {
-            Purpose::Read(ConsistencyLevel::LocalQuorum)
+            QuorumPurpose::Read(ConsistencyLevel::LocalQuorum)
         } else if self.request.w.is_regional() {
             // W is counted by site. Read a majority of all replicas, and also a majority of those in the client's site.
-            Purpose::ReadBothMajorities
+            QuorumPurpose::ReadBothMajorities
         } else {
-            Purpose::Read(ConsistencyLevel::Quorum)
+            QuorumPurpose::Read(ConsistencyLevel::Quorum)
         }
     }
 
     /// Whether the read before the write covers a majority of the client's site, but no majority of all replicas.
     pub(super) fn reads_only_its_site(&self) -> bool {
         self.kind.quorum_size == QuorumSize::SiteMajority
-            && matches!(self.votes_to_read(), Purpose::Read(ConsistencyLevel::LocalQuorum))
+            && matches!(self.votes_to_read(), QuorumPurpose::Read(ConsistencyLevel::LocalQuorum))
     }
 }

@@ -18,11 +18,11 @@
 use rondo_ring::{Epoch, FirstN, NodeId, Phase as MovePhase};
 use rondo_storage::store::StoreError;
 
-use super::phase::{LocalCommit, Round};
-use super::{OpenStep, Phase, Task, Write};
+use super::phase::{LocalCommit, ReplicationRound};
+use super::{OpenStep, Phase, ReplicaTask, Write};
 use crate::answer::Outcome;
 use crate::message::MovedReplicas;
-use crate::plan::{Fallbacks, Plan, Purpose};
+use crate::plan::{Fallbacks, Plan, QuorumPurpose};
 use crate::{Actions, Now};
 
 impl Write {
@@ -46,7 +46,7 @@ impl Write {
         }
 
         // A refused merge costs only this node's vote, because the version already exists.
-        if step.task == Task::Merge {
+        if step.task == ReplicaTask::Merge {
             self.on_commit_failed(now, actions);
         } else {
             self.on_store_error(StoreError::Moved, now, actions);
@@ -64,18 +64,18 @@ impl Write {
         let key = &self.request.key;
         let scope = &self.plan.scope;
         let replication = scope.view.replication(key.bucket(), n);
-        let purpose = Purpose::Write(self.request.w);
+        let purpose = QuorumPurpose::Write(self.request.w);
         self.plan = Plan::for_client_of(scope.entry, &scope.view, key.token(), replication, purpose);
 
-        self.begin_again(now, actions);
+        self.restart(now, actions);
     }
 
     /// Repeats the operation that this node's own store has refused.
     pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
         match self.phase.round() {
-            None => self.begin_again(now, actions),
+            None => self.restart(now, actions),
             // The store was to write the version again with a later dot, for a second round. Ask it once more.
-            Some(Round { here: LocalCommit::Rewriting, .. }) => self.update(actions),
+            Some(ReplicationRound { here: LocalCommit::Rewriting, .. }) => self.update(actions),
             Some(round) => {
                 self.merge_here(round.version.object.clone(), actions);
                 self.send_to_unasked(now, actions);
@@ -129,7 +129,9 @@ impl Write {
 
         for node in doubtful_replicas {
             if node != self.plan.this {
-                self.steps.outdate(|step| step.node == node && matches!(step.task, Task::Merge | Task::AskAgain));
+                self.steps.outdate(|step| {
+                    step.node == node && matches!(step.task, ReplicaTask::Merge | ReplicaTask::AskAgain)
+                });
             }
             self.plan.quorum.reopen(node);
         }
@@ -205,7 +207,7 @@ impl Write {
     }
 
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.
-    pub(super) fn begin_again(&mut self, now: Now, actions: &mut Actions) {
+    pub(super) fn restart(&mut self, now: Now, actions: &mut Actions) {
         assert!(self.phase.round().is_none(), "C1: a write that has a dot does not begin anew");
 
         self.phase = Phase::Unwritten;

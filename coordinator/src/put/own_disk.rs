@@ -11,7 +11,7 @@
 use rondo_ring::View;
 use rondo_simulation::reached;
 
-use super::{Origin, Phase, Stall, Task, Write};
+use super::{Origin, Phase, ReplicaTask, Stall, Write};
 use crate::answer::{Failure, Outcome};
 use crate::{Action, Actions, Now};
 
@@ -77,7 +77,7 @@ impl Write {
     /// Whether a conditional write is waiting for this node's store to sync what it has read from a quorum. No other
     /// step of a write depends on this node's disk alone.
     pub(super) fn awaits_own_sync(&self) -> bool {
-        !self.is_answered && self.steps.awaits(self.plan.this, Task::MergeRead)
+        !self.is_answered && self.steps.awaits(self.plan.this, ReplicaTask::MergeRead)
     }
 
     /// Checks in the newest view whether the disk has stalled during that sync. The next wake-up acts on the result.
@@ -90,7 +90,7 @@ impl Write {
     /// Stops waiting for the sync if the disk has stalled, and otherwise checks again soon.
     pub(super) fn check_own_sync(&mut self, now: Now, actions: &mut Actions) {
         if self.own_disk == OwnDisk::Stalled {
-            self.steps.close_all(Task::MergeRead);
+            self.steps.close_all(ReplicaTask::MergeRead);
             return self.hand_over(now, actions);
         }
 

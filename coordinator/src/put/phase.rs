@@ -34,7 +34,7 @@ pub(super) enum Phase {
 
 /// A version on its way to the replicas. Their votes are counted in the write's plan.
 #[derive(Debug)]
-pub(super) struct Round {
+pub(super) struct ReplicationRound {
     /// The store's result: the dot, the encoded object, and the number of hints stored in the same batch.
     pub(super) version: Updated,
     pub(super) here: LocalCommit,
@@ -60,14 +60,14 @@ pub(super) enum LocalCommit {
 
 #[derive(Debug)]
 pub(super) struct FirstRound {
-    pub(super) round: Round,
+    pub(super) round: ReplicationRound,
     /// The versions that replicas have reported so far, and that a second round would replace. Usually empty.
     pub(super) concurrent_versions: CausalContext,
 }
 
 #[derive(Debug)]
 pub(super) struct SecondRound {
-    pub(super) round: Round,
+    pub(super) round: ReplicationRound,
     /// `None` if the version keeps its dot. What the store needs to write the version again with a later dot.
     pub(super) rewrite: Option<Rewrite>,
     /// The object with the dot of the first round. If the second round fails here, the hints contain this object.
@@ -76,7 +76,7 @@ pub(super) struct SecondRound {
     pub(super) is_first_durable: bool,
 }
 
-impl Round {
+impl ReplicationRound {
     /// Begins a round with a version that this node's store has queued.
     pub(super) fn new(version: Updated) -> Self {
         Self { version, here: LocalCommit::Committing, missed_replicas: SmallVec::new(), hinted: 0, unseen_siblings: 0 }
@@ -91,7 +91,7 @@ impl Round {
 
 impl Phase {
     /// The current round. `None` while the write has no version.
-    pub(super) fn round(&self) -> Option<&Round> {
+    pub(super) fn round(&self) -> Option<&ReplicationRound> {
         match self {
             Self::FirstRound(first) => Some(&first.round),
             Self::SecondRound(second) => Some(&second.round),
@@ -100,7 +100,7 @@ impl Phase {
     }
 
     /// The current round, for an event that only a round can cause. Panics if the write has no version.
-    pub(super) fn round_mut(&mut self) -> &mut Round {
+    pub(super) fn round_mut(&mut self) -> &mut ReplicationRound {
         match self {
             Self::FirstRound(first) => &mut first.round,
             Self::SecondRound(second) => &mut second.round,

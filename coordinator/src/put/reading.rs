@@ -24,7 +24,7 @@ use rondo_storage::store::StoreError;
 use rondo_storage::versions::{CausalContext, Object};
 
 use super::kind::FirstRead;
-use super::{Origin, Phase, Task, Write};
+use super::{Origin, Phase, ReplicaTask, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
@@ -106,7 +106,7 @@ impl Write {
     /// Hands the read to the driver, which runs it and returns the result to [`on_read`](Self::on_read).
     fn begin_read(&mut self, read: Box<Read>, actions: &mut Actions) {
         self.phase.enter_before_version(Phase::Reading);
-        let step = self.steps.open(self.plan.this, Task::Read);
+        let step = self.steps.open(self.plan.this, ReplicaTask::Read);
         actions.push(Action::CatchUp(step, read));
     }
 
@@ -195,7 +195,7 @@ impl Write {
             return self.evaluate(actions);
         }
 
-        let step = self.steps.open(self.plan.this, Task::MergeRead);
+        let step = self.steps.open(self.plan.this, ReplicaTask::MergeRead);
         let key = self.request.key.clone();
         actions.push(Action::MergeHere { step, key, object: quorum_object.encode(), durability: Durability::Fsync });
         // If this node's disk stalls during the sync, the write is handed to another replica.

@@ -8,14 +8,14 @@
 //! Another replica may fail or hang, or the partition may begin to move.
 //!
 //! A *step* (`OpenStep`) records what one node was asked to do. During the pause, the refused step is replaced by one
-//! with `Task::AskAgain`, and the next wake-up collects all such steps. This node's own store is retried in the same
+//! with `ReplicaTask::AskAgain`, and the next wake-up collects all such steps. This node's own store is retried in the same
 //! way if it has yet to learn of a move.
 
 use std::time::Duration;
 
 use rondo_backoff::Backoff;
 
-use super::{OpenStep, Task, Write};
+use super::{OpenStep, ReplicaTask, Write};
 use crate::message::{Refusal, ReplicaReply};
 use crate::{Action, Actions, Now};
 
@@ -40,13 +40,13 @@ impl Write {
         };
 
         // The next fallback is quicker than a second try.
-        let has_alternative = refused.task == Task::Hint || !self.fallbacks.available().is_empty();
+        let has_alternative = refused.task == ReplicaTask::Hint || !self.fallbacks.available().is_empty();
         is_temporary && !has_alternative && !self.is_answered
     }
 
     /// Schedules another attempt. Until then the replica, which may be this node, counts as one that has not replied.
     pub(super) fn schedule_retry(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
-        self.steps.follow_up(refused, Task::AskAgain);
+        self.steps.follow_up(refused, ReplicaTask::AskAgain);
 
         let doublings = *self.pause_doublings.get_or_insert(0);
         let retry_at = now + BACKOFF.pause(doublings.into());
@@ -74,7 +74,7 @@ impl Write {
             }
 
             let object = self.phase.round_mut().version.object.clone();
-            let step = self.steps.follow_up(paused, Task::Merge);
+            let step = self.steps.follow_up(paused, ReplicaTask::Merge);
             actions.push(self.merge_action(step, paused.node, &object, self.replica_deadline(now)));
         }
 
@@ -97,7 +97,7 @@ impl Write {
     /// Closes the steps of all nodes that are waiting to be asked again, and returns them.
     fn take_due_retries(&mut self) -> DueRetries {
         let this = self.plan.this;
-        let mut paused = self.steps.close_all(Task::AskAgain);
+        let mut paused = self.steps.close_all(ReplicaTask::AskAgain);
 
         // If this node's store has refused the first round, the second round has already asked it again.
         let includes_own_store = paused.iter().any(|step| step.node == this && !step.is_outdated);

@@ -14,8 +14,8 @@ use rondo_ring::{ClusterVersion, NodeId};
 use rondo_storage::store::Updated;
 use rondo_storage::versions::CausalContext;
 
-use super::phase::{FirstRound, LocalCommit, Round};
-use super::{OpenStep, Phase, Task, Write};
+use super::phase::{FirstRound, LocalCommit, ReplicationRound};
+use super::{OpenStep, Phase, ReplicaTask, Write};
 use crate::bucket::QuorumKind;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::{Action, Actions, Now, StepNumber};
@@ -27,7 +27,7 @@ impl Write {
 
         match &mut self.phase {
             Phase::Updating => {
-                let round = Round::new(version);
+                let round = ReplicationRound::new(version);
                 self.phase = Phase::FirstRound(FirstRound { round, concurrent_versions: CausalContext::default() });
             }
             // For the second round, the store has written the version again with a later dot.
@@ -60,7 +60,7 @@ impl Write {
         let deadline = self.replica_deadline(now);
         for &to in replicas {
             self.plan.quorum.ask(to);
-            let step = self.steps.open(to, Task::Merge);
+            let step = self.steps.open(to, ReplicaTask::Merge);
             actions.push(self.merge_action(step, to, object, deadline));
         }
     }
@@ -95,7 +95,7 @@ impl Write {
 
         let key = self.request.key.clone();
         let durability = self.request.change.durability;
-        let step = self.steps.open(self.plan.this, Task::Merge);
+        let step = self.steps.open(self.plan.this, ReplicaTask::Merge);
         actions.push(Action::MergeHere { step, key, object, durability });
     }
 
@@ -151,7 +151,7 @@ impl Write {
     }
 
     fn on_acknowledged(&mut self, step: OpenStep, reply: &ReplicaReply, now: Now, actions: &mut Actions) {
-        if step.task == Task::Hint {
+        if step.task == ReplicaTask::Hint {
             self.phase.round_mut().hinted += 1;
         }
 
@@ -178,7 +178,7 @@ impl Write {
     pub(super) fn on_replica_failed(&mut self, step: OpenStep, now: Now, actions: &mut Actions) {
         // If a fallback has failed, the hint is still owed to the replica that it stood in for.
         let missed_replica = match self.fallbacks.replaced_replica(step.node) {
-            Some(replaced) if step.task == Task::Hint => replaced,
+            Some(replaced) if step.task == ReplicaTask::Hint => replaced,
             _ => step.node,
         };
 

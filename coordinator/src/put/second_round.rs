@@ -16,18 +16,18 @@
 //! Until then both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
 //! plain overwrites, of which readers get only the latest (docs/decisions/0071-overwrites-and-lifetimes.md).
 
-use rondo_storage::versions::{CausalContext, Concurrent, Conflict};
+use rondo_storage::versions::{CausalContext, ConcurrentValues, Conflict};
 
 use super::additions::Rewrite;
 use super::kind::ConcurrentVersions;
-use super::phase::{FirstRound, LocalCommit, Round, SecondRound};
+use super::phase::{FirstRound, LocalCommit, ReplicationRound, SecondRound};
 use super::{Phase, Write};
 use crate::{Actions, Event, Now};
 
 impl Write {
     /// Records the versions that a replica has kept beside the write. Either a second round will cover them, or the
     /// response counts them as siblings.
-    pub(super) fn note_concurrent_versions(&mut self, reported: &Concurrent) {
+    pub(super) fn note_concurrent_versions(&mut self, reported: &ConcurrentValues) {
         // A version that is reported after the response may be the client's next write.
         if self.is_answered {
             return;
@@ -127,7 +127,7 @@ impl Write {
 
     /// Makes the round's version cover the concurrent versions. If the version needs a later dot for that, returns the
     /// instructions for the store instead.
-    fn cover_or_rewrite(&self, round: &mut Round, concurrent_versions: &CausalContext) -> Option<Rewrite> {
+    fn cover_or_rewrite(&self, round: &mut ReplicationRound, concurrent_versions: &CausalContext) -> Option<Rewrite> {
         // 1. PUTs x and y race. y has the later dot, so it covers x.
         // 2. If x covered y under its old dot, a replica that merges both would be left with no value.
         //

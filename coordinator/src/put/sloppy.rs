@@ -14,7 +14,7 @@ use rondo_simulation::reached;
 use smallvec::SmallVec;
 
 use super::phase::LocalCommit;
-use super::{Origin, Phase, Task, Write};
+use super::{Origin, Phase, ReplicaTask, Write};
 use crate::bucket::QuorumKind;
 use crate::message::ReplicaRequest;
 use crate::quorum::Decision;
@@ -49,7 +49,7 @@ impl Write {
     /// Asks a fallback to keep the current version as a hint for the replica.
     pub(super) fn send_hint(&mut self, fallback: NodeId, replica: NodeId, now: Now, actions: &mut Actions) {
         let round = self.phase.round_mut();
-        let step = self.steps.open(fallback, Task::Hint);
+        let step = self.steps.open(fallback, ReplicaTask::Hint);
 
         // While the store makes the second version, the fallback gets the first one, in case the store refuses. Its
         // acknowledgement is no vote in the second round.
@@ -128,7 +128,7 @@ impl Write {
         let key = self.request.key.clone();
         let change = self.change_for_store();
         let begin_until = self.begin_until();
-        let step = self.steps.open(this, Task::Update);
+        let step = self.steps.open(this, ReplicaTask::Update);
         actions.push(Action::UpdateHints { step, key, change, hint_for, begin_until });
     }
 }

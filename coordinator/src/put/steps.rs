@@ -11,7 +11,7 @@ use crate::StepNumber;
 
 /// What a node was asked to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Task {
+pub(super) enum ReplicaTask {
     /// Another node coordinates the write.
     Forward,
     /// Another node shows that it can be reached.
@@ -41,7 +41,7 @@ pub(super) enum Task {
 pub(super) struct OpenStep {
     pub(super) number: StepNumber,
     pub(super) node: NodeId,
-    pub(super) task: Task,
+    pub(super) task: ReplicaTask,
     /// Whether an acknowledgement would no longer count, because the second round has begun or because the node may
     /// have given up the partition.
     pub(super) is_outdated: bool,
@@ -58,14 +58,14 @@ pub(super) struct OpenSteps {
 
 impl OpenSteps {
     /// Opens a step, and returns the number for its action.
-    pub(super) fn open(&mut self, node: NodeId, task: Task) -> StepNumber {
+    pub(super) fn open(&mut self, node: NodeId, task: ReplicaTask) -> StepNumber {
         self.last = self.last.next();
         self.open.push(OpenStep { number: self.last, node, task, is_outdated: false });
         self.last
     }
 
     /// Opens a step that takes the place of a closed one. If that one was outdated, so is the new one.
-    pub(super) fn follow_up(&mut self, closed: OpenStep, task: Task) -> StepNumber {
+    pub(super) fn follow_up(&mut self, closed: OpenStep, task: ReplicaTask) -> StepNumber {
         self.last = self.last.next();
         self.open.push(OpenStep { number: self.last, task, ..closed });
         self.last
@@ -83,7 +83,7 @@ impl OpenSteps {
     }
 
     /// Closes all steps with this task, and returns them in the order in which they were opened.
-    pub(super) fn close_all(&mut self, task: Task) -> Vec<OpenStep> {
+    pub(super) fn close_all(&mut self, task: ReplicaTask) -> Vec<OpenStep> {
         let mut closed: Vec<OpenStep> = self.open.iter().copied().filter(|step| step.task == task).collect();
         self.open.retain(|step| step.task != task);
         closed.sort_by_key(|step| step.number);
@@ -100,13 +100,15 @@ impl OpenSteps {
     }
 
     /// Whether the node has this task and has not replied.
-    pub(super) fn awaits(&self, node: NodeId, task: Task) -> bool {
+    pub(super) fn awaits(&self, node: NodeId, task: ReplicaTask) -> bool {
         self.open.iter().any(|step| step.node == node && step.task == task)
     }
 
     /// Whether an outstanding result may require more work for a replica, such as a hint. A forwarded write does not
     /// count, because its receiver completes it.
     pub(super) fn has_work_left(&self) -> bool {
-        self.open.iter().any(|step| !matches!(step.task, Task::Forward | Task::Probe | Task::AskEvaluator))
+        self.open
+            .iter()
+            .any(|step| !matches!(step.task, ReplicaTask::Forward | ReplicaTask::Probe | ReplicaTask::AskEvaluator))
     }
 }

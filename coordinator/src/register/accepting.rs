@@ -4,7 +4,7 @@
 //! another node may have taken over (L1). But its value need not travel again. The replicas are only asked to *confirm*
 //! that they have the version, and a replica that lacks it is sent the value afterwards.
 //!
-//! `Register` is the state machine of one request. `Proposed` is its store's result: the outcome for the client, the
+//! `Register` is the state machine of one request. `LeaderResponse` is its store's result: the outcome for the client, the
 //! encoded version, and the leader's round. `plan.this` is this node, and `conclude` answers the client. If too few
 //! replicas accept, the leader turns to the reserved space of replicas with full disks, or seeks a higher round.
 
@@ -12,19 +12,19 @@ use bytes::Bytes;
 use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, NodeId};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Proposed, RegisterOutcome};
+use rondo_storage::store::{LeaderResponse, RegisterOutcome};
 use rondo_storage::versions::Round;
 use rondo_storage::versions::intent::IntentAnswer;
 
-use super::{Leading, Register, RegisterActions, RegisterMessage, RegisterPhase};
+use super::{LeaderPhase, Register, RegisterActions, RegisterMessage, RegisterPhase};
 use crate::Now;
 use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaValue};
 use crate::quorum::Decision;
 
 impl Register {
     /// Handles the store's result. Unless a majority already has the version, it goes to all replicas.
-    pub(super) fn on_proposed(&mut self, proposed: Proposed, now: Now, actions: &mut RegisterActions) {
-        let RegisterPhase::Leading(Leading::Proposing { durable }) = self.phase else { return };
+    pub(super) fn on_proposed(&mut self, proposed: LeaderResponse, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Leading(LeaderPhase::Proposing { durable }) = self.phase else { return };
         self.full_replicas.clear();
         self.tried_in = self.tried_in.max(proposed.round);
 
@@ -63,7 +63,7 @@ impl Register {
         // The step number stays the same, because the `Durable` event of the proposal may still be to come. Full disks
         // keep a reserve for requests that only complete unfinished work.
         let may_use_reserve = self.may_use_reserve();
-        let accepting = Leading::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
+        let accepting = LeaderPhase::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
         self.phase = RegisterPhase::Leading(accepting);
         self.count_votes(now, actions);
     }
@@ -97,7 +97,7 @@ impl Register {
     }
 
     /// The message that asks a replica only to confirm the version, or `None` if the value must be sent.
-    fn confirm_message(&self, proposed: &Proposed) -> Option<RegisterMessage> {
+    fn confirm_message(&self, proposed: &LeaderResponse) -> Option<RegisterMessage> {
         // `kept` is set if the request has changed nothing, and the replicas most likely have the version.
         let dot = proposed.kept?;
         if self.plan.scope.view.cluster_version() < ClusterVersion::CONFIRMATIONS {
@@ -123,7 +123,7 @@ impl Register {
 
     /// Counts the leader's own vote, once its disk has stored the version or has failed to.
     pub(super) fn on_own_vote(&mut self, is_durable: bool, now: Now, actions: &mut RegisterActions) {
-        let RegisterPhase::Leading(Leading::Accepting { quorum, .. }) = &mut self.phase else { return };
+        let RegisterPhase::Leading(LeaderPhase::Accepting { quorum, .. }) = &mut self.phase else { return };
         if is_durable {
             quorum.ack(self.plan.this);
         } else {
@@ -140,7 +140,7 @@ impl Register {
         now: Now,
         actions: &mut RegisterActions,
     ) {
-        let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, confirming, may_use_reserve }) =
+        let RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, confirming, may_use_reserve }) =
             &mut self.phase
         else {
             return;
@@ -171,7 +171,7 @@ impl Register {
 
     /// Answers the client once a majority has accepted, or reacts if no majority is possible any more.
     fn count_votes(&mut self, now: Now, actions: &mut RegisterActions) {
-        let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, .. }) = &self.phase else { return };
+        let RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, .. }) = &self.phase else { return };
 
         match quorum.decision() {
             Decision::Undecided => {}

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
-use rondo_storage::store::{MajorityRead, Proposal, Proposed, StoreError, Stored};
+use rondo_storage::store::{LeaderRequest, LeaderResponse, MajorityRead, StoreError, StoredKey};
 use rondo_storage::versions::{Dot, Round};
 use smallvec::SmallVec;
 
@@ -23,12 +23,12 @@ pub enum RegisterAction {
     /// Read the key from this node's store.
     ReadHere(StepNumber),
     /// Carry out the request as the leader ([`Registers::propose`](rondo_storage::store::Registers::propose)). Answered
-    /// with `Proposed`, and if that is `Ok` also with `Durable`.
+    /// with `LeaderResponse`, and if that is `Ok` also with `Durable`.
     ProposeHere {
         /// The step that needs it.
         step: StepNumber,
         /// The request.
-        proposal: Box<Proposal>,
+        proposal: Box<LeaderRequest>,
         /// What a majority holds of the key.
         consulted: Option<MajorityRead>,
         /// The latest time to begin. After it the request is refused as [`StoreError::GivenUp`].
@@ -79,10 +79,10 @@ pub enum RegisterAction {
 #[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
 pub enum RegisterEvent {
     /// `ReadHere` finished. `None`: the disk is slow, or the partition has moved.
-    ReadHere(Option<Stored>),
+    ReadHere(Option<StoredKey>),
     /// The store has evaluated the request, or refused it.
-    Proposed(Result<Proposed, StoreError>),
-    /// Whether the version of `ProposeHere` is durable here. Can come before `Proposed`.
+    Proposed(Result<LeaderResponse, StoreError>),
+    /// Whether the version of `ProposeHere` is durable here. Can come before `LeaderResponse`.
     Durable(bool),
     /// `Elect` finished.
     Elected(Result<(), Failure>),

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::{Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage, RegisterPhase};
 use crate::Now;
 use crate::answer::ReadAnswer;
-use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, Want};
+use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent};
 use crate::quorum::{Decision, Quorum};
 
 /// What one replica holds: the digest of its version, or `None` if it has nothing.
@@ -135,7 +135,7 @@ impl Register {
             // One replica is enough to send the object. If this node is a replica, it comes first in the list, and its
             // own read supplies the object.
             let is_first = actions.is_empty() && agreement.copies.is_empty();
-            let want = if is_first { Want::Object } else { Want::Digest };
+            let want = if is_first { ReplyContent::Object } else { ReplyContent::Digest };
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
             actions.push(RegisterAction::Send { step: self.step, to: node, request, deadline: self.request.deadline });
         }
@@ -147,7 +147,7 @@ impl Register {
         match event {
             RegisterEvent::Wake => return self.on_late_copies(now, actions),
             RegisterEvent::ReadHere(stored) => {
-                let value = stored.map(|stored| ReplicaValue::of(stored, Want::Object));
+                let value = stored.map(|stored| ReplicaValue::of(stored, ReplyContent::Object));
                 agreement.note_reply(self.plan.this, value);
             }
             RegisterEvent::Reply { from, result: Ok(ReplicaReply::Value(value)) } => {
@@ -216,7 +216,7 @@ impl Register {
         let Some(&(to, _)) = holder else { return self.forward(now, actions) };
         agreement.fetching = Some(to);
 
-        let request = ReplicaRequest::Read { key: self.request.key.clone(), want: Want::Object };
+        let request = ReplicaRequest::Read { key: self.request.key.clone(), want: ReplyContent::Object };
         actions.push(RegisterAction::Send { step: self.step, to, request, deadline: self.request.deadline });
     }
 

@@ -3,11 +3,11 @@
 //! The leader's store has evaluated the request, and a majority has the version on which the result is based. This file
 //! turns that result into the response.
 //!
-//! `Proposed` is the store's result: the outcome, the key's encoded object, and the leader's round. `outvoted_by` is
+//! `LeaderResponse` is the store's result: the outcome, the key's encoded object, and the leader's round. `outvoted_by` is
 //! the highest round that any replica has promised to another leader.
 
 use rondo_ring::ClusterVersion;
-use rondo_storage::store::{Proposed, RegisterOutcome};
+use rondo_storage::store::{LeaderResponse, RegisterOutcome};
 use rondo_storage::versions::{Dot, Object, Round};
 
 use super::{Register, RegisterAction, RegisterActions, RegisterAnswer};
@@ -16,7 +16,7 @@ use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 
 impl Register {
     /// Answers the request. `acks` is the number of replicas that are known to have the version.
-    pub(super) fn conclude(&mut self, proposed: &Proposed, acks: u8, now: Now, actions: &mut RegisterActions) {
+    pub(super) fn conclude(&mut self, proposed: &LeaderResponse, acks: u8, now: Now, actions: &mut RegisterActions) {
         // A minority follows another leader, and accepts nothing from this node until this node has a higher round. The
         // response does not wait for that election.
         if self.outvoted_by > proposed.round {

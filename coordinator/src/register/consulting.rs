@@ -13,7 +13,7 @@ use rondo_storage::store::{MajorityRead, Operation};
 use rondo_storage::versions::{Object, Round};
 
 use super::witnesses::Witnesses;
-use super::{Leading, Register, RegisterActions, RegisterMessage, RegisterPhase};
+use super::{LeaderPhase, Register, RegisterActions, RegisterMessage, RegisterPhase};
 use crate::Now;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaValue};
 use crate::quorum::{Decision, Quorum};
@@ -92,7 +92,7 @@ impl Register {
 
         let consultation =
             Consultation { witnesses, quorum, round, own_digest, greatest: None, all_agree: true, is_late: false };
-        self.phase = RegisterPhase::Leading(Leading::Consulting(consultation));
+        self.phase = RegisterPhase::Leading(LeaderPhase::Consulting(consultation));
 
         if self.is_settling() {
             // The remaining replicas count as late after the time that a read waits for one replica.
@@ -115,20 +115,20 @@ impl Register {
     ) {
         self.note_higher_round(&result);
 
-        let RegisterPhase::Leading(Leading::Consulting(consultation)) = &mut self.phase else { return };
+        let RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) = &mut self.phase else { return };
         consultation.note_reply(from, result);
         self.check_consultation(now, actions);
     }
 
     pub(super) fn on_late_consultation(&mut self, now: Now, actions: &mut RegisterActions) {
-        let RegisterPhase::Leading(Leading::Consulting(consultation)) = &mut self.phase else { return };
+        let RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) = &mut self.phase else { return };
         consultation.is_late = true;
         self.check_consultation(now, actions);
     }
 
     /// Proposes again if enough replicas have replied, and gives up on the consultation if too many have failed.
     fn check_consultation(&mut self, now: Now, actions: &mut RegisterActions) {
-        let RegisterPhase::Leading(Leading::Consulting(consultation)) = &self.phase else { return };
+        let RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) = &self.phase else { return };
 
         match consultation.witnesses.decision(&consultation.quorum) {
             Decision::Undecided => {}

@@ -1,6 +1,6 @@
 //! Makes this node the leader of a partition: a majority of the replicas promises it a new round (phase 1 of Paxos).
 //!
-//! The driver runs an [`Election`] when a request needs this node to lead. The election is for a [`Group`], which here
+//! The driver runs an [`Election`] when a request needs this node to lead. The election is for a [`LeaderGroup`], which here
 //! means the keys of one partition in buckets with the same N. It has these steps:
 //!
 //! 1. This node promises the next round to itself.
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId, View};
 use rondo_simulation::mutant;
-use rondo_storage::store::{Group, StoreError};
+use rondo_storage::store::{LeaderGroup, StoreError};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;
 
@@ -29,8 +29,8 @@ use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::pace::Awaited;
-use crate::plan::{Plan, Purpose};
+use crate::pace::AwaitedReply;
+use crate::plan::{Plan, QuorumPurpose};
 use crate::quorum::Decision;
 use crate::timers::STEPS_MAX;
 
@@ -87,7 +87,7 @@ pub type ElectionActions = SmallVec<ElectionAction, 7>;
 /// The state machine of one election.
 #[derive(Debug)]
 pub struct Election {
-    group: Group,
+    group: LeaderGroup,
     plan: Plan,
     /// The round for which promises are being collected.
     round: Round,
@@ -110,7 +110,7 @@ impl Election {
     pub fn patience(&self, pace: Now) -> Now {
         // `pace` is the time that the nodes currently take to respond or to sync. `farthest` is the round trip to the
         // farthest replica, and `STEPS_MAX` the most round trips that a request needs.
-        let working_time = Self::PATIENCE.max(Awaited::Election.limit(pace));
+        let working_time = Self::PATIENCE.max(AwaitedReply::Election.limit(pace));
         let travel_time = STEPS_MAX * self.plan.farthest();
         working_time + travel_time
     }
@@ -128,7 +128,7 @@ impl Election {
     }
 
     /// Begins an election. `above` is the highest round that this node knows of.
-    pub fn start(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
+    pub fn start(group: LeaderGroup, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
         Self::start_at_level(ConsistencyLevel::Quorum, group, above, view)
     }
 
@@ -136,19 +136,19 @@ impl Election {
     ///
     /// A node that was refilled needs such an election before its votes count again. It may have forgotten a promise,
     /// but at least one of the other replicas has made the same promise.
-    pub fn after_refill(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
+    pub fn after_refill(group: LeaderGroup, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
         Self::start_at_level(ConsistencyLevel::All, group, above, view)
     }
 
     fn start_at_level(
         level: ConsistencyLevel,
-        group: Group,
+        group: LeaderGroup,
         above: Round,
         view: &Arc<View>,
     ) -> (Self, ElectionActions) {
         // A plan is made for a key's hash. The partition's first hash stands for all of its keys.
         let (token, _) = view.partitions().tokens(group.partition);
-        let plan = Plan::new(view, token, group.n, Purpose::Write(level));
+        let plan = Plan::new(view, token, group.n, QuorumPurpose::Write(level));
         let mut election = Self {
             group,
             plan,
@@ -166,7 +166,7 @@ impl Election {
 
     /// Whether this node was refilled, and needs the promises of all replicas.
     pub fn is_after_refill(&self) -> bool {
-        matches!(self.plan.scope.purpose, Purpose::Write(ConsistencyLevel::All))
+        matches!(self.plan.scope.purpose, QuorumPurpose::Write(ConsistencyLevel::All))
     }
 
     /// The epoch of the topology whose replicas are asked.

@@ -28,9 +28,9 @@ use super::{
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome};
-use crate::forwarder::{Limits, Setback};
+use crate::forwarder::{ForwardingFailure, Limits};
 use crate::message::{MovedReplicas, Refusal, ReplicaError, ReplicaReply};
-use crate::pace::Measure;
+use crate::pace::ReplicaTimings;
 
 /// What the nodes that were asked to lead have reported.
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl Register {
     /// Gives a late leader more time if the other replicas are no quicker. The driver calls this before each wake-up,
     /// and before each [setback](ReplicaReply::may_have_timed_out). A setback is a reply which shows that the candidate
     /// may have run out of time. `measure` holds the response times of the nodes.
-    pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
+    pub fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         if matches!(self.phase, RegisterPhase::Forwarding(_)) {
             self.forwarder.compare(&self.request.key, &self.plan, measure, now);
         }
@@ -254,14 +254,14 @@ impl Register {
                 if matches!(failure, Failure::Unavailable { .. }) {
                     // The same node becomes the next candidate again if it had only a brief time, or if no other would
                     // do better.
-                    self.forwarder.ask_again(from, Setback::Unfinished, now);
+                    self.forwarder.ask_again(from, ForwardingFailure::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
             }
             // The first request after a delay on the link looks late too. The replica is up, so it is worth asking
             // again.
             Ok(ReplicaReply::Refused(Refusal::Expired)) => {
-                self.forwarder.ask_again(from, Setback::Expired, now);
+                self.forwarder.ask_again(from, ForwardingFailure::Expired, now);
                 let failure = self.unavailable(Outcome::NotApplied);
                 self.on_failure(from, failure, now, actions);
             }

@@ -14,7 +14,7 @@ use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
 
-use super::{Leading, Register, RegisterAction, RegisterActions, RegisterMessage, RegisterPhase};
+use super::{LeaderPhase, Register, RegisterAction, RegisterActions, RegisterMessage, RegisterPhase};
 use crate::Now;
 use crate::answer::Outcome;
 use crate::quorum::Decision;
@@ -56,7 +56,7 @@ impl Register {
 
     /// Whether the replicas with full disks could complete the majority, and no competitor has a higher round.
     pub(super) fn lacks_only_space(&self) -> bool {
-        let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, .. }) = &self.phase else { return false };
+        let RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, .. }) = &self.phase else { return false };
 
         let mut votes = quorum.clone();
         for &replica in &self.full_replicas {
@@ -79,7 +79,7 @@ impl Register {
     /// Asks the full replicas to use their reserve, at most once for each version. Otherwise the request fails, because
     /// a new election would give them no room.
     pub(super) fn use_reserve_or_fail(&mut self, now: Now, actions: &mut RegisterActions) {
-        let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, may_use_reserve, .. }) = &mut self.phase
+        let RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, may_use_reserve, .. }) = &mut self.phase
         else {
             return;
         };

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use rondo_ring::View;
 use rondo_ring::view::NodeList;
 use rondo_simulation::mutant;
-use rondo_storage::store::{MajorityRead, Proposal, Proposed, StoreError};
+use rondo_storage::store::{LeaderRequest, LeaderResponse, MajorityRead, StoreError};
 
 use super::consulting::Consultation;
 use super::{
@@ -33,7 +33,7 @@ use crate::quorum::Quorum;
 /// What the leader is waiting for.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "there is one per request")]
-pub(super) enum Leading {
+pub(super) enum LeaderPhase {
     /// This node's store evaluates the request.
     Proposing {
         /// Whether the version is durable here. Set only if that event has arrived before the store's result.
@@ -45,7 +45,7 @@ pub(super) enum Leading {
     Consulting(Consultation),
     /// A majority is asked to accept the version.
     Accepting {
-        proposed: Box<Proposed>,
+        proposed: Box<LeaderResponse>,
         quorum: Quorum,
         /// The replicas that were not sent the version, but only asked to confirm that they have it.
         confirming: NodeList,
@@ -54,7 +54,7 @@ pub(super) enum Leading {
     },
 }
 
-impl Leading {
+impl LeaderPhase {
     /// The votes that the leader waits for.
     pub(super) fn quorum(&self) -> Option<&Quorum> {
         match self {
@@ -74,9 +74,9 @@ impl Register {
     /// Asks this node's store to evaluate the request. `consulted` is what a majority holds, if the store has asked for
     /// it.
     pub(super) fn propose(&mut self, consulted: Option<MajorityRead>, actions: &mut RegisterActions) {
-        self.enter(RegisterPhase::Leading(Leading::Proposing { durable: None }));
+        self.enter(RegisterPhase::Leading(LeaderPhase::Proposing { durable: None }));
 
-        let proposal = Box::new(Proposal {
+        let proposal = Box::new(LeaderRequest {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
@@ -101,24 +101,26 @@ impl Register {
         match (leading, event) {
             (_, Wake) if is_stuck => self.take_over(now, actions),
 
-            (Leading::Proposing { durable }, Durable(is_durable)) => *durable = Some(is_durable),
-            (Leading::Proposing { .. }, RegisterEvent::Proposed(result)) => match result {
+            (LeaderPhase::Proposing { durable }, Durable(is_durable)) => *durable = Some(is_durable),
+            (LeaderPhase::Proposing { .. }, RegisterEvent::Proposed(result)) => match result {
                 Ok(proposed) => self.on_proposed(proposed, now, actions),
                 Err(error) => self.on_refused(error, now, actions),
             },
 
-            (Leading::Electing, Wake) => self.on_slow_election(view, now, actions),
-            (Leading::Electing, Elected(result)) => self.on_elected(result, view, now, actions),
+            (LeaderPhase::Electing, Wake) => self.on_slow_election(view, now, actions),
+            (LeaderPhase::Electing, Elected(result)) => self.on_elected(result, view, now, actions),
 
-            (Leading::Consulting(_), Wake) => self.on_late_consultation(now, actions),
-            (Leading::Consulting(_), Reply { from, result }) => self.on_consult_reply(from, result, now, actions),
+            (LeaderPhase::Consulting(_), Wake) => self.on_late_consultation(now, actions),
+            (LeaderPhase::Consulting(_), Reply { from, result }) => self.on_consult_reply(from, result, now, actions),
 
             // The replicas with room are late, so those with full disks may be asked to use their reserved space.
-            (Leading::Accepting { may_use_reserve: true, .. }, Wake) if !self.full_replicas.is_empty() => {
+            (LeaderPhase::Accepting { may_use_reserve: true, .. }, Wake) if !self.full_replicas.is_empty() => {
                 self.on_late_votes(now, actions);
             }
-            (Leading::Accepting { .. }, Durable(is_durable)) => self.on_own_vote(is_durable, now, actions),
-            (Leading::Accepting { .. }, Reply { from, result }) => self.on_accept_reply(from, &result, now, actions),
+            (LeaderPhase::Accepting { .. }, Durable(is_durable)) => self.on_own_vote(is_durable, now, actions),
+            (LeaderPhase::Accepting { .. }, Reply { from, result }) => {
+                self.on_accept_reply(from, &result, now, actions)
+            }
 
             _ => {}
         }
@@ -135,8 +137,8 @@ impl Register {
     /// replicas may still make a majority, but they may also be cut off from this node.
     fn votes_if_overtaken(&self, now: Now) -> Option<&Quorum> {
         let (round, votes) = match &self.phase {
-            RegisterPhase::Leading(Leading::Consulting(consultation)) => (consultation.round, &consultation.quorum),
-            RegisterPhase::Leading(Leading::Accepting { proposed, quorum, .. }) => (proposed.round, quorum),
+            RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) => (consultation.round, &consultation.quorum),
+            RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, .. }) => (proposed.round, quorum),
             _ => return None,
         };
         let is_overtaken = self.outvoted_by > round || self.has_moved;

@@ -1,31 +1,31 @@
 //! Counts the votes for a lease, with which the leader of a partition can answer reads from its own copy.
 //!
 //! A replica that grants a lease helps to elect no other leader until the lease ends (S9). The driver asks for a lease
-//! for a whole [`Group`], which here means the keys of one partition in buckets with the same N. It sends the messages
+//! for a whole [`LeaderGroup`], which here means the keys of one partition in buckets with the same N. It sends the messages
 //! that [`LeaseVotes::begin`] returns, and passes the replies back.
 
 use std::sync::Arc;
 
 use rondo_ring::{Epoch, NodeId, View};
-use rondo_storage::store::Group;
+use rondo_storage::store::LeaderGroup;
 use rondo_storage::versions::Round;
 
 use super::{RegisterMessage, RegisterReply};
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::plan::{Plan, Purpose};
+use crate::plan::{Plan, QuorumPurpose};
 use crate::quorum::Decision;
 
 /// Whether this node is the first choice as the leader of a group.
-pub fn is_first(group: Group, view: &Arc<View>) -> bool {
+pub fn is_first(group: LeaderGroup, view: &Arc<View>) -> bool {
     let plan = group_plan(group, view);
     plan.leaders().first() == Some(&plan.this)
 }
 
 /// Plans for a majority of the group's replicas.
-fn group_plan(group: Group, view: &Arc<View>) -> Plan {
+fn group_plan(group: LeaderGroup, view: &Arc<View>) -> Plan {
     let (token, _) = view.partitions().tokens(group.partition);
-    Plan::new(view, token, group.n, Purpose::Write(ConsistencyLevel::Quorum))
+    Plan::new(view, token, group.n, QuorumPurpose::Write(ConsistencyLevel::Quorum))
 }
 
 /// The votes for one lease. It needs a majority, so every majority that could elect another node includes the leader or
@@ -38,7 +38,7 @@ pub struct LeaseVotes {
 impl LeaseVotes {
     /// Begins the vote, and returns the messages to send. Returns `None` if this node can have no lease. `round` is the
     /// round in which this node leads the group.
-    pub fn begin(group: Group, round: Round, view: &Arc<View>) -> Option<(Self, Vec<(NodeId, ReplicaRequest)>)> {
+    pub fn begin(group: LeaderGroup, round: Round, view: &Arc<View>) -> Option<(Self, Vec<(NodeId, ReplicaRequest)>)> {
         let mut plan = group_plan(group, view);
 
         // A partition that moves has no lease, because its next replicas might not know who holds it. Replicas that

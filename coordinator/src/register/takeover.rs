@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rondo_ring::View;
 use rondo_simulation::mutant;
 
-use super::{Leading, Register, RegisterAction, RegisterActions, RegisterPhase, majority_plan};
+use super::{LeaderPhase, Register, RegisterAction, RegisterActions, RegisterPhase, majority_plan};
 use crate::Now;
 use crate::answer::Failure;
 
@@ -39,7 +39,7 @@ impl Register {
             return self.fail(now, actions);
         }
 
-        self.enter(RegisterPhase::Leading(Leading::Electing));
+        self.enter(RegisterPhase::Leading(LeaderPhase::Electing));
         self.ask_for_election(actions);
         self.watch_own_disk(now, actions);
     }

@@ -10,14 +10,14 @@
 //! So during the copy the leader also needs a majority of the new replicas, and a receiver counts only once its sources
 //! have replied too.
 //!
-//! The copy takes place in the phase `Filling` of a move. A `Handover` describes one copy: a receiver and its sources.
+//! The copy takes place in the phase `Filling` of a move. A `IncomingReplica` describes one copy: a receiver and its sources.
 //! It is unrelated to the handover of a drained node.
 
-use rondo_ring::topology::{Handover, Placement};
+use rondo_ring::topology::{IncomingReplica, Placement};
 use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
 
 use crate::consistency_level::{ConsistencyLevel, LevelUse};
-use crate::plan::{Plan, Purpose, Scope};
+use crate::plan::{Plan, QuorumPurpose, RequestScope};
 use crate::quorum::{Decision, Quorum};
 
 /// The replicas that the leader asks, and which of them copy from which.
@@ -25,20 +25,20 @@ use crate::quorum::{Decision, Quorum};
 pub(super) struct Witnesses {
     /// The replicas to ask. No votes are counted in this plan.
     pub(super) plan: Plan,
-    copies: Vec<Handover>,
+    copies: Vec<IncomingReplica>,
 }
 
 impl Witnesses {
     /// The witnesses for a request with this plan.
     pub(super) fn of(request: &Plan) -> Self {
-        let Scope { view, token, n, .. } = &request.scope;
+        let RequestScope { view, token, n, .. } = &request.scope;
         let placement = view.placement(*token, *n);
 
         // A plan for a write includes the new replicas.
         let purpose = if placement.phase == Phase::Filling {
-            Purpose::Write(ConsistencyLevel::Quorum)
+            QuorumPurpose::Write(ConsistencyLevel::Quorum)
         } else {
-            Purpose::Read(ConsistencyLevel::Quorum)
+            QuorumPurpose::Read(ConsistencyLevel::Quorum)
         };
 
         let copies = copies_under_way(view, view.partition_of(*token), &placement);
@@ -75,7 +75,7 @@ pub fn can_have_leader(view: &View, partition: PartitionId, n: Replication, vote
 }
 
 /// The copies of the partition that are under way, as far as they concern the buckets with this placement.
-fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'_>) -> Vec<Handover> {
+fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'_>) -> Vec<IncomingReplica> {
     if placement.phase != Phase::Filling {
         return Vec::new();
     }
@@ -95,7 +95,7 @@ fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'
 }
 
 /// A replica, the nodes from which it copies, the nodes from which those copy, and so on.
-fn replica_and_sources(copies: &[Handover], replica: NodeId) -> Vec<NodeId> {
+fn replica_and_sources(copies: &[IncomingReplica], replica: NodeId) -> Vec<NodeId> {
     let mut nodes = vec![replica];
     loop {
         let incoming = copies.iter().filter(|copy| nodes.contains(&copy.receiver));

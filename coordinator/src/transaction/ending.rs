@@ -18,7 +18,7 @@ use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId};
 
 use super::retries::Committer;
 use super::{
-    AbortReason, AfterRemoval, Call, Moment, Reply, Transaction, TransactionAnswer, TransactionFailure,
+    AbortReason, AfterRemoval, ClockReading, RegisterCall, Reply, Transaction, TransactionAnswer, TransactionFailure,
     TransactionPhase, TransactionResult, TransactionStep,
 };
 use crate::Now;
@@ -37,20 +37,20 @@ impl Transaction {
 
     /// Sends the commit again, after a call that may have carried it out.
     fn retry_commit(&mut self) -> TransactionStep {
-        let call = Call { was_attempted: true, waits: true, ..self.commit_call() };
+        let call = RegisterCall { was_attempted: true, waits: true, ..self.commit_call() };
         self.send_commit(call).with_pause(RETRY_PAUSE)
     }
 
-    fn commit_call(&self) -> Call {
+    fn commit_call(&self) -> RegisterCall {
         assert!(self.is_known_to_be_new(), "invariant: a request commits once (N8)");
         let is_prepared = self.entries.iter().all(|entry| entry.intent.is_some() || !entry.writes());
         assert!(is_prepared, "invariant: each write of a commit has its intent (N4)");
 
         let secondaries: Vec<IntentId> = self.secondaries().into_iter().map(|entry| self.intent_id(entry)).collect();
-        Call::on_intent(&self.intent_id(self.primary), self.write_id, Action::Commit(secondaries))
+        RegisterCall::on_intent(&self.intent_id(self.primary), self.write_id, Action::Commit(secondaries))
     }
 
-    fn send_commit(&mut self, call: Call) -> TransactionStep {
+    fn send_commit(&mut self, call: RegisterCall) -> TransactionStep {
         self.phase = TransactionPhase::Committing { was_attempted: call.was_attempted };
         self.asked = vec![self.primary];
         TransactionStep { calls: vec![call], ..TransactionStep::default() }
@@ -61,7 +61,7 @@ impl Transaction {
         self.intents_above(self.primary)
     }
 
-    pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: Moment) -> TransactionStep {
+    pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: ClockReading) -> TransactionStep {
         match &reply {
             Ok(RegisterAnswer::Written { .. }) => {
                 reached("transactions committed");
@@ -177,7 +177,7 @@ impl Transaction {
     }
 
     /// Ends an attempt that has sent no commit.
-    pub(super) fn abort(&mut self, reason: AbortReason, moment: Moment) -> TransactionStep {
+    pub(super) fn abort(&mut self, reason: AbortReason, moment: ClockReading) -> TransactionStep {
         if self.holds_primary() { self.abort_primary(reason) } else { self.finish_abort(reason, moment) }
     }
 
@@ -185,7 +185,7 @@ impl Transaction {
         self.act_on_intents(TransactionPhase::Aborting(reason), vec![self.primary], &Action::Abort)
     }
 
-    pub(super) fn on_abort(&mut self, reply: Reply, reason: AbortReason, moment: Moment) -> TransactionStep {
+    pub(super) fn on_abort(&mut self, reply: Reply, reason: AbortReason, moment: ClockReading) -> TransactionStep {
         // The client already has its answer, so the reply does not matter.
         if matches!(reason, AbortReason::Failed) {
             return self.remove_secondaries(AfterRemoval::End, moment);
@@ -210,13 +210,13 @@ impl Transaction {
     }
 
     /// Starts over after another request has aborted this attempt.
-    fn on_lost_primary(&mut self, moment: Moment) -> TransactionStep {
+    fn on_lost_primary(&mut self, moment: ClockReading) -> TransactionStep {
         self.was_aborted = true;
         self.remove_secondaries(AfterRemoval::BeginAgain, moment)
     }
 
     /// Continues an abort once the attempt has no primary.
-    fn finish_abort(&mut self, reason: AbortReason, moment: Moment) -> TransactionStep {
+    fn finish_abort(&mut self, reason: AbortReason, moment: ClockReading) -> TransactionStep {
         match reason {
             AbortReason::Answer(answer) => self.remove_secondaries_and_answer(answer, moment),
             // A line's condition has failed. Before the client is told, `refuse` checks that no earlier attempt has
@@ -232,14 +232,14 @@ impl Transaction {
     pub(super) fn remove_secondaries_and_answer(
         &mut self,
         answer: TransactionResult,
-        moment: Moment,
+        moment: ClockReading,
     ) -> TransactionStep {
         self.remove_secondaries(AfterRemoval::End, moment).with_answer(answer)
     }
 
     /// Removes the secondaries of a primary that is gone, or will never commit. If a removal fails, a later request on
     /// that key or the node's background sweeper removes the intent (N4).
-    pub(super) fn remove_secondaries(&mut self, next: AfterRemoval, moment: Moment) -> TransactionStep {
+    pub(super) fn remove_secondaries(&mut self, next: AfterRemoval, moment: ClockReading) -> TransactionStep {
         let secondaries = self.secondaries();
         if secondaries.is_empty() {
             return self.on_removed(next, moment);
@@ -248,7 +248,7 @@ impl Transaction {
         self.act_on_intents(TransactionPhase::Removing(next), secondaries, &Action::Remove)
     }
 
-    pub(super) fn on_removed(&mut self, next: AfterRemoval, moment: Moment) -> TransactionStep {
+    pub(super) fn on_removed(&mut self, next: AfterRemoval, moment: ClockReading) -> TransactionStep {
         for entry in &mut self.entries {
             entry.intent = None;
         }
@@ -256,7 +256,7 @@ impl Transaction {
         match next {
             AfterRemoval::End => TransactionStep::default(),
             AfterRemoval::Inquire(inquiry) => self.inquire(inquiry),
-            AfterRemoval::BeginAgain => self.begin_again(moment),
+            AfterRemoval::BeginAgain => self.restart(moment),
             AfterRemoval::Recall(committer) => self.recall(committer),
         }
     }

@@ -14,11 +14,11 @@
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare, Purpose};
+use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare, PreparePurpose};
 
 use super::{
-    AbortReason, Call, Cause, Moment, Reply, Transaction, TransactionFailure, TransactionKind, TransactionPhase,
-    TransactionStep,
+    AbortReason, Cause, ClockReading, RegisterCall, Reply, Transaction, TransactionFailure, TransactionKind,
+    TransactionPhase, TransactionStep,
 };
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
@@ -42,7 +42,7 @@ struct PrepareSetbacks {
 
 impl Transaction {
     /// Begins to lay the intents of an attempt. If it needs none, it goes straight to the validation.
-    pub(super) fn lock_keys(&mut self, moment: Moment) -> TransactionStep {
+    pub(super) fn lock_keys(&mut self, moment: ClockReading) -> TransactionStep {
         let Some(lowest) = self.entries.iter().position(|entry| entry.locks) else { return self.validate(moment) };
 
         self.primary = lowest;
@@ -69,7 +69,7 @@ impl Transaction {
         }
 
         let waits = !self.is_readers_primary(entry);
-        self.call_each(TransactionPhase::Preparing, vec![entry], |this, entry| Call {
+        self.call_each(TransactionPhase::Preparing, vec![entry], |this, entry| RegisterCall {
             waits,
             ..this.prepare_call(entry)
         })
@@ -81,7 +81,7 @@ impl Transaction {
         entry == self.primary && self.kind != TransactionKind::Writes
     }
 
-    fn prepare_call(&self, entry: usize) -> Call {
+    fn prepare_call(&self, entry: usize) -> RegisterCall {
         let is_secondary = entry != self.primary;
         let primary = if is_secondary { Some(self.intent_id(self.primary)) } else { None };
 
@@ -90,13 +90,13 @@ impl Transaction {
         let purpose = if self.can_ask_any_key() {
             // With unlocked checks, the transaction takes effect before its commit, so reads must wait for it (N12).
             let has_unlocked_keys = self.entries.iter().any(|entry| !entry.locks);
-            Purpose::Lay { blocks_reads: has_unlocked_keys }
+            PreparePurpose::Lay { blocks_reads: has_unlocked_keys }
         } else {
-            Purpose::LayOrRefuse
+            PreparePurpose::LayOrRefuse
         };
 
         let prepare = Prepare { line: self.entries[entry].operation.clone(), attempt: self.attempt, primary, purpose };
-        let mut call = Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)));
+        let mut call = RegisterCall::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)));
         if is_secondary && self.has_precedence() {
             call.precedence = Some(self.attempt);
         }
@@ -114,7 +114,7 @@ impl Transaction {
         is_reader || self.conflicts > 1
     }
 
-    pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: Moment) -> TransactionStep {
+    pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: ClockReading) -> TransactionStep {
         let had_precedence = self.has_precedence();
         let PrepareSetbacks { has_committed_before, refused, failed, locked } = self.note_prepared(replies);
 

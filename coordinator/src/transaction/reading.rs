@@ -27,8 +27,8 @@ use rondo_storage::versions::register::Appearance;
 use rondo_storage::versions::{Conflict, Receipt};
 
 use super::{
-    AbortReason, Call, Cause, Entry, Moment, READ_BYTES_MAX, Reply, Transaction, TransactionAnswer, TransactionFailure,
-    TransactionKind, TransactionPhase, TransactionStep,
+    AbortReason, Cause, ClockReading, Entry, READ_BYTES_MAX, RegisterCall, Reply, Transaction, TransactionAnswer,
+    TransactionFailure, TransactionKind, TransactionPhase, TransactionStep,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer};
@@ -54,12 +54,12 @@ const SHARING_PAUSE: Duration = Duration::from_millis(5);
 
 /// How a key appeared in a pass.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Observation {
+pub(super) struct KeyObservation {
     appearance: Appearance,
     pass_began: Now,
 }
 
-impl Observation {
+impl KeyObservation {
     /// Whether the key, which now has this appearance, has certainly not changed since the observation.
     fn still_holds(&self, appearance: Appearance, now: Now) -> bool {
         if self.appearance != appearance {
@@ -89,7 +89,7 @@ enum PassKind {
 pub(super) struct ReadPass {
     kind: PassKind,
     /// When the pass began. This time decides which values have expired.
-    began: Moment,
+    began: ClockReading,
     /// The entries that were not asked yet.
     unread: Vec<usize>,
     /// The values for the client.
@@ -123,7 +123,7 @@ impl Transaction {
         unlocked_checks > 1
     }
 
-    pub(super) fn read_first_pass(&mut self, moment: Moment) -> TransactionStep {
+    pub(super) fn read_first_pass(&mut self, moment: ClockReading) -> TransactionStep {
         let pass = self.new_pass(PassKind::First, moment);
         self.continue_pass(pass, moment)
     }
@@ -131,13 +131,13 @@ impl Transaction {
     /// Reads the intent that keeps a reader from laying its primary. `is_held` makes the driver return the intent
     /// instead of resolving it.
     pub(super) fn probe(&mut self) -> TransactionStep {
-        self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| Call {
+        self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| RegisterCall {
             is_held: true,
-            ..Call::read(&this.entries[entry].key)
+            ..RegisterCall::read(&this.entries[entry].key)
         })
     }
 
-    pub(super) fn on_probed(&mut self, reply: Reply, moment: Moment) -> TransactionStep {
+    pub(super) fn on_probed(&mut self, reply: Reply, moment: ClockReading) -> TransactionStep {
         let Ok(RegisterAnswer::Read(read)) = reply else {
             return self.fail_at(self.primary, reply);
         };
@@ -162,7 +162,7 @@ impl Transaction {
     /// Tries once more without locks. Another reader holds the lowest contended key, and its locks keep the keys from
     /// changing for this reader too. If readers waited for each other, they would take turns, and keep the writers out
     /// for all that time.
-    fn read_under_other_locks(&mut self, moment: Moment) -> TransactionStep {
+    fn read_under_other_locks(&mut self, moment: ClockReading) -> TransactionStep {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
 
@@ -177,7 +177,7 @@ impl Transaction {
     }
 
     /// Reads the unlocked keys while all other keys have their intents.
-    pub(super) fn validate(&mut self, moment: Moment) -> TransactionStep {
+    pub(super) fn validate(&mut self, moment: ClockReading) -> TransactionStep {
         let is_prepared = self.entries.iter().all(|entry| entry.locks == entry.intent.is_some());
         assert!(is_prepared, "invariant: checks are validated after the intents are laid (N10)");
 
@@ -185,7 +185,7 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    fn new_pass(&self, kind: PassKind, began: Moment) -> ReadPass {
+    fn new_pass(&self, kind: PassKind, began: ClockReading) -> ReadPass {
         let returns_values = self.kind == TransactionKind::Reads;
         ReadPass {
             kind,
@@ -199,7 +199,7 @@ impl Transaction {
     }
 
     /// Reads the next batch of keys, or ends the pass if none is left.
-    fn continue_pass(&mut self, mut pass: ReadPass, moment: Moment) -> TransactionStep {
+    fn continue_pass(&mut self, mut pass: ReadPass, moment: ClockReading) -> TransactionStep {
         if pass.unread.is_empty() {
             return match pass.kind {
                 PassKind::First => self.on_first_pass(pass, moment),
@@ -220,8 +220,8 @@ impl Transaction {
         self.call_each(TransactionPhase::Reading(pass), batch, Self::read_call)
     }
 
-    fn read_call(&self, entry: usize) -> Call {
-        let mut call = Call::read(&self.entries[entry].key);
+    fn read_call(&self, entry: usize) -> RegisterCall {
+        let mut call = RegisterCall::read(&self.entries[entry].key);
         call.is_held = self.entries[entry].intent.is_some();
 
         // To avoid deadlocks, a transaction waits for a key only while it holds no higher key (N7).
@@ -236,7 +236,7 @@ impl Transaction {
         &mut self,
         mut replies: Vec<(usize, Reply)>,
         mut pass: ReadPass,
-        moment: Moment,
+        moment: ClockReading,
     ) -> TransactionStep {
         let returns_values = self.kind == TransactionKind::Reads;
 
@@ -286,7 +286,7 @@ impl Transaction {
 
     /// Records how a key appears. In a validation, also notes whether the key has changed since the last pass.
     fn note_observation(&mut self, entry: usize, appearance: Appearance, pass: &mut ReadPass, now: Now) {
-        let observation = Observation { appearance, pass_began: pass.began.now };
+        let observation = KeyObservation { appearance, pass_began: pass.began.now };
         let earlier = self.entries[entry].observation.replace(observation);
 
         let is_compared = pass.kind == PassKind::Validation && !self.entries[entry].locks && self.compares_passes();
@@ -300,7 +300,7 @@ impl Transaction {
         }
     }
 
-    fn on_first_pass(&mut self, pass: ReadPass, moment: Moment) -> TransactionStep {
+    fn on_first_pass(&mut self, pass: ReadPass, moment: ClockReading) -> TransactionStep {
         for &entry in &pass.must_lock {
             self.entries[entry].locks = true;
         }
@@ -317,7 +317,7 @@ impl Transaction {
         self.lock_keys(moment)
     }
 
-    fn on_validation(&mut self, pass: ReadPass, moment: Moment) -> TransactionStep {
+    fn on_validation(&mut self, pass: ReadPass, moment: ClockReading) -> TransactionStep {
         if !pass.must_lock.is_empty() || !pass.changed.is_empty() {
             return self.on_failed_validation(pass, moment);
         }
@@ -340,7 +340,7 @@ impl Transaction {
     }
 
     /// Validates once more, or aborts and chooses the keys that the next attempt locks.
-    fn on_failed_validation(&mut self, pass: ReadPass, moment: Moment) -> TransactionStep {
+    fn on_failed_validation(&mut self, pass: ReadPass, moment: ClockReading) -> TransactionStep {
         let ReadPass { must_lock, changed, mut changed_before, .. } = pass;
         changed_before.push(changed);
 

@@ -16,11 +16,12 @@
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{IntentAnswer, Prepare, Purpose};
+use rondo_storage::versions::intent::{IntentAnswer, Prepare, PreparePurpose};
 
 use super::retries::{Committer, any_reply_is};
 use super::{
-    AfterRemoval, Call, Entry, Moment, Reply, Transaction, TransactionFailure, TransactionPhase, TransactionStep,
+    AfterRemoval, ClockReading, Entry, RegisterCall, Reply, Transaction, TransactionFailure, TransactionPhase,
+    TransactionStep,
 };
 use crate::answer::{Failure, Outcome};
 
@@ -38,7 +39,7 @@ pub(super) struct RefusalInquiry {
 
 impl Transaction {
     /// Ends an attempt in which a line was refused.
-    pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: Moment) -> TransactionStep {
+    pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: ClockReading) -> TransactionStep {
         if mutant("refuses a retry at one key") {
             return self.remove_secondaries_and_answer(Err(refusal), moment);
         }
@@ -103,10 +104,11 @@ impl Transaction {
         TransactionStep { calls, ..TransactionStep::default() }
     }
 
-    fn trial_call(&self, entry: usize) -> Call {
+    fn trial_call(&self, entry: usize) -> RegisterCall {
         let Entry { key, operation, .. } = &self.entries[entry];
-        let trial = Prepare { line: operation.clone(), attempt: self.attempt, primary: None, purpose: Purpose::Trial };
-        Call { waits: true, ..Call::new(key, Operation::Prepare(Box::new(trial))) }
+        let trial =
+            Prepare { line: operation.clone(), attempt: self.attempt, primary: None, purpose: PreparePurpose::Trial };
+        RegisterCall { waits: true, ..RegisterCall::new(key, Operation::Prepare(Box::new(trial))) }
     }
 
     pub(super) fn on_inquired(&mut self, replies: Vec<(usize, Reply)>, inquiry: RefusalInquiry) -> TransactionStep {

@@ -8,7 +8,7 @@
 //! The driver uses three types for this:
 //!
 //! - [`Obstacles`] tells whether a reply shows an intent that must be resolved.
-//! - [`Waiter`] decides how long to leave the intent to its coordinator.
+//! - [`IntentWaiter`] decides how long to leave the intent to its coordinator.
 //! - [`Resolution`] makes the calls that resolve it.
 //!
 //! An intent's `Lock` holds its *serial*, which tells it from all other intents of the key, and its `Role`: an
@@ -23,16 +23,16 @@ use std::time::Duration;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{Action, Intent, IntentAnswer, IntentId, Lock, Role, Serial};
+use rondo_storage::versions::intent::{Action, Intent, IntentAnswer, IntentId, IntentSerial, Lock, Role};
 
-use super::{Call, Reply};
+use super::{RegisterCall, Reply};
 use crate::Now;
 use crate::answer::Failure;
 use crate::register::RegisterAnswer;
 
 /// An intent that must be resolved before a reply can go to a client.
 #[derive(Clone, Debug)]
-pub struct Obstacle {
+pub struct BlockingIntent {
     /// The intent.
     pub lock: Lock,
     /// Whether the reply stands if the transaction turns out to be undecided. Otherwise the request must wait for it.
@@ -43,7 +43,7 @@ pub struct Obstacle {
 #[derive(Clone, Debug, Default)]
 pub struct Obstacles {
     /// The first intent that a read has met.
-    first: Option<Serial>,
+    first: Option<IntentSerial>,
 }
 
 /// What a read does about an intent on its key.
@@ -59,10 +59,10 @@ enum ReadRule {
 impl Obstacles {
     /// The obstacle in the next reply, if there is one. `now_us` returns the time in µs since 1970.
     #[inline]
-    pub fn find(&mut self, reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<Obstacle> {
+    pub fn find(&mut self, reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<BlockingIntent> {
         let read = match reply {
             Ok(RegisterAnswer::Read(read)) => read,
-            Err(Failure::Locked(lock)) => return Some(Obstacle { lock: Lock::clone(lock), may_pass: false }),
+            Err(Failure::Locked(lock)) => return Some(BlockingIntent { lock: Lock::clone(lock), may_pass: false }),
             _ => return None,
         };
 
@@ -77,8 +77,8 @@ impl Obstacles {
 
         match self.rule_for(intent, has_expired) {
             ReadRule::Ignore => None,
-            ReadRule::AskPrimary => Some(Obstacle { lock: intent.lock.clone(), may_pass: true }),
-            ReadRule::Wait => Some(Obstacle { lock: intent.lock.clone(), may_pass: false }),
+            ReadRule::AskPrimary => Some(BlockingIntent { lock: intent.lock.clone(), may_pass: true }),
+            ReadRule::Wait => Some(BlockingIntent { lock: intent.lock.clone(), may_pass: false }),
         }
     }
 
@@ -142,7 +142,7 @@ pub enum AbortPolicy {
 pub enum Progress {
     /// Make these calls, all at once and without regard to other intents. Their replies go to
     /// [`Resolution::on_replies`].
-    Ask(Vec<Call>),
+    Ask(Vec<RegisterCall>),
     /// The transaction had not committed when its primary was asked.
     Undecided,
     /// The key no longer has the intent as it was met.
@@ -157,7 +157,7 @@ pub struct Resolution {
     /// The intent that was met.
     id: IntentId,
     /// Whether to abort the primary if it is undecided.
-    manner: AbortPolicy,
+    abort_policy: AbortPolicy,
     phase: ResolutionPhase,
     has_aborted: bool,
 }
@@ -178,10 +178,10 @@ enum ResolutionPhase {
 }
 
 impl Resolution {
-    /// Begins to resolve the intent that was met at this key. `manner` says whether to abort an undecided primary.
-    pub fn start(key: &Key, lock: &Lock, manner: AbortPolicy) -> (Self, Progress) {
+    /// Begins to resolve the intent that was met at this key. `abort_policy` says whether to abort an undecided primary.
+    pub fn start(key: &Key, lock: &Lock, abort_policy: AbortPolicy) -> (Self, Progress) {
         let id = IntentId { key: key.clone(), serial: lock.serial };
-        let mut resolution = Self { id, manner, phase: ResolutionPhase::Finishing, has_aborted: false };
+        let mut resolution = Self { id, abort_policy, phase: ResolutionPhase::Finishing, has_aborted: false };
 
         let progress = match &lock.role {
             Role::Undecided => resolution.start_at_undecided_primary(),
@@ -192,7 +192,7 @@ impl Resolution {
     }
 
     fn start_at_undecided_primary(&mut self) -> Progress {
-        match self.manner {
+        match self.abort_policy {
             AbortPolicy::Patient => Progress::Undecided,
             // The lock does not tell the primary's age or rank.
             AbortPolicy::AbortingBelow { .. } => self.read_primary(self.id.clone()),
@@ -210,7 +210,7 @@ impl Resolution {
         }
 
         self.phase = ResolutionPhase::ApplyingSecondaries;
-        let calls = secondaries.iter().map(|secondary| Call::on_intent(secondary, NO_REQUEST, Action::Apply));
+        let calls = secondaries.iter().map(|secondary| RegisterCall::on_intent(secondary, NO_REQUEST, Action::Apply));
         Progress::Ask(calls.collect())
     }
 
@@ -219,7 +219,7 @@ impl Resolution {
             return act_on(&self.id, Action::Remove);
         }
 
-        match self.manner {
+        match self.abort_policy {
             AbortPolicy::Patient | AbortPolicy::AbortingBelow { .. } => self.read_primary(primary.clone()),
             AbortPolicy::Aborting => {
                 self.phase = ResolutionPhase::AbortingPrimary(primary.clone());
@@ -230,7 +230,10 @@ impl Resolution {
 
     fn read_primary(&mut self, primary: IntentId) -> Progress {
         // If the bucket's generation has changed since the primary was laid, the reply is `Gone`.
-        let call = Call { generation: Some(primary.serial.generation), ..Call::new(&primary.key, Operation::Read) };
+        let call = RegisterCall {
+            generation: Some(primary.serial.generation),
+            ..RegisterCall::new(&primary.key, Operation::Read)
+        };
         self.phase = ResolutionPhase::ReadingPrimary(primary);
         Progress::Ask(vec![call])
     }
@@ -303,7 +306,7 @@ impl Resolution {
     }
 
     fn on_undecided_primary(&mut self, primary: &IntentId, intent: &Intent) -> Progress {
-        let AbortPolicy::AbortingBelow { laid_us, attempt } = self.manner else { return Progress::Undecided };
+        let AbortPolicy::AbortingBelow { laid_us, attempt } = self.abort_policy else { return Progress::Undecided };
         let is_overdue = intent.receipt.at_us < laid_us;
         let has_lower_rank = intent.attempt < attempt;
         if !is_overdue && !has_lower_rank {
@@ -323,7 +326,7 @@ impl Resolution {
 const NO_REQUEST: u64 = 0;
 
 fn act_on(id: &IntentId, action: Action) -> Progress {
-    Progress::Ask(vec![Call::on_intent(id, NO_REQUEST, action)])
+    Progress::Ask(vec![RegisterCall::on_intent(id, NO_REQUEST, action)])
 }
 
 /// The timers of a request that waits for the transactions on its key.
@@ -332,7 +335,7 @@ fn act_on(id: &IntentId, action: Action) -> Progress {
 /// request that meets many intents of a dead coordinator waits only once. In case the clocks understate that age, the
 /// primary is also aborted once this request has watched it for that long.
 #[derive(Clone, Debug)]
-pub struct Waiter {
+pub struct IntentWaiter {
     patience: Duration,
     /// The rank of the request's own transaction, if that has precedence.
     precedence: Option<u64>,
@@ -342,7 +345,7 @@ pub struct Waiter {
     pauses: u32,
 }
 
-impl Waiter {
+impl IntentWaiter {
     const PAUSE_STEP: Duration = Duration::from_millis(2);
     const PAUSE_MAX: Duration = Duration::from_millis(50);
     /// A pause is a random number of these parts of its longest length.

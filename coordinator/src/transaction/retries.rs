@@ -14,11 +14,11 @@ use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
 use rondo_storage::store::{Attempt, Operation};
 use rondo_storage::versions::Metadata;
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Prepare, Purpose, Serial};
+use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, IntentSerial, Prepare, PreparePurpose};
 
 use super::{
-    AfterRemoval, Call, Entry, Moment, Reply, Transaction, TransactionAnswer, TransactionFailure, TransactionKind,
-    TransactionPhase, TransactionStep,
+    AfterRemoval, ClockReading, Entry, RegisterCall, Reply, Transaction, TransactionAnswer, TransactionFailure,
+    TransactionKind, TransactionPhase, TransactionStep,
 };
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
@@ -70,20 +70,27 @@ impl Transaction {
     }
 
     /// The call that asks a written key whether the request has committed since the time that `attempt` names.
-    pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> Call {
+    pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> RegisterCall {
         // The line is an empty check, which only carries the write id and the times.
         let mut line = Operation::check(None);
         let change = line.change_mut().expect("invariant: a check has a change");
         change.metadata.write_id = self.write_id;
         change.attempt = attempt;
 
-        let recall = Prepare { line, attempt: self.attempt, primary: None, purpose: Purpose::Recall };
-        Call { waits: true, ..Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(recall))) }
+        let recall = Prepare { line, attempt: self.attempt, primary: None, purpose: PreparePurpose::Recall };
+        RegisterCall {
+            waits: true,
+            ..RegisterCall::new(&self.entries[entry].key, Operation::Prepare(Box::new(recall)))
+        }
     }
 
     /// Asks the written keys whether this attempt's commit has taken effect. The primary is gone, and its key has no
     /// receipt but may have forgotten one. If no key knows, the client gets `failure`.
-    pub(super) fn look_for_commit_receipts(&mut self, failure: TransactionFailure, moment: Moment) -> TransactionStep {
+    pub(super) fn look_for_commit_receipts(
+        &mut self,
+        failure: TransactionFailure,
+        moment: ClockReading,
+    ) -> TransactionStep {
         let writes = self.entries_where(Entry::writes);
         if writes.is_empty() || !self.can_ask_any_key() {
             return self.remove_secondaries_and_answer(Err(failure), moment);
@@ -92,11 +99,11 @@ impl Transaction {
         self.call_each(TransactionPhase::Doubting(failure), writes, Self::commit_receipt_call)
     }
 
-    fn commit_receipt_call(&self, entry: usize) -> Call {
+    fn commit_receipt_call(&self, entry: usize) -> RegisterCall {
         // The key only has to remember back to when this coordinator got the request.
         let own = &self.entries[entry].change().attempt;
         // `asked_us` is that time, and `since_us` is the earliest time at which an attempt can have begun.
-        let attempt = Attempt { is_repeated: true, since_us: own.asked_us, ..own.clone() };
+        let attempt = Attempt { is_retry: true, since_us: own.asked_us, ..own.clone() };
 
         let mut call = self.receipt_call(entry, attempt);
         call.was_attempted = true;
@@ -112,7 +119,7 @@ impl Transaction {
         &mut self,
         replies: &[(usize, Reply)],
         failure: TransactionFailure,
-        moment: Moment,
+        moment: ClockReading,
     ) -> TransactionStep {
         if any_reply_is(replies, IntentAnswer::Repeated) {
             self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
@@ -133,10 +140,10 @@ impl Transaction {
         self.call_each(TransactionPhase::Recalling(committer), writes, Self::recall_call)
     }
 
-    fn recall_call(&self, entry: usize) -> Call {
+    fn recall_call(&self, entry: usize) -> RegisterCall {
         // The call is about a receipt, so it names no real intent.
-        let id = IntentId { key: self.entries[entry].key.clone(), serial: Serial::default() };
-        Call { generation: None, waits: true, ..Call::on_intent(&id, self.write_id, Action::Recall) }
+        let id = IntentId { key: self.entries[entry].key.clone(), serial: IntentSerial::default() };
+        RegisterCall { generation: None, waits: true, ..RegisterCall::on_intent(&id, self.write_id, Action::Recall) }
     }
 
     /// Answers the client. The transaction has taken effect, whether or not its keys still know their results.

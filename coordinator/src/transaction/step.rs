@@ -1,6 +1,6 @@
 //! What passes between a [`Transaction`](super::Transaction) and its driver.
 //!
-//! A transaction advances in steps. Each [`TransactionStep`] lists [`Call`]s, which are requests on single registers.
+//! A transaction advances in steps. Each [`TransactionStep`] lists [`RegisterCall`]s, which are requests on single registers.
 //! The driver makes the calls and hands their [replies](Reply) back, which yields the next step.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use rondo_ring::ClusterVersion;
 use rondo_storage::Key;
 use rondo_storage::store::Operation;
 use rondo_storage::versions::Generation;
-use rondo_storage::versions::intent::{Action, IntentId, Step};
+use rondo_storage::versions::intent::{Action, IntentId, IntentStep};
 
 use super::{TransactionAnswer, TransactionFailure};
 use crate::Now;
@@ -18,7 +18,7 @@ use crate::register::RegisterAnswer;
 
 /// A request on a register that the driver carries out for a transaction.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct RegisterCall {
     /// The key.
     pub key: Key,
     /// What to do.
@@ -38,7 +38,7 @@ pub struct Call {
     pub precedence: Option<u64>,
 }
 
-impl Call {
+impl RegisterCall {
     pub(super) fn new(key: &Key, operation: Operation) -> Self {
         Self {
             key: key.clone(),
@@ -56,16 +56,16 @@ impl Call {
         Self { waits: true, ..Self::new(key, Operation::Read) }
     }
 
-    /// A call that commits, aborts, applies or removes one intent. For `request`, see [`Step::request`]. It is the
+    /// A call that commits, aborts, applies or removes one intent. For `request`, see [`IntentStep::request`]. It is the
     /// transaction's write id, or 0 if the caller does not need the result of the write.
     pub(super) fn on_intent(id: &IntentId, request: u64, action: Action) -> Self {
-        let step = Step { serial: id.serial, request, action };
+        let step = IntentStep { serial: id.serial, request, action };
         let call = Self::new(&id.key, Operation::Resolve(Box::new(step)));
         Self { generation: Some(id.serial.generation), ..call }
     }
 }
 
-/// The result of a [`Call`].
+/// The result of a [`RegisterCall`].
 pub type Reply = Result<RegisterAnswer, Failure>;
 
 /// The end of a transaction, for its client.
@@ -80,12 +80,12 @@ pub struct TransactionStep {
     pub pause: Duration,
     /// The calls to make, in any order. If there are none, the work is done. Their replies go to
     /// [`Transaction::on_replies`](super::Transaction::on_replies).
-    pub calls: Vec<Call>,
+    pub calls: Vec<RegisterCall>,
 }
 
 /// The current time, by both clocks.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct ClockReading {
     /// By the monotonic clock.
     pub now: Now,
     /// In µs since 1970.
@@ -94,7 +94,7 @@ pub struct Moment {
 
 /// The settings and circumstances under which the driver runs a transaction.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct TransactionOptions {
     /// The cluster version when the transaction arrived.
     pub cluster_version: ClusterVersion,
     /// How many checked keys may be read concurrently, given their sizes. At least 1.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rondo_coordinator::evaluators::Permission;
-use rondo_coordinator::pace::Measure;
+use rondo_coordinator::evaluators::EvaluationPermission;
+use rondo_coordinator::pace::ReplicaTimings;
 use rondo_coordinator::{
     Action, Actions, CoordinatorOptions, Event, Now, ReplicaReply, ReplicaRequest, StepNumber, Write, WriteRequest,
 };
@@ -46,14 +46,16 @@ impl DrivenWrite {
     pub(crate) fn on_read(&mut self, result: Event, now: Now) -> Actions {
         let actions = self.on_event(result, now);
         match actions[..] {
-            [Action::RequestPermission(step, _)] => self.answer(step, Event::Permission(Permission::Granted), now),
+            [Action::RequestPermission(step, _)] => {
+                self.answer(step, Event::Permission(EvaluationPermission::Granted), now)
+            }
             _ => actions,
         }
     }
 
     /// Wakes the write while this is the newest view.
     pub(crate) fn wake_in(&mut self, view: &View, now: Now) -> Actions {
-        self.write.compare(Measure { view, probe: &|_, _, _| {}, pace_of: &|_| Now::ZERO }, now);
+        self.write.compare(ReplicaTimings { view, probe: &|_, _, _| {}, pace_of: &|_| Now::ZERO }, now);
         self.write.notice_stalls(view, now);
         self.on_event(Event::Wake, now)
     }

@@ -11,16 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     ConsistencyLevel, CoordinatorOptions, Failure, List, ListAction, ListActions, ListAnswer, ListEvent, ListQuery,
-    ListRequest, Now, QuorumKind, Want,
+    ListRequest, Now, QuorumKind, ReplyContent,
 };
-use rondo_ring::topology::{Change, Copied, Facts, Handover};
+use rondo_ring::topology::{Change, IncomingReplica, PartitionCopied, TopologyFacts};
 use rondo_ring::{
     Layout, Liveness, Member, NodeId, PartitionCount, PartitionId, PartitionSet, Random, ReplicationFactor, Token,
     TopologyMember, View,
 };
 use rondo_storage::engine::Order;
 use rondo_storage::store::{ListPage, Listed, Selection, Store};
-use rondo_storage::versions::intent::{Effect, Intent, Lock, Role};
+use rondo_storage::versions::intent::{Intent, IntentEffect, Lock, Role};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Receipt, Round, Sibling};
 
 use crate::clusters::{at_version, bootstrapped, view_of};
@@ -325,15 +325,15 @@ fn a_listing_follows_its_partitions() {
         let old = bootstrapped((1..=4).map(member).collect(), q, n);
         let changes = vec![Change::Join(member(5)), Change::Join(member(6))];
         let installed = (1..=6).map(|id| (NodeId(id), old.epoch())).collect();
-        let join = Facts { changes, installed, ..Facts::default() };
+        let join = TopologyFacts { changes, installed, ..TopologyFacts::default() };
         let filling = old.advance(&join).unwrap();
         let copied = |partition| {
             let since = filling.placement(partition, n).since;
-            let copied = move |h: Handover| Copied { receiver: h.receiver, partition, since };
+            let copied = move |h: IncomingReplica| PartitionCopied { receiver: h.receiver, partition, since };
             filling.handovers(partition).into_iter().map(copied)
         };
         let complete = (0..q.get()).map(PartitionId).flat_map(copied).collect();
-        let new = filling.advance(&Facts { complete, ..Facts::default() }).unwrap();
+        let new = filling.advance(&TopologyFacts { complete, ..TopologyFacts::default() }).unwrap();
         let [old, new] =
             [old, new].map(|topology| Arc::new(View::new(NodeId(1), Arc::new(topology), |_| Liveness::Up)));
         let mut dice = Random::new(seed.into());
@@ -459,8 +459,13 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
 #[test]
 fn a_key_with_only_an_intent_is_reported_but_not_listed() {
     let (dot, lock) = (Round(1).dot(1), Lock { serial: Default::default(), role: Role::Undecided });
-    let intent =
-        Intent { lock, attempt: 1, receipt: Receipt::new(1, dot, 0), effect: Effect::Nothing, blocks_reads: false };
+    let intent = Intent {
+        lock,
+        attempt: 1,
+        receipt: Receipt::new(1, dot, 0),
+        effect: IntentEffect::Nothing,
+        blocks_reads: false,
+    };
     let (mut object, metadata) =
         (Object::default(), Metadata { intent: Some(Arc::new(intent)), ..Metadata::default() });
     object.update(&CausalContext::default(), Sibling { dot, value: None, metadata });

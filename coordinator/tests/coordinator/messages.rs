@@ -11,20 +11,20 @@ use rondo_coordinator::evaluators::{Evaluator, Ticket};
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedReplicas, Outcome, QuorumKind, ReadAnswer, Refusal,
-    ReplicaReply, ReplicaRequest, ReplicaValue, Want, WireError, WriteAnswer, ZonedNode,
+    ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent, WireError, WriteAnswer, ZonedNode,
 };
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Replication, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Order};
 use rondo_storage::index::Search;
 use rondo_storage::store::{
-    Attempt, BlindPut, Change, Condition, Expiration, Group, IndexState, ListPage, ListRange, Listed, Operation,
+    Attempt, BlindPut, Change, Condition, Expiration, IndexState, LeaderGroup, ListPage, ListRange, Listed, Operation,
     Selection, Ttl,
 };
 use rondo_storage::versions::document::FieldTest;
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{
-    ActorId, CausalContext, Citations, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Series, Sibling,
+    ActorId, CausalContext, Citations, ConcurrentValues, Conflict, Dot, ETag, Metadata, Object, Round, Series, Sibling,
 };
 
 use registers::{register_message, register_reply};
@@ -73,8 +73,8 @@ fn attempt() -> impl Strategy<Value = Attempt> {
             is_restore: is_extra && is_resent,
             guards_ttl: is_extra && !is_resent,
             position: place.map(|(batch, index, rank)| rondo_storage::versions::LinePosition { batch, index, rank }),
-            is_repeated: since_us.is_some(),
-            is_resent,
+            is_retry: since_us.is_some(),
+            is_client_retry: is_resent,
             since_us: since_us.unwrap_or(0),
             series: series.and_then(Series::from_bits),
             citations: cited.into_iter().flatten().collect(),
@@ -99,7 +99,7 @@ fn change() -> impl Strategy<Value = Change> {
     });
     (one_version(), proptest::option::of(vec(version, 0..3)), any::<bool>()).prop_map(
         |(change, beside, is_restored)| Change {
-            beside: beside.map(Into::into),
+            further_versions: beside.map(Into::into),
             metadata: Metadata { is_restored, ..change.metadata },
             ..change
         },
@@ -128,7 +128,7 @@ fn one_version() -> impl Strategy<Value = Change> {
                 edit: None,
                 attempt,
                 findings: Default::default(),
-                beside: None,
+                further_versions: None,
                 durability,
             }
         })
@@ -193,7 +193,7 @@ fn search() -> impl Strategy<Value = Box<Search>> {
 fn query() -> impl Strategy<Value = ListQuery> {
     let keys = proptest::collection::vec("\\PC{1,9}", 0..3);
     let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
-    let want = prop_oneof![Just(Want::Object), Just(Want::Digest), Just(Want::Hinted)];
+    let want = prop_oneof![Just(ReplyContent::Object), Just(ReplyContent::Digest), Just(ReplyContent::Hinted)];
     let (end, search) = (proptest::option::of("\\PC{1,9}"), proptest::option::of(search()));
     let selection = ("\\PC{0,9}", "\\PC{0,2}", order, end, search, any::<bool>())
         .prop_map(|(prefix, delimiter, order, end, search, with_values)| Selection {
@@ -233,7 +233,7 @@ fn page() -> impl Strategy<Value = ListPage> {
         any::<bool>().prop_map(|has_skipped| Some(IndexState::Ready { has_skipped })),
     ];
     let departed = (vec("\\PC{1,9}", 0..3), any::<u64>()).prop_map(|(positions, micros)| {
-        rondo_storage::store::Departed { positions, looked_back: std::time::Duration::from_micros(micros) }
+        rondo_storage::store::DepartedKeys { positions, looked_back: std::time::Duration::from_micros(micros) }
     });
     let index = (index, proptest::option::of(departed)).boxed();
     (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions(), vec("\\PC{1,9}", 0..2), index).prop_map(
@@ -254,7 +254,7 @@ fn factor() -> impl Strategy<Value = ReplicationFactor> {
 }
 
 fn request() -> impl Strategy<Value = ReplicaRequest> {
-    let want = prop_oneof![Just(Want::Object), Just(Want::Digest), Just(Want::Hinted)];
+    let want = prop_oneof![Just(ReplyContent::Object), Just(ReplyContent::Digest), Just(ReplyContent::Hinted)];
     let forward = (key(), change(), 1..=9_u8, level(), any::<(bool, bool)>(), any::<u32>(), any::<u32>());
     prop_oneof![
         (key(), bytes(300), any::<Option<u64>>(), durability())
@@ -358,11 +358,9 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         [Refusal::LowDisk, Refusal::Busy, Refusal::NotReplica, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
     prop_oneof![
         Just(ReplicaReply::Merged),
-        (context(), any::<u32>()).prop_map(|(dots, values)| ReplicaReply::MergedConcurrent(Box::new(Concurrent {
-            dots,
-            values,
-            document: None
-        }))),
+        (context(), any::<u32>()).prop_map(|(dots, values)| ReplicaReply::MergedConcurrent(Box::new(
+            ConcurrentValues { dots, values, document: None }
+        ))),
         value.clone().prop_map(ReplicaReply::Value),
         (value, proptest::collection::vec(evaluator, 0..4))
             .prop_map(|(value, evaluators)| ReplicaReply::ValueAndEvaluators { value, evaluators }),
@@ -439,7 +437,7 @@ fn another_format_a_long_length_and_a_wrong_token_are_named() {
     assert_eq!(read(&[1, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff]), WireError::Value("length"));
     assert!(matches!(read(&[1, 2, 0, 0xff, 0xff, 0x7f]), WireError::TooLong { what: "key", .. }));
     let mut out = Vec::new();
-    ReplicaRequest::Read { key: Key::new("b", "k").unwrap(), want: Want::Digest }.encode_into(&mut out);
+    ReplicaRequest::Read { key: Key::new("b", "k").unwrap(), want: ReplyContent::Digest }.encode_into(&mut out);
     out[4] ^= 1;
     assert!(matches!(read(&out), WireError::Key(_)));
 }

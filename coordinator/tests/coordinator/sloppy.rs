@@ -15,14 +15,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, Now, Origin, Outcome, QuorumKind, Read,
-    ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Want, Write,
+    ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent, StepNumber, Write,
     WriteAnswer, WriteRequest,
 };
 use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::MemoryEngine;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, StoreError, Stored, WallClock};
+use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, StoreError, StoredKey, WallClock};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object};
 
 use crate::clusters::view_of;
@@ -180,9 +180,10 @@ impl World {
             ReplicaRequest::Hint { target, key, object, durability } => {
                 ReplicaReply::to_merge(self.keep(node, target, &key, &object, durability))
             }
-            ReplicaRequest::Read { key, want: Want::Hinted } => {
-                ReplicaReply::Value(ReplicaValue::of(self.store(node).hints().stored(&key).stored, Want::Hinted))
-            }
+            ReplicaRequest::Read { key, want: ReplyContent::Hinted } => ReplicaReply::Value(ReplicaValue::of(
+                self.store(node).hints().stored(&key).stored,
+                ReplyContent::Hinted,
+            )),
             ReplicaRequest::Read { key, want } => {
                 ReplicaReply::Value(ReplicaValue::of(self.store(node).stored(&key), want))
             }
@@ -299,7 +300,7 @@ fn change(value: Option<&str>) -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::evaluators::Permission;
+use rondo_coordinator::evaluators::EvaluationPermission;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, Now, Origin, Outcome, QuorumKind, Read,
     ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Write, WriteAnswer,
@@ -19,7 +19,7 @@ use rondo_ring::{ClusterVersion, Epoch, Layout, Liveness, Member, NodeId, Partit
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::engine::memory::MemoryEngine;
-use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, Stored, Ttl, WallClock};
+use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, StoredKey, Ttl, WallClock};
 use rondo_storage::versions::{ActorId, CausalContext, ConcurrentDots, Conflict, ETag, Metadata, Object};
 
 use crate::clusters::{at_version, view_of};
@@ -100,7 +100,7 @@ impl Cluster {
                     let actions = read.begin(|_| Some(Now::from_millis(1)), Now::ZERO);
                     events.push(Event::CaughtUp(Box::new(self.run_read(node, *read, actions))));
                 }
-                Action::RequestPermission(..) => events.push(Event::Permission(Permission::Granted)),
+                Action::RequestPermission(..) => events.push(Event::Permission(EvaluationPermission::Granted)),
                 Action::HintHere { target, key, object, durability, .. } => {
                     let kept =
                         self.store(node).hints().keep(target, &key, &object, durability, || Some(Box::new(|_| ())));
@@ -263,7 +263,7 @@ fn change(value: Option<&str>) -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }
@@ -306,7 +306,7 @@ fn a_node_that_was_away_is_repaired_by_a_read() {
     cluster.away = None;
     assert_eq!(cluster.values(3), ["green"]);
     let held = |node| match cluster.store(NodeId(node)).stored(&key()) {
-        Stored::Found(object) => object,
+        StoredKey::Found(object) => object,
         other => panic!("{other:?}"),
     };
     assert!(held(1) == held(2) && held(2) == held(3), "byte-equal replicas");
@@ -439,7 +439,7 @@ fn write_blindly_in_every_way(mut cluster: Cluster) {
         cluster.put(node, value.as_deref(), None).unwrap();
         // A read would repair the replica that has missed the write.
         let held = |replica| match cluster.store(NodeId(replica)).stored(&key()) {
-            Stored::Found(envelope) => Object::decode(&envelope).unwrap(),
+            StoredKey::Found(envelope) => Object::decode(&envelope).unwrap(),
             _ => Object::default(),
         };
         for (one, other) in ways {

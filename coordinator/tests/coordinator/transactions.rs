@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::RegisterAnswer;
 use rondo_coordinator::transaction::{
-    Call, Cause, LINES_MAX, Line, READ_BYTES_MAX, READS_AT_ONCE, Terms, Transaction, TransactionAnswer,
-    TransactionRequest, TransactionResult, VALIDATIONS_MAX, VALUE_BYTES_MAX,
+    Cause, LINES_MAX, Line, READ_BYTES_MAX, READS_AT_ONCE, RegisterCall, Transaction, TransactionAnswer,
+    TransactionOptions, TransactionRequest, TransactionResult, VALIDATIONS_MAX, VALUE_BYTES_MAX,
 };
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{Random, Simulation};
@@ -51,7 +51,7 @@ struct Run {
     departures: u32,
 }
 
-fn run(Case(name, values, requests, departures): &Case, busy: Option<usize>, terms: Terms) -> Run {
+fn run(Case(name, values, requests, departures): &Case, busy: Option<usize>, terms: TransactionOptions) -> Run {
     let world = World::new(*values, requests, busy, terms);
     Run { name: format!("{name}, {terms:?}"), world, departures: *departures }
 }
@@ -60,7 +60,7 @@ fn run(Case(name, values, requests, departures): &Case, busy: Option<usize>, ter
 fn runs() -> Vec<Run> {
     let current = terms(ClusterVersion::HIGHEST);
     let mut runs = Vec::from_iter(cases().iter().map(|case| run(case, None, current)));
-    let repeating = Terms { validations_max: VALIDATIONS_MAX, ..current };
+    let repeating = TransactionOptions { validations_max: VALIDATIONS_MAX, ..current };
     runs.extend(cases().iter().filter(|case| case.compares_reads()).map(|case| run(case, None, repeating)));
     for (stock, order, is_repeated) in [(A, B, true), (B, A, true), (A, B, false), (B, A, false)] {
         let sale = Request { id: 1, lines: vec![(stock, Op::Add(-1)), (order, Op::Add(1))], is_repeated: false };
@@ -255,7 +255,7 @@ fn a_request_beyond_a_limit_names_its_line() {
 /// Reads as many keys as a transaction may have, each with a value of this size. Returns the answer and the number of reads.
 fn read_values_of(bytes: usize) -> (TransactionResult, usize) {
     let mut registers = registers::Registers::new([Some(1), None, None]);
-    let call = Call::read(&registers::KEYS[0]);
+    let call = RegisterCall::read(&registers::KEYS[0]);
     let Ok(RegisterAnswer::Read(mut read)) = registers.carry_out(&call) else { panic!("the key has a value") };
     read.object.siblings[0].value = Some(Bytes::from(vec![0; bytes]));
     let line = |key: usize| Line { key: Key::new("b", &key.to_string()).unwrap(), operation: Operation::Read };

@@ -2,7 +2,7 @@
 //!
 //! The catalogue is a map from names to values, with its own chain of [`Decisions`]. That chain is separate from the
 //! topology's, so an edit neither moves partitions nor waits for them. Each decided value is an [`Edition`]. To keep
-//! decisions small, an edition contains only the recent changes, and the other entries are in a [`Base`] that many
+//! decisions small, an edition contains only the recent changes, and the other entries are in a [`FullEdition`] that many
 //! editions share. A node always has the base of the edition that it knows (G22).
 //!
 //! - `edits` proposes the edits of this node's clients. Any member can do so.
@@ -35,11 +35,11 @@ use rondo_ring::{Epoch, NodeId, Random, Topology};
 
 use crate::consensus::decisions::{self, AcceptorState, Decided, Decisions, is_majority};
 use crate::records::registry::{Entry, Registry};
-pub use edition::{Amended, Base, Edition, Entries, Table, Writes};
+pub use edition::{AmendedTable, Edition, Entries, FullEdition, Table, Writes};
 use edits::PendingEdits;
 pub use edits::{Edit, EditError, Edited};
 use fetch::Fetch;
-pub use message::{Answer, Page, Request};
+pub use message::{CatalogueRequest, CatalogueResponse, Page};
 use takeover::Takeover;
 use upkeep::Upkeep;
 
@@ -50,7 +50,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
 /// This node's current view of the cluster, which the caller passes to each [`Catalogue::tick`].
 #[derive(Debug)]
-pub struct Situation<'a> {
+pub struct ClusterSituation<'a> {
     /// The latest topology that this node knows.
     pub topology: &'a Topology,
     /// The members that are down.
@@ -63,7 +63,7 @@ pub struct Situation<'a> {
     pub is_serving: bool,
 }
 
-impl Situation<'_> {
+impl ClusterSituation<'_> {
     /// The members that have not been given up as lost.
     fn members(&self) -> BTreeSet<NodeId> {
         self.topology.members().iter().filter(|member| member.role != Role::Lost).map(|member| member.id).collect()
@@ -75,7 +75,7 @@ pub struct Catalogue {
     this: NodeId,
     decisions: Decisions<Edition>,
     /// The base of the known edition (G22).
-    base: Arc<Base>,
+    base: Arc<FullEdition>,
     edits: PendingEdits,
     fetch: Option<Fetch>,
     takeover: Takeover,
@@ -87,7 +87,7 @@ pub struct Catalogue {
     /// For each voter that has abstained, the request to send again.
     retries: BTreeMap<NodeId, Retry>,
     /// Requests that wait for the next [`Catalogue::tick`].
-    requests: Vec<(NodeId, Request)>,
+    requests: Vec<(NodeId, CatalogueRequest)>,
     /// The earliest time at which [`Catalogue::hear`] asks for a later edition again.
     next_ask: Duration,
     random: Random,
@@ -95,7 +95,7 @@ pub struct Catalogue {
 
 /// A request from which a voter has abstained.
 struct Retry {
-    request: Request,
+    request: CatalogueRequest,
     due_at: Duration,
 }
 
@@ -107,7 +107,7 @@ impl Catalogue {
     pub fn new(
         this: NodeId,
         state: AcceptorState<Edition>,
-        base: Arc<Base>,
+        base: Arc<FullEdition>,
         prevails: fn(&Entry) -> bool,
         seed: u64,
     ) -> Self {
@@ -135,7 +135,7 @@ impl Catalogue {
     }
 
     /// The base of the known edition.
-    pub fn base(&self) -> &Arc<Base> {
+    pub fn base(&self) -> &Arc<FullEdition> {
         &self.base
     }
 
@@ -199,39 +199,49 @@ impl Catalogue {
 
     /// Responds to a request. Clients must no longer be able to change `registry`, because its entries may be imported
     /// into the catalogue.
-    pub fn handle(&mut self, from: NodeId, request: Request, registry: &Registry, now: Duration) -> Answer {
+    pub fn handle(
+        &mut self,
+        from: NodeId,
+        request: CatalogueRequest,
+        registry: &Registry,
+        now: Duration,
+    ) -> CatalogueResponse {
         match request {
             // A node learns an edition only once it has all of its entries (G22).
-            Request::Decision(decisions::Request::Learn(edition)) if self.lacks_base(&edition) => {
+            CatalogueRequest::Decision(decisions::DecisionRequest::Learn(edition)) if self.lacks_base(&edition) => {
                 self.begin_fetch(from, edition, now);
-                Answer::Decision(decisions::Answer::Abstained)
+                CatalogueResponse::Decision(decisions::DecisionResponse::Abstained)
             }
-            Request::Decision(request) => {
+            CatalogueRequest::Decision(request) => {
                 let response = self.keeping_base_current(|decisions| decisions.handle(request));
-                Answer::Decision(response)
+                CatalogueResponse::Decision(response)
             }
-            Request::Base { of, after } if of == self.base.of => Answer::Base(Some(self.base.page(&after))),
-            Request::Base { .. } => Answer::Base(None),
-            Request::Registry { after } => Answer::Registry(takeover::registry_page(registry, &after)),
+            CatalogueRequest::Base { of, after } if of == self.base.of => {
+                CatalogueResponse::Base(Some(self.base.page(&after)))
+            }
+            CatalogueRequest::Base { .. } => CatalogueResponse::Base(None),
+            CatalogueRequest::Registry { after } => {
+                CatalogueResponse::Registry(takeover::registry_page(registry, &after))
+            }
             // The sender has an old disk, and may have forgotten its votes on the successor of the edition `after`. It
             // gets this node's latest edition in response.
-            Request::LacksVotes(after) => {
+            CatalogueRequest::LacksVotes(after) => {
                 self.note_lost_votes(from, after);
-                Answer::Decision(self.decisions.handle(decisions::Request::Ask))
+                CatalogueResponse::Decision(self.decisions.handle(decisions::DecisionRequest::Ask))
             }
         }
     }
 
     /// Takes the response of `from` to a request that this process has sent. A request that got no response need not be
     /// reported.
-    pub fn reply(&mut self, from: NodeId, request: &Request, response: Answer, now: Duration) {
+    pub fn reply(&mut self, from: NodeId, request: &CatalogueRequest, response: CatalogueResponse, now: Duration) {
         match (request, response) {
-            (Request::Decision(request), Answer::Decision(response)) => {
+            (CatalogueRequest::Decision(request), CatalogueResponse::Decision(response)) => {
                 self.note_response(from, request, &response, now);
                 self.apply_response(from, request, response, now);
             }
-            (Request::Base { .. }, Answer::Base(page)) => self.on_page(request, page, now),
-            (Request::Registry { after }, Answer::Registry(page)) => {
+            (CatalogueRequest::Base { .. }, CatalogueResponse::Base(page)) => self.on_page(request, page, now),
+            (CatalogueRequest::Registry { after }, CatalogueResponse::Registry(page)) => {
                 if let Some(next) = self.takeover.on_page(from, after, page) {
                     self.requests.push((from, next));
                 }
@@ -244,25 +254,27 @@ impl Catalogue {
     fn note_response(
         &mut self,
         from: NodeId,
-        request: &decisions::Request<Edition>,
-        response: &decisions::Answer<Edition>,
+        request: &decisions::DecisionRequest<Edition>,
+        response: &decisions::DecisionResponse<Edition>,
         now: Duration,
     ) {
-        use decisions::Answer::{Abstained, Known, Learnt};
+        use decisions::DecisionResponse::{Abstained, Known, Learnt};
 
         if let Known(edition) = response {
             self.reported_epochs.insert(from, edition.epoch());
         }
 
         match (request, response) {
-            (decisions::Request::Ask, _) => {
+            (decisions::DecisionRequest::Ask, _) => {
                 self.informants.insert(from);
             }
-            (decisions::Request::Learn(edition), Learnt | Known(_)) => self.edits.confirm(from, edition.epoch()),
+            (decisions::DecisionRequest::Learn(edition), Learnt | Known(_)) => {
+                self.edits.confirm(from, edition.epoch())
+            }
             // A voter that has just started, or is fetching a base, will be ready long before the next ballot. So it
             // gets the same request again.
             (_, Abstained) => {
-                let retry = Retry { request: Request::Decision(request.clone()), due_at: now + REPEAT_AFTER };
+                let retry = Retry { request: CatalogueRequest::Decision(request.clone()), due_at: now + REPEAT_AFTER };
                 self.retries.insert(from, retry);
             }
             _ => {}
@@ -273,11 +285,11 @@ impl Catalogue {
     fn apply_response(
         &mut self,
         from: NodeId,
-        request: &decisions::Request<Edition>,
-        response: decisions::Answer<Edition>,
+        request: &decisions::DecisionRequest<Edition>,
+        response: decisions::DecisionResponse<Edition>,
         now: Duration,
     ) {
-        use decisions::Answer::Known;
+        use decisions::DecisionResponse::Known;
 
         match response {
             Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
@@ -307,7 +319,7 @@ impl Catalogue {
     }
 
     /// Proposes what is due, and returns the requests to send now. Must be called often, and after every other call.
-    pub fn tick(&mut self, situation: &Situation<'_>, now: Duration) -> Vec<(NodeId, Request)> {
+    pub fn tick(&mut self, situation: &ClusterSituation<'_>, now: Duration) -> Vec<(NodeId, CatalogueRequest)> {
         if self.fetch.as_ref().is_some_and(|fetch| fetch.is_overdue(now)) {
             self.fetch = None;
         }
@@ -319,7 +331,7 @@ impl Catalogue {
 
         for (to, request) in self.decisions.tick(now) {
             self.edits.note_sent(&request);
-            self.requests.push((to, Request::Decision(request)));
+            self.requests.push((to, CatalogueRequest::Decision(request)));
         }
         self.spread_edition(situation, now);
         self.send_retries(now);

@@ -37,7 +37,7 @@ use serde::de::DeserializeOwned;
 
 use acceptor::Acceptor;
 pub use acceptor::AcceptorState;
-pub use message::{Answer, Ballot, Request};
+pub use message::{Ballot, DecisionRequest, DecisionResponse};
 pub use position::{Conflict, Position, RecoveryId, learn};
 use proposer::Proposer;
 pub(crate) use proposer::is_majority;
@@ -98,7 +98,7 @@ pub struct Decisions<T> {
     /// ballot, and a proposer *outbids* another by using a higher one.
     round: u64,
     /// Requests that wait for the next [`Decisions::tick`].
-    requests: Vec<(NodeId, Request<T>)>,
+    requests: Vec<(NodeId, DecisionRequest<T>)>,
     /// The earliest time at which [`Decisions::hear`] asks for a later value again.
     next_ask: Duration,
     random: Random,
@@ -201,7 +201,7 @@ impl<T: Decided> Decisions<T> {
     /// Asks these nodes for the latest value. A node does so when it starts, because it may have missed decisions.
     pub fn ask(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         let others = nodes.into_iter().filter(|node| *node != self.this);
-        self.requests.extend(others.map(|node| (node, Request::Ask)));
+        self.requests.extend(others.map(|node| (node, DecisionRequest::Ask)));
     }
 
     /// Takes the position that another node has reported, and asks that node for its value if the position is later
@@ -210,13 +210,13 @@ impl<T: Decided> Decisions<T> {
         let is_later = position.compare(self.known().position())?.is_gt();
         if is_later && now >= self.next_ask {
             self.next_ask = now + ASK_INTERVAL;
-            self.requests.push((from, Request::Ask));
+            self.requests.push((from, DecisionRequest::Ask));
         }
         Ok(())
     }
 
     /// Responds to a request.
-    pub fn handle(&mut self, request: Request<T>) -> Answer<T> {
+    pub fn handle(&mut self, request: DecisionRequest<T>) -> DecisionResponse<T> {
         let recovery_before = self.state().recovery;
         let response = self.acceptor.handle(request);
         self.end_if_decided();
@@ -231,7 +231,7 @@ impl<T: Decided> Decisions<T> {
     }
 
     /// Returns the requests to send now, with their receivers. Must be called often, and after each reply.
-    pub fn tick(&mut self, now: Duration) -> Vec<(NodeId, Request<T>)> {
+    pub fn tick(&mut self, now: Duration) -> Vec<(NodeId, DecisionRequest<T>)> {
         if let Some(proposer) = &mut self.proposer
             && let Some(failure) = proposer.tick(now)
         {
@@ -250,13 +250,13 @@ impl<T: Decided> Decisions<T> {
     pub fn reply(
         &mut self,
         from: NodeId,
-        request: &Request<T>,
-        response: Answer<T>,
+        request: &DecisionRequest<T>,
+        response: DecisionResponse<T>,
         now: Duration,
     ) -> Result<(), Conflict> {
         match response {
-            Answer::Known(value) => self.acceptor.learn(value)?,
-            Answer::Conflict(conflict) => return Err(conflict),
+            DecisionResponse::Known(value) => self.acceptor.learn(value)?,
+            DecisionResponse::Conflict(conflict) => return Err(conflict),
             vote => self.on_vote(from, request, vote, now)?,
         }
 
@@ -265,7 +265,13 @@ impl<T: Decided> Decisions<T> {
     }
 
     /// Passes a vote to the proposer. If the vote decides a value, this node announces and learns it.
-    fn on_vote(&mut self, from: NodeId, request: &Request<T>, vote: Answer<T>, now: Duration) -> Result<(), Conflict> {
+    fn on_vote(
+        &mut self,
+        from: NodeId,
+        request: &DecisionRequest<T>,
+        vote: DecisionResponse<T>,
+        now: Duration,
+    ) -> Result<(), Conflict> {
         let Some(proposer) = &mut self.proposer else { return Ok(()) };
         let decided = proposer.reply(from, request, vote, now);
 
@@ -298,7 +304,7 @@ impl<T: Decided> Decisions<T> {
             }
         }
 
-        self.requests.extend(receivers.into_iter().map(|node| (node, Request::Learn(decided.clone()))));
+        self.requests.extend(receivers.into_iter().map(|node| (node, DecisionRequest::Learn(decided.clone()))));
     }
 
     fn is_proposing_recovery(&self) -> bool {

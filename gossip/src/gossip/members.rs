@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondo_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::records::node_info::{NodeInfo, Stamp};
-use crate::records::summary::Summary;
+use crate::records::node_info::{NodeInfo, RecordVersion};
+use crate::records::summary::BucketHashes;
 use crate::records::update::{Digest, Update};
 
 /// Maximum number of other members (G6).
@@ -65,7 +65,7 @@ pub(crate) enum UpdateEffect {
 /// newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct RowVersion {
-    stamp: Stamp,
+    stamp: RecordVersion,
     down: bool,
 }
 
@@ -74,7 +74,7 @@ struct RowVersion {
 pub struct Members {
     this: NodeInfo,
     others: BTreeMap<NodeId, Member>,
-    summary: Summary,
+    summary: BucketHashes,
     /// Members whose records have changed since the last call of `take_changed`.
     changed: BTreeSet<NodeId>,
     /// The members of the topology, with their zones. The table accepts only their records. Until the topology is
@@ -89,7 +89,7 @@ impl Members {
         let mut table = Self {
             this,
             others: BTreeMap::new(),
-            summary: Summary::new(BUCKETS),
+            summary: BucketHashes::new(BUCKETS),
             changed: BTreeSet::new(),
             allowed: None,
         };
@@ -327,7 +327,7 @@ impl Members {
         Some(update)
     }
 
-    pub(crate) fn summary(&self) -> &Summary {
+    pub(crate) fn summary(&self) -> &BucketHashes {
         &self.summary
     }
 
@@ -405,12 +405,12 @@ mod tests {
         Members::new(info(1, 1, "a"), (1..=4).map(|id| info(id, 1, if id < 3 { "a" } else { "b" })).collect())
     }
 
-    fn against(node: u128, stamp: Stamp, accusers: &[u128], down: bool) -> Update {
+    fn against(node: u128, stamp: RecordVersion, accusers: &[u128], down: bool) -> Update {
         let accusers = accusers.iter().copied().map(NodeId).collect();
         Update { node: NodeId(node), stamp, accusers, down, info: None }
     }
 
-    const FIRST: Stamp = Stamp { incarnation: 1, heartbeat: 0 };
+    const FIRST: RecordVersion = RecordVersion { incarnation: 1, heartbeat: 0 };
 
     #[test]
     fn a_new_address_replaces_the_old_and_never_the_other_way() {
@@ -446,7 +446,7 @@ mod tests {
     fn what_is_said_of_an_unknown_life_is_asked_for() {
         let mut table = members();
         assert_eq!(
-            table.apply(against(2, Stamp { heartbeat: 3, ..FIRST }, &[3, 4], true)),
+            table.apply(against(2, RecordVersion { heartbeat: 3, ..FIRST }, &[3, 4], true)),
             UpdateEffect::MissingRecord
         );
         assert!(!table.get(NodeId(2)).unwrap().down);

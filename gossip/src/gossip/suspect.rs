@@ -21,7 +21,7 @@ use rondo_ring::{Liveness, NodeId};
 use super::Gossip;
 use super::members::ACCUSERS_MIN;
 use super::options::FAN_OUT;
-use crate::records::node_info::Stamp;
+use crate::records::node_info::RecordVersion;
 
 /// Each further accuser shortens the time until a member is marked down, up to this many besides this node.
 const CONFIRMATIONS_MAX: usize = 2;
@@ -35,7 +35,7 @@ const DEVIATION_PERCENT: u64 = 40;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accusation {
     /// The stamp of the member's record that the accusation refers to.
-    stamp: Stamp,
+    stamp: RecordVersion,
     /// When the accusation began.
     pub(super) since: Duration,
     /// When this node next tries to reach the member.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::limits::{COMPARISON_INTERVAL, Limits, SLOW_FACTOR, STILL_SLOW_FACTOR, STUCK_AFTER};
 use super::probes::Probes;
-use super::{Sample, Work};
+use super::{Sample, WorkKind};
 
 /// The comparison of this node's disk with the witnesses' disks.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl DiskComparison {
         let mut times = Vec::new();
         for &witness in &witnesses {
             // This asks the witness to sync, unless it was asked after `since`. The time is `None` until it answers.
-            if let Some(time) = probes.measure(witness, Work::Sync, since) {
+            if let Some(time) = probes.measure(witness, WorkKind::Sync, since) {
                 times.push(time);
             }
         }

@@ -4,7 +4,7 @@
 //! A node counts as late only if it takes far longer than the pace of the others. So when all nodes are slow, time
 //! limits grow, and no node is blamed (docs/decisions/0095-slow-nodes.md).
 //!
-//! [`Pace`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three seconds.
+//! [`RecentTimes`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three seconds.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const SUSTAINED_PERIODS: u64 = 3;
 
 /// The recent times that one node took for one kind of work.
 #[derive(Clone, Debug, Default)]
-pub struct Pace {
+pub struct RecentTimes {
     latest: Option<LatestWork>,
     /// A ring buffer with the slowest sample of each period. A slot keeps an old period's sample until it is
     /// overwritten.
@@ -38,7 +38,7 @@ struct PeriodSample {
     took: Duration,
 }
 
-impl Pace {
+impl RecentTimes {
     /// Notes work that has ended now.
     pub fn note(&mut self, took: Duration, now: Duration) {
         self.latest = Some(LatestWork { ended_at: now, took });
@@ -118,7 +118,7 @@ fn slot_of(period: u64) -> usize {
 
 /// The median of several nodes' paces, which a few slow nodes cannot raise. With an even number of paces, it is the
 /// quicker of the two in the middle. Zero if there are none.
-pub fn of_most(paces: impl Iterator<Item = Duration>) -> Duration {
+pub fn median(paces: impl Iterator<Item = Duration>) -> Duration {
     let mut paces = Vec::from_iter(paces);
     paces.sort_unstable();
 
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn one_stall_is_forgotten_soon_and_several_after_a_while() {
-        let mut pace = Pace::default();
+        let mut pace = RecentTimes::default();
         assert_eq!(pace.at(ms(0)), None);
         pace.note(ms(900), ms(1_000));
         assert_eq!(pace.at(ms(1_000)), Some(ms(900)));
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_time_is_sustained_only_if_it_recurs_in_each_period() {
-        let mut pace = Pace::default();
+        let mut pace = RecentTimes::default();
         let sustained =
             [(40, 1_000), (900, 1_200), (45, 1_400), (1, 1_401), (2, 1_600), (50, 2_000)].map(|(took, at)| {
                 pace.note(ms(took), ms(at));
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_few_slow_nodes_set_no_pace() {
-        let most = |paces: &[u64]| of_most(paces.iter().copied().map(ms)).as_millis();
+        let most = |paces: &[u64]| median(paces.iter().copied().map(ms)).as_millis();
         assert_eq!([&[][..], &[400], &[400, 1], &[400, 1, 300], &[1, 400, 2]].map(most), [0, 400, 1, 300, 2]);
     }
 }

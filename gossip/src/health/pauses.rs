@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::limits::{PAUSE_MIN, TRANSIT_SECONDS};
-use super::pace::Pace;
+use super::pace::RecentTimes;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -27,7 +27,7 @@ pub struct Pauses {
     /// The sum of the pauses that are longer than is normal on a busy machine.
     long_pauses: Duration,
     /// The lengths of the latest pauses.
-    recent: Pace,
+    recent: RecentTimes,
     /// One moment from each of the last seconds in which the process has run, the oldest first.
     moments: VecDeque<Duration>,
 }
@@ -41,7 +41,7 @@ impl Pauses {
             ran_at: None,
             all_pauses: Duration::ZERO,
             long_pauses: Duration::ZERO,
-            recent: Pace::default(),
+            recent: RecentTimes::default(),
             moments: VecDeque::new(),
         }
     }
@@ -80,7 +80,7 @@ impl Pauses {
     }
 
     /// For how long the process has recently been kept from running: the longest pause of the last moments, or one that
-    /// has recurred in the last three seconds. This is its [pace](Pace::at) for work without a disk.
+    /// has recurred in the last three seconds. This is its [pace](RecentTimes::at) for work without a disk.
     pub fn recent(&self, now: Duration) -> Duration {
         let noted = self.recent.at(now).unwrap_or_default();
         self.unnoted_pause(now).max(noted)

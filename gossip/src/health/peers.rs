@@ -25,7 +25,7 @@ use super::limits::{
     STEP_DOWN, STEP_DOWN_RENEWAL, STUCK_RECHECK,
 };
 use super::probes::Probes;
-use super::{Action, PeerSample, Sample, Traffic, Work};
+use super::{Action, PeerSample, Sample, Traffic, WorkKind};
 
 /// A peer may be about to stall once it has been silent for the failover delay divided by this.
 const DOUBT_DIVISOR: u32 = 10;
@@ -130,9 +130,9 @@ impl Peers {
         }
 
         // The peer may be busy with a long operation, so it first gets a probe that takes no time.
-        let Some(probed_at) = probes.unanswered_since(node, Work::Answer) else {
+        let Some(probed_at) = probes.unanswered_since(node, WorkKind::Answer) else {
             if has_late_batch(sample, peer) {
-                probes.send(node, Work::Answer);
+                probes.send(node, WorkKind::Answer);
             }
             return false;
         };
@@ -142,7 +142,7 @@ impl Peers {
         let since = probed_at.max(peer.answered_at);
         let mut has_witness = false;
         for witness in sample.witnesses(node) {
-            if probes.measure(witness, Work::Answer, since).is_some() {
+            if probes.measure(witness, WorkKind::Answer, since).is_some() {
                 has_witness = true;
             }
         }
@@ -151,7 +151,7 @@ impl Peers {
         }
 
         // If the other nodes are slow too, the peer gets more time.
-        let pace_of_others = sample.pace_of_others(node, Work::Answer);
+        let pace_of_others = sample.pace_of_others(node, WorkKind::Answer);
         silence >= delay.max(pace_of_others * SILENCE_PACES)
     }
 
@@ -194,8 +194,8 @@ fn is_sluggish(sample: &Sample, node: NodeId, limits: Limits) -> bool {
     let others = sample.near().filter(|(other, _)| *other != node);
     let Some(slowest_other) = others.filter_map(|(_, peer)| peer.sustained_write_time).max() else { return false };
 
-    let answer_pace = sample.pace_of_others(node, Work::Answer);
-    let sync_pace = sample.pace_of_others(node, Work::Sync);
+    let answer_pace = sample.pace_of_others(node, WorkKind::Answer);
+    let sync_pace = sample.pace_of_others(node, WorkKind::Sync);
     let pace = answer_pace.max(sync_pace);
 
     write_time > slowest_other * SLUGGISH_FACTOR && write_time > pace * SLUGGISH_PACES
@@ -219,7 +219,7 @@ fn stuck_peers(sample: &Sample, probes: &mut Probes) -> Vec<NodeId> {
 
         // Requests avoid such a peer, so a probe may be the only way to learn that it has recovered.
         let since = sample.now.saturating_sub(STUCK_RECHECK);
-        probes.measure(node, Work::Answer, since);
+        probes.measure(node, WorkKind::Answer, since);
     }
     stuck
 }

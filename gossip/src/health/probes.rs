@@ -10,7 +10,7 @@ use std::time::Duration;
 use rondo_ring::NodeId;
 
 use super::limits::PROBE_TIMEOUT;
-use super::{Sample, Work};
+use super::{Sample, WorkKind};
 
 /// A request that measures a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Probe {
     /// The peer.
     pub node: NodeId,
     /// What the peer has to do.
-    pub work: Work,
+    pub work: WorkKind,
     /// When the probe was sent, which distinguishes it from earlier ones.
     pub sent_at: Duration,
 }
@@ -54,7 +54,7 @@ pub(super) struct Probes {
     /// The time of the present check.
     now: Duration,
     /// The last probe of each peer, for each kind of work. It is forgotten after [`PROBE_TIMEOUT`], answered or not.
-    last: BTreeMap<(NodeId, Work), SentProbe>,
+    last: BTreeMap<(NodeId, WorkKind), SentProbe>,
     /// The peers that have answered their last probe with a full disk.
     full: BTreeSet<NodeId>,
     /// The probes that the driver has yet to send.
@@ -71,7 +71,7 @@ impl Probes {
 
         // `full` is pruned before `last`, so a full peer is remembered for one check longer than its probe. That check
         // sends the next probe, so the peer does not appear to have room in between.
-        self.full.retain(|node| Work::ALL.iter().any(|work| self.last.contains_key(&(*node, *work))));
+        self.full.retain(|node| WorkKind::ALL.iter().any(|work| self.last.contains_key(&(*node, *work))));
         self.last.retain(|_, probe| sample.now < probe.sent_at + PROBE_TIMEOUT);
     }
 
@@ -99,7 +99,7 @@ impl Probes {
     }
 
     /// When the last probe of a peer was sent, if it is still unanswered.
-    pub(super) fn unanswered_since(&self, node: NodeId, work: Work) -> Option<Duration> {
+    pub(super) fn unanswered_since(&self, node: NodeId, work: WorkKind) -> Option<Duration> {
         let last = self.last.get(&(node, work))?;
         match last.outcome {
             ProbeOutcome::Pending => Some(last.sent_at),
@@ -109,7 +109,7 @@ impl Probes {
 
     /// Returns how long a peer took for a probe that was sent at or after `since`. Returns `None` until such a probe
     /// has succeeded, and sends one if necessary.
-    pub(super) fn measure(&mut self, node: NodeId, work: Work, since: Duration) -> Option<Duration> {
+    pub(super) fn measure(&mut self, node: NodeId, work: WorkKind, since: Duration) -> Option<Duration> {
         if let Some(last) = self.last.get(&(node, work)) {
             let is_recent = last.sent_at >= since;
             match last.outcome {
@@ -127,12 +127,12 @@ impl Probes {
 
     /// Whether a peer's disk was full at its last probe. Sends another probe if the last one has been forgotten.
     pub(super) fn is_full(&mut self, node: NodeId) -> bool {
-        self.measure(node, Work::Sync, Duration::ZERO);
+        self.measure(node, WorkKind::Sync, Duration::ZERO);
         self.full.contains(&node)
     }
 
     /// Queues a probe for the driver to send.
-    pub(super) fn send(&mut self, node: NodeId, work: Work) {
+    pub(super) fn send(&mut self, node: NodeId, work: WorkKind) {
         self.last.insert((node, work), SentProbe { sent_at: self.now, outcome: ProbeOutcome::Pending });
         self.unsent.push(Probe { node, work, sent_at: self.now });
     }

@@ -10,19 +10,19 @@ use std::time::Duration;
 use rondo_ring::{ClusterVersion, NodeId};
 
 use super::limits::WITNESSES;
-use super::pace::of_most;
+use super::pace::median;
 use super::{Echo, ProbeResult};
 
 /// The kinds of work whose times are measured separately, because a slow disk delays only syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Work {
+pub enum WorkKind {
     /// Answering a request that needs no disk.
     Answer,
     /// A sync of the commit log.
     Sync,
 }
 
-impl Work {
+impl WorkKind {
     /// Both kinds.
     pub const ALL: [Self; 2] = [Self::Answer, Self::Sync];
 }
@@ -124,7 +124,7 @@ pub struct PeerSample {
     pub answered_at: Duration,
     /// The batches of each kind, indexed by [`Traffic`].
     pub traffic: [TrafficSample; 5],
-    /// The peer's paces, indexed by [`Work`]. `None` without recent work.
+    /// The peer's paces, indexed by [`WorkKind`]. `None` without recent work.
     pub paces: [Option<Duration>; 2],
     /// The time that the peer's writes keep taking ([`Pace::sustained`](super::pace::Pace::sustained)). Writes go to
     /// every replica, so they also measure a peer that reads avoid.
@@ -161,19 +161,19 @@ impl Sample {
 
     /// The median of the near peers' p95 for a kind of batch. One slow peer does not raise it.
     pub(super) fn usual_p95(&self, kind: Traffic) -> Duration {
-        of_most(self.near().filter_map(|(_, peer)| peer.traffic[kind as usize].p95))
+        median(self.near().filter_map(|(_, peer)| peer.traffic[kind as usize].p95))
     }
 
     /// The pace with which the peer `suspect` is compared: the median pace of the other peers, or this node's own pace
     /// if that is slower. A node that is slow itself cannot blame another one for being as slow.
-    pub(super) fn pace_of_others(&self, suspect: NodeId, work: Work) -> Duration {
+    pub(super) fn pace_of_others(&self, suspect: NodeId, work: WorkKind) -> Duration {
         let own_pace = match work {
-            Work::Answer => self.recent_pause,
-            Work::Sync => self.disk.sync_time,
+            WorkKind::Answer => self.recent_pause,
+            WorkKind::Sync => self.disk.sync_time,
         };
 
         let others = self.peers.iter().filter(|(node, _)| **node != suspect);
-        let median_pace = of_most(others.filter_map(|(_, peer)| peer.paces[work as usize]));
+        let median_pace = median(others.filter_map(|(_, peer)| peer.paces[work as usize]));
 
         own_pace.max(median_pace)
     }

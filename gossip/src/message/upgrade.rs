@@ -1,6 +1,6 @@
 //! The contents of the messages with which members agree to raise the cluster version.
 //!
-//! A member with a newer release polls the others with a [`Question`], and each responds with its [`UpgradeReadiness`].
+//! A member with a newer release polls the others with a [`ReadinessRequest`], and each responds with its [`UpgradeReadiness`].
 //! The version rises only after every member has given a [`Pledge`] (G18). An operator can *hold* the cluster at its
 //! version, so that it does not rise by itself (G19).
 
@@ -20,7 +20,7 @@ pub struct Pledge {
 
 /// Asks a member for its [`UpgradeReadiness`], and possibly for a pledge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct ReadinessRequest {
     /// The highest version at which an operator has held the cluster, as far as the sender knows.
     pub held: Option<ClusterVersion>,
     /// The pledge that the receiver is asked to give.

@@ -23,7 +23,7 @@ use rondo_ring::{ClusterVersion, Topology};
 use serde::de::DeserializeOwned;
 
 use super::{Message, MessageError};
-use crate::consensus::decisions::{Answer, Request};
+use crate::consensus::decisions::{DecisionRequest, DecisionResponse};
 
 impl Message {
     /// Whether release 0.1.0 may read this message and ignore its trailer. A node needs these messages to find its
@@ -91,11 +91,11 @@ impl Message {
         match self {
             Self::Admitted(admission) => Some(&admission.topology),
             Self::Decision(request) => match &**request {
-                Request::Learn(value) | Request::Accept { value, .. } => Some(value),
+                DecisionRequest::Learn(value) | DecisionRequest::Accept { value, .. } => Some(value),
                 _ => None,
             },
             Self::DecisionAnswer(answer) => match &**answer {
-                Answer::Known(value) | Answer::Promised(Some((_, value))) => Some(value),
+                DecisionResponse::Known(value) | DecisionResponse::Promised(Some((_, value))) => Some(value),
                 _ => None,
             },
             _ => None,
@@ -106,11 +106,11 @@ impl Message {
         match self {
             Self::Admitted(admission) => Some(&mut admission.topology),
             Self::Decision(request) => match &mut **request {
-                Request::Learn(value) | Request::Accept { value, .. } => Some(value),
+                DecisionRequest::Learn(value) | DecisionRequest::Accept { value, .. } => Some(value),
                 _ => None,
             },
             Self::DecisionAnswer(answer) => match &mut **answer {
-                Answer::Known(value) | Answer::Promised(Some((_, value))) => Some(value),
+                DecisionResponse::Known(value) | DecisionResponse::Promised(Some((_, value))) => Some(value),
                 _ => None,
             },
             _ => None,

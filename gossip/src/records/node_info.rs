@@ -1,7 +1,7 @@
 //! The record that a node publishes about itself, and that gossip spreads to all members. It tells them where the node
 //! is, and which start of its process is running.
 //!
-//! A node is identified by its id, not by its address. Its record has a version, the [`Stamp`], and a record with a
+//! A node is identified by its id, not by its address. Its record has a version, the [`RecordVersion`], and a record with a
 //! higher stamp replaces the old one as a whole (G4). When other nodes *accuse* a node of being unreachable, they name
 //! its stamp. So a node that is alive refutes all accusations by raising its stamp.
 
@@ -17,7 +17,7 @@ const HEARTBEAT_STEP_MAX: u64 = 1 << 16;
 
 /// The version of a record. Stamps are ordered by incarnation, and then by heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct RecordVersion {
     /// Raised at every start of the node.
     pub incarnation: u64,
     /// Raised only by the node itself: when its record changes, or to refute accusations. Despite its name, it does
@@ -46,7 +46,7 @@ pub struct NodeInfo {
     pub client_addr: String,
     /// The release that the node runs.
     pub version: String,
-    /// The first part of the [`Stamp`]. Raised at every start of the node.
+    /// The first part of the [`RecordVersion`]. Raised at every start of the node.
     pub incarnation: u64,
     /// The storage instance id under which the node numbers its writes; 0 until it serves requests.
     pub instance: u64,
@@ -57,7 +57,7 @@ pub struct NodeInfo {
     pub disk_used_bytes: u64,
     /// Bytes that are available for the node's data, as of the last report.
     pub disk_available_bytes: u64,
-    /// The second part of the [`Stamp`]. The node raises it with every change of its record within one incarnation, and
+    /// The second part of the [`RecordVersion`]. The node raises it with every change of its record within one incarnation, and
     /// to refute accusations.
     #[serde(default)]
     pub heartbeat: u64,
@@ -65,13 +65,13 @@ pub struct NodeInfo {
 
 impl NodeInfo {
     /// The stamp of this record.
-    pub fn stamp(&self) -> Stamp {
-        Stamp { incarnation: self.incarnation, heartbeat: self.heartbeat }
+    pub fn stamp(&self) -> RecordVersion {
+        RecordVersion { incarnation: self.incarnation, heartbeat: self.heartbeat }
     }
 
     /// Raises this record's stamp, so that it is higher than both its present value and `above`, such as the stamp that
     /// an accusation names.
-    pub(crate) fn raise_stamp(&mut self, above: Stamp) {
+    pub(crate) fn raise_stamp(&mut self, above: RecordVersion) {
         // The step depends on the address. Two processes that start from copies of one data directory have the same id
         // and stamp, and member tables are compared by their stamps alone. With equal steps, no member would notice
         // that there are two different records, although one of the processes must exit (G11).

@@ -18,7 +18,7 @@ use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::records::summary::Summary;
+use crate::records::summary::BucketHashes;
 
 /// Number of hash buckets.
 const BUCKETS: usize = 64;
@@ -118,14 +118,14 @@ pub enum RegistryError {
 pub struct Registry {
     entries: BTreeMap<String, Entry>,
     /// The hash of each hash bucket.
-    summary: Summary,
+    summary: BucketHashes,
     /// The highest time of all versions, in µs.
     latest_us: u64,
 }
 
 impl Default for Registry {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), summary: Summary::new(BUCKETS), latest_us: 0 }
+        Self { entries: BTreeMap::new(), summary: BucketHashes::new(BUCKETS), latest_us: 0 }
     }
 }
 

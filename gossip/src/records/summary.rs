@@ -9,9 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// One hash for each bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Summary(Vec<u64>);
+pub(crate) struct BucketHashes(Vec<u64>);
 
-impl Summary {
+impl BucketHashes {
     /// The summary of an empty table, with at most 256 buckets.
     pub(crate) fn new(buckets: usize) -> Self {
         Self(vec![0; buckets])
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_changed_row_shows_in_its_bucket_only_and_is_forgotten_when_undone() {
-        let mut one = Summary::new(32);
+        let mut one = BucketHashes::new(32);
         (0..100_u8).for_each(|row| one.toggle(&[row], u64::from(row) * 77));
         let mut two = one.clone();
         two.toggle(&[5], 5 * 77);

@@ -7,7 +7,7 @@ use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::records::compact;
-use crate::records::node_info::{NodeInfo, Stamp};
+use crate::records::node_info::{NodeInfo, RecordVersion};
 
 /// The approximate encoded size of an update without accusers or a record.
 const UPDATE_BYTES: usize = 28;
@@ -23,7 +23,7 @@ pub struct Update {
     #[serde(with = "compact")]
     pub node: NodeId,
     /// The stamp of the member's record. Accusations are void once the member has raised its stamp.
-    pub stamp: Stamp,
+    pub stamp: RecordVersion,
     /// Nodes that could not reach the member, sorted by id.
     #[serde(with = "compact::list")]
     pub accusers: Vec<NodeId>,
@@ -65,7 +65,7 @@ pub struct Digest {
     #[serde(with = "compact")]
     pub node: NodeId,
     /// The stamp of the member's record.
-    pub stamp: Stamp,
+    pub stamp: RecordVersion,
     /// Whether the member is down.
     pub down: bool,
 }

@@ -25,7 +25,7 @@ pub enum Stage {
     #[default]
     Finished,
     /// The version cannot rise yet, for these reasons.
-    Waiting(Vec<Obstacle>),
+    Waiting(Vec<UpgradeObstacle>),
     /// The version could rise, but the upgrade is on hold until an operator finishes it.
     Held,
     /// The version rises after this time.
@@ -36,7 +36,7 @@ pub enum Stage {
 
 /// Why the cluster version cannot rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum UpgradeObstacle {
     /// The member is down. It may come back with any release.
     Down(NodeId),
     /// The member runs an earlier release, which does not support the new version.
@@ -47,7 +47,7 @@ pub enum Obstacle {
     Moving,
 }
 
-impl Obstacle {
+impl UpgradeObstacle {
     /// The obstacle as a sentence without a full stop.
     pub fn describe(self, topology: &Topology) -> String {
         match self {

@@ -7,11 +7,11 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use rondo_gossip::catalogue::{
-    Answer, Catalogue, Edit, EditError, Edited, Edition, Entries, Request, Situation, Writes,
+    Catalogue, CatalogueRequest, CatalogueResponse, ClusterSituation, Edit, EditError, Edited, Edition, Entries, Writes,
 };
 use rondo_gossip::decisions::{AcceptorState, Decided};
 use rondo_gossip::{Entry, Registry};
-use rondo_ring::topology::{Change, Facts, Role};
+use rondo_ring::topology::{Change, Role, TopologyFacts};
 use rondo_ring::{ClusterVersion, NodeId, PartitionCount, Random, ReplicationFactor, Topology, TopologyMember};
 
 const STEP: Duration = Duration::from_millis(25);
@@ -39,7 +39,7 @@ struct World {
     /// No message reaches or leaves these nodes.
     cut: BTreeSet<NodeId>,
     /// Who has asked whom for what, and the answer if there is one already.
-    packets: Vec<(NodeId, NodeId, Request, Option<Answer>)>,
+    packets: Vec<(NodeId, NodeId, CatalogueRequest, Option<CatalogueResponse>)>,
     loss_per_mille: u64,
     results: mpsc::Receiver<(usize, Edited)>,
     sender: mpsc::Sender<(usize, Edited)>,
@@ -101,8 +101,13 @@ impl World {
             let epoch = self.nodes[from].state().known.epoch();
             self.nodes[to].hear(id(from), epoch, self.now);
             let (down, silent) = (BTreeSet::new(), self.cut.clone());
-            let situation =
-                Situation { topology: &self.topology, down, silent, distance: Default::default(), is_serving: true };
+            let situation = ClusterSituation {
+                topology: &self.topology,
+                down,
+                silent,
+                distance: Default::default(),
+                is_serving: true,
+            };
             for (i, node) in self.nodes.iter_mut().enumerate() {
                 self.packets
                     .extend(node.tick(&situation, self.now).into_iter().map(|(to, asked)| (id(i), to, asked, None)));
@@ -182,7 +187,8 @@ fn no_node_starves_while_all_have_clients() {
 #[test]
 fn the_voters_follow_the_topology() {
     let mut world = World::new(1, ClusterVersion::CATALOGUE);
-    let leaves = Facts { changes: (0..3).map(|node| Change::Leave(id(node))).collect(), ..Facts::default() };
+    let leaves =
+        TopologyFacts { changes: (0..3).map(|node| Change::Leave(id(node))).collect(), ..TopologyFacts::default() };
     world.topology = world.topology.advance(&leaves).unwrap();
     world.run(40);
     world.cut = (0..3).map(id).collect();
@@ -256,7 +262,12 @@ fn the_members_agree_again_after_old_disks_have_decided_a_second_time() {
         (0..second).for_each(|_| drop(world.edited(1).unwrap()));
         world.cut.clear();
         // A node that starts asks the others for their editions.
-        world.packets.push((id(0), id(1), Request::Decision(rondo_gossip::decisions::Request::Ask), None));
+        world.packets.push((
+            id(0),
+            id(1),
+            CatalogueRequest::Decision(rondo_gossip::decisions::DecisionRequest::Ask),
+            None,
+        ));
         world.run(400);
         (1..NODES).for_each(|node| assert_eq!(world.entries(node), world.entries(0), "{first} and {second} edits"));
     }
@@ -281,7 +292,10 @@ fn the_catalogue_recovers_if_most_voters_have_old_disks_or_have_gone() {
     let mut world = World::new(1, ClusterVersion::HIGHEST);
     world.cut = [id(3), id(4)].into();
     let changes = world.cut.iter().copied().map(Change::Remove).collect();
-    world.topology = world.topology.advance(&Facts { changes, down: world.cut.clone(), ..Facts::default() }).unwrap();
+    world.topology = world
+        .topology
+        .advance(&TopologyFacts { changes, down: world.cut.clone(), ..TopologyFacts::default() })
+        .unwrap();
     world.nodes[..2].iter_mut().for_each(Catalogue::distrust_disk);
     world.run(800);
     world.edited(2).unwrap();

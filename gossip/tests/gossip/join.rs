@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rondo_gossip::bootstrap::{Admission, BootstrapRecord};
 use rondo_gossip::{Bootstrap, BootstrapState, Message, NodeInfo};
-use rondo_ring::topology::{Change, Facts};
+use rondo_ring::topology::{Change, TopologyFacts};
 use rondo_ring::{ClusterVersion, Compatibility, NodeId, PartitionCount, ReplicationFactor, Topology};
 
 pub(crate) fn info(id: u128) -> NodeInfo {
@@ -39,8 +39,9 @@ pub(crate) fn bootstrap_record(cluster: u128) -> BootstrapRecord {
 fn admission(cluster: u128, joined: &[Change]) -> Message {
     let bootstrap_record = bootstrap_record(cluster);
     let bootstrapped = bootstrap_record.topology().unwrap();
-    let topology =
-        bootstrapped.advance(&Facts { changes: joined.to_vec(), ..Facts::default() }).unwrap_or(bootstrapped);
+    let topology = bootstrapped
+        .advance(&TopologyFacts { changes: joined.to_vec(), ..TopologyFacts::default() })
+        .unwrap_or(bootstrapped);
     let members = (1..=4).map(info).collect();
     Message::Admitted(Box::new(Admission { bootstrap_record, topology, members }))
 }
@@ -87,7 +88,7 @@ fn a_node_that_is_bound_to_a_bootstrap_does_not_ask() {
 fn losses_travel_with_and_without_regions() {
     let bootstrap_record = BootstrapRecord { version: ClusterVersion::LOSSES, ..bootstrap_record(7) };
     let plain = bootstrap_record.topology().unwrap();
-    let facts = Facts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..Facts::default() };
+    let facts = TopologyFacts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..TopologyFacts::default() };
     for before in [plain.advance(&facts).unwrap(), plain] {
         let topology = before.recover(&[NodeId(1)].into(), 7).unwrap().topology;
         assert!(!topology.losses().is_empty());
@@ -119,7 +120,7 @@ fn regions_travel_only_between_nodes_that_know_them() {
     let join = Message::Join(Box::new(NodeInfo { zone: "us/a".into(), ..info(4) }), ClusterVersion::REGIONS);
     assert_eq!(join.encode()[0], 10);
     let bootstrap_record = BootstrapRecord { version: ClusterVersion::REGIONS, ..bootstrap_record(7) };
-    let facts = Facts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..Facts::default() };
+    let facts = TopologyFacts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..TopologyFacts::default() };
     let topology = bootstrap_record.topology().unwrap().advance(&facts).unwrap();
     let admitted = Message::Admitted(Box::new(Admission { bootstrap_record, topology, members: Vec::new() }));
     let bytes = admitted.encode();

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_gossip::bootstrap::{Admission, BootstrapOptions, Candidates};
-use rondo_gossip::decisions::{AcceptorState, Answer, Ballot, Decided, Decisions, Reports, Request, RequestedChange};
-use rondo_gossip::upgrade::{NOT_UNDERSTOOD, Obstacle, Stage, Upgrade, UpgradeOptions, refuse_join};
+use rondo_gossip::decisions::{
+    AcceptorState, Ballot, Decided, DecisionRequest, DecisionResponse, Decisions, Reports, RequestedChange,
+};
+use rondo_gossip::upgrade::{NOT_UNDERSTOOD, Stage, Upgrade, UpgradeObstacle, UpgradeOptions, refuse_join};
 use rondo_gossip::{Bootstrap, BootstrapRecord, BootstrapState, Message};
 use rondo_ring::topology::Change;
 use rondo_ring::{ClusterVersion, NodeId, Topology};
@@ -90,11 +92,11 @@ fn the_version_rises_after_all_members_have_run_the_release_for_the_settle_time(
     let mut members = Members::upgraded();
     members.upgrades[2] = None;
     members.finish(1);
-    assert_eq!((members.run(100), members.stage()), ([OLD; 3], Stage::Waiting(vec![Obstacle::Earlier(id(2))])));
+    assert_eq!((members.run(100), members.stage()), ([OLD; 3], Stage::Waiting(vec![UpgradeObstacle::Earlier(id(2))])));
     members.upgrades[2] = new_release(2);
     assert_eq!(members.run(SETTLE_S), [OLD; 3], "the order has ended");
     members.down.insert(id(1));
-    assert_eq!((members.run(100), members.stage()), ([OLD; 3], Stage::Waiting(vec![Obstacle::Down(id(1))])));
+    assert_eq!((members.run(100), members.stage()), ([OLD; 3], Stage::Waiting(vec![UpgradeObstacle::Down(id(1))])));
     members.down.clear();
     assert_eq!(members.run(SETTLE_S), [OLD; 3]);
     assert_eq!((members.run(3), members.stage()), ([NEW; 3], Stage::Finished));
@@ -178,10 +180,15 @@ fn the_old_release_reads_only_those_messages_of_the_new_version_that_lead_to_a_c
             (9, Message::Propose(bootstrap_record.clone().into())),
             (9, Message::Commit(bootstrap_record.into())),
             (9, Message::Admitted(admission.into())),
-            (9, Message::Decision(Request::Learn(value.clone()).into())),
-            (9, Message::Decision(Request::Accept { after: value.position(), ballot, value: value.clone() }.into())),
-            (9, Message::DecisionAnswer(Answer::Known(value.clone()).into())),
-            (9, Message::DecisionAnswer(Answer::Promised(Some((ballot, value))).into())),
+            (9, Message::Decision(DecisionRequest::Learn(value.clone()).into())),
+            (
+                9,
+                Message::Decision(
+                    DecisionRequest::Accept { after: value.position(), ballot, value: value.clone() }.into(),
+                ),
+            ),
+            (9, Message::DecisionAnswer(DecisionResponse::Known(value.clone()).into())),
+            (9, Message::DecisionAnswer(DecisionResponse::Promised(Some((ballot, value))).into())),
         ]
     };
     for ((_, old), (format, new)) in messages(OLD).into_iter().zip(messages(NEW)) {

@@ -33,8 +33,8 @@ use rondo_coordinator::{Failure, Now, Outcome};
 use rondo_server::{RateLimits, Reservation, memory};
 use rondo_storage::Key;
 
-use crate::admission::backlog::{Admitted, Backlog, Ending, Work};
-use crate::admission::in_flight::{Held, Limited};
+use crate::admission::backlog::{Admitted, Backlog, RequestOutcome, RequestWork};
+use crate::admission::in_flight::{HeldShare, LimitedResource};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::path;
@@ -68,15 +68,15 @@ pub(crate) enum Class<'a> {
     Response(usize),
     /// A transaction with a body of this size that waits for another one on the same key.
     Queued(usize),
-    /// A read that goes to the coordinator. `Work` has its size and deadline. For this class and the following ones,
+    /// A read that goes to the coordinator. `RequestWork` has its size and deadline. For this class and the following ones,
     /// the caller reports the result with [`Permit::complete`].
-    Read(Work),
+    Read(RequestWork),
     /// A write that goes to the coordinator.
-    Write(Work),
+    Write(RequestWork),
     /// A transaction that no longer waits for its keys.
-    Transaction(Work),
+    Transaction(RequestWork),
     /// The first page of a listing, with its expected size.
-    Page(Work),
+    Page(RequestWork),
 }
 
 /// An admitted request or step. It counts against its limit until the permit is dropped.
@@ -86,9 +86,9 @@ pub(crate) enum Permit {
     #[default]
     Free,
     /// A part of one fixed limit.
-    Held(Held),
+    Held(HeldShare),
     /// A listing counts against the limits on both listings and requests.
-    Listing { _listing: Held, _request: Held },
+    Listing { _listing: HeldShare, _request: HeldShare },
     /// A request that the coordinator is working on.
     InBacklog(Admitted),
     /// A part of the *memory budget*, the bytes that requests reserve before they handle large data.
@@ -105,7 +105,7 @@ impl HttpState {
             Class::Free => Ok(Permit::Free),
             Class::Request => self.hold_request(client).map(Permit::Held),
             Class::Listing => {
-                let listing = limits.take(Limited::Listings, 1, client)?;
+                let listing = limits.take(LimitedResource::Listings, 1, client)?;
                 let request = self.hold_request(client)?;
                 Ok(Permit::Listing { _listing: listing, _request: request })
             }
@@ -123,18 +123,18 @@ impl HttpState {
                 Ok(()) => Ok(Permit::Free),
             },
 
-            Class::Upload => hold(Limited::UploadBytes, 0),
+            Class::Upload => hold(LimitedResource::UploadBytes, 0),
             Class::Download(now) => match limits.expected_read(client, now) {
                 0 => Ok(Permit::Free),
-                bytes => hold(Limited::ReadBytes, bytes),
+                bytes => hold(LimitedResource::ReadBytes, bytes),
             },
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
-            Class::Response(bytes) => hold(Limited::ResponseBytes, bytes),
+            Class::Response(bytes) => hold(LimitedResource::ResponseBytes, bytes),
             Class::Queued(bytes) => {
                 // Each transaction counts as at least the limit on bytes divided by the limit on requests. So this
                 // limit on bytes is also a limit on the number of queued transactions.
                 let counted_bytes = bytes.max(limits.bytes_per_request());
-                hold(Limited::QueuedBytes, counted_bytes)
+                hold(LimitedResource::QueuedBytes, counted_bytes)
             }
 
             Class::Read(work) => enter_backlog(&self.reads, work, client),
@@ -147,11 +147,11 @@ impl HttpState {
     }
 
     /// Counts one more request in flight, unless the node has too many or is low on memory.
-    fn hold_request(&self, client: &Client) -> Result<Held, Problem> {
+    fn hold_request(&self, client: &Client) -> Result<HeldShare, Problem> {
         if memory::is_scarce() {
             return Err(refused(Reason::Memory, "this node is low on memory"));
         }
-        self.shared.in_flight.take(Limited::Requests, 1, client)
+        self.shared.in_flight.take(LimitedResource::Requests, 1, client)
     }
 
     /// Checks that a bucket can serve a request, and counts the request against the bucket's rate limits. Returns
@@ -198,7 +198,7 @@ impl Permit {
     /// Reports the coordinator's result, from which the backlog measures how fast the node is.
     pub(crate) fn complete<T>(self, result: &Result<T, Failure>, now: Now) {
         if let Self::InBacklog(admitted) = self {
-            admitted.end(Ending::of(result), now);
+            admitted.end(RequestOutcome::of(result), now);
         }
     }
 
@@ -220,7 +220,7 @@ impl AsRef<[u8]> for ValueWithPermit {
     }
 }
 
-fn enter_backlog(backlog: &Arc<Backlog>, work: Work, client: &Client) -> Result<Permit, Problem> {
+fn enter_backlog(backlog: &Arc<Backlog>, work: RequestWork, client: &Client) -> Result<Permit, Problem> {
     match backlog.admit(work, client) {
         Some(admitted) => Ok(Permit::InBacklog(admitted)),
         None => Err(refused(Reason::Backlog, "too many requests are waiting for disks or other nodes")),

@@ -2,7 +2,7 @@
 //!
 //! The accept loop ([`accept`]) hands each connection to a worker thread, which runs [`serve_connection`]. That does
 //! the TLS handshake, if any, and lets hyper parse the requests and pass them to the router. HTTP/1 is served in this
-//! file, with the socket wrapped in a [`Guard`] that enforces timeouts. HTTP/2 is served by [`http2`].
+//! file, with the socket wrapped in a [`GuardedSocket`] that enforces timeouts. HTTP/2 is served by [`http2`].
 //!
 //! The node closes a connection gracefully, by marking a response as the last one, in three cases:
 //! - The `drain` signal is set, which tells all connections to finish.
@@ -52,7 +52,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::admission::connection_limit::ConnectionPermit;
 use crate::admission::refusal_pace::LastRefusal;
-use crate::connection::guard::{ActivityFlag, Guard};
+use crate::connection::guard::{ActivityFlag, GuardedSocket};
 use crate::connection::timer::client_timeout;
 use crate::problem::{Kind, Problem};
 use crate::router::Http;
@@ -233,17 +233,17 @@ enum Close {
     Immediately,
 }
 
-/// Wraps a socket in a [`Guard`] that counts each bad request head, and responds to it with a problem.
+/// Wraps a socket in a [`GuardedSocket`] that counts each bad request head, and responds to it with a problem.
 fn guard_stream<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     http: &Arc<Http>,
     busy: ActivityFlag,
     permit: ConnectionPermit,
-) -> Guard<S> {
+) -> GuardedSocket<S> {
     let http = http.clone();
     let limits = http.state().limits().clone();
 
-    Guard::new(stream, limits, busy, permit, move |why| {
+    GuardedSocket::new(stream, limits, busy, permit, move |why| {
         let state = http.state();
         state.counters().head_refused();
         why.problem(state.limits()).raw(&state.ids().request_id())

@@ -33,7 +33,7 @@ use crate::request::read_conditions::ReadConditions;
 use crate::request::{cursor, range};
 use crate::router::json_text;
 use crate::routes::admin::{buckets, tokens};
-use crate::routes::bulk::line::{self, Task};
+use crate::routes::bulk::line::{self, LineTask};
 use crate::routes::bulk::result;
 use crate::routes::kv::operation::Operation;
 use crate::routes::kv::request::NodeFacts;
@@ -147,11 +147,11 @@ fn check_line(line: &Line) -> Result<(), Problem> {
 
     // A real node parses these two later, when it builds the write.
     match task {
-        Task::Write(Operation::JsonPatch(patch)) => {
+        LineTask::Write(Operation::JsonPatch(patch)) => {
             JsonPatch::parse(&patch)?;
         }
         // A put with `siblings`, which lists the versions that replace everything that the key holds.
-        Task::Replace(versions) => {
+        LineTask::Replace(versions) => {
             for version in &versions {
                 version.content(bytes_max)?;
             }

@@ -41,7 +41,7 @@ use crate::request::{aliases, body, min_version, path, restoring, write_headers}
 use crate::routes::Call;
 use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
-use crate::routes::route::{Found, Route};
+use crate::routes::route::{Route, RouteMatch};
 use crate::state::{HttpState, SharedHttpState};
 use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_id::{IdempotencyKey, X_REQUEST_ID};
@@ -91,7 +91,7 @@ impl Http {
         }
 
         // `found` is the result of the look-up in the route table. If there is no such route, `admit` reports that.
-        let found = Found::of(request.method(), request.uri().path());
+        let found = RouteMatch::of(request.method(), request.uri().path());
         // If the route is audited, this attaches the client's address and the action to the request.
         AuditedRequest::begin(&mut request, client, found.audit());
 
@@ -123,7 +123,7 @@ impl Http {
         })
     }
 
-    async fn answer_uncompressed(&self, request: Request<Incoming>, found: Found) -> Response<Body> {
+    async fn answer_uncompressed(&self, request: Request<Incoming>, found: RouteMatch) -> Response<Body> {
         let began = Instant::now();
         let rare = RareHeaders::of(request.headers());
         let operation = found.metric();
@@ -244,7 +244,7 @@ impl Http {
         &self,
         parts: &mut Parts,
         body: &mut RequestBody,
-        found: Found,
+        found: RouteMatch,
         rare: RareHeaders,
     ) -> Result<(&'static Route, Permit), Problem> {
         tracing::trace!(target: "rondo::step", "route {} {}", parts.method, parts.uri);

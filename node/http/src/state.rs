@@ -13,7 +13,7 @@ use rondo_config::{HttpLimits, Settings};
 use rondo_coordinator::Bucket;
 use rondo_metrics::Metrics;
 use rondo_ring::View;
-use rondo_server::{Budget, Readiness, Service, panics};
+use rondo_server::{MemoryBudget, Readiness, Service, panics};
 use rondo_storage::versions::ContextTokens;
 use tokio::sync::Notify;
 use tower_http::cors::CorsLayer;
@@ -39,7 +39,7 @@ pub struct SharedHttpState {
     /// The limits on the requests and the body bytes that are in flight.
     pub(crate) in_flight: Arc<Limits>,
     /// The memory that listings, batches, transactions and large siblings reserve before they start.
-    pub(crate) budget: Arc<Budget>,
+    pub(crate) budget: Arc<MemoryBudget>,
     /// The writes that wait for the coordinator. A backlog refuses further requests when too many are waiting.
     pub(crate) writes: Arc<Backlog>,
     /// Transactions have a backlog of their own, because they also wait for each other.
@@ -76,7 +76,7 @@ impl SharedHttpState {
         let in_flight = Limits::new(limits.requests_in_flight, limits.body_bytes_in_flight);
         register_in_flight_gauges(&metrics, &in_flight);
 
-        let budget = Budget::new(limits.body_bytes_in_flight as usize);
+        let budget = MemoryBudget::new(limits.body_bytes_in_flight as usize);
         register_budget_gauge(&metrics, budget.clone());
 
         let cross_origin = cross_origin::allowing(&settings.cors_origins);
@@ -126,7 +126,7 @@ fn register_in_flight_gauges(metrics: &Metrics, limits: &Arc<Limits>) {
     metrics.register_gauge("http_uploads_in_flight", "Bytes of uploads and large responses in flight", unit, bytes);
 }
 
-fn register_budget_gauge(metrics: &Metrics, budget: Arc<Budget>) {
+fn register_budget_gauge(metrics: &Metrics, budget: Arc<MemoryBudget>) {
     metrics.register_gauge(
         "http_memory_reserved",
         "Memory that listings, batches, transactions and large siblings have reserved",

@@ -426,15 +426,15 @@ fn check_end(input: &Bytes) -> Result<(), BatchError> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use rondo_coordinator::{ReplicaValue, Want};
+    use rondo_coordinator::{ReplicaValue, ReplyContent};
     use rondo_storage::Key;
-    use rondo_storage::store::{ReportedDisk, Start};
+    use rondo_storage::store::{NodeStart, ReportedDisk};
     use rondo_storage::versions::ActorId;
 
     const WIRE: u8 = ClusterVersion::HIGHEST.0;
 
     fn read(number: usize) -> ReplicaRequest {
-        ReplicaRequest::Read { key: Key::new("b", &format!("k{number}")).unwrap(), want: Want::Object }
+        ReplicaRequest::Read { key: Key::new("b", &format!("k{number}")).unwrap(), want: ReplyContent::Object }
     }
 
     fn keys(sealed: &EncodedBatch) -> Vec<String> {
@@ -449,7 +449,7 @@ mod tests {
     }
 
     fn sender(epoch: u64) -> SenderState {
-        let start = Start { counter: epoch, instance: ActorId(7) };
+        let start = NodeStart { counter: epoch, instance: ActorId(7) };
         let report = DiskReport { sender: None, receiver: Some(ReportedDisk { start, durable: 3 }) };
         SenderState { epoch: Epoch(epoch), disk: DiskState { report, is_stuck: epoch > 3 } }
     }

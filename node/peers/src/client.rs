@@ -5,7 +5,7 @@
 //! Sending an operation only queues it, and the result arrives later through its reply callback.
 //!
 //! What all workers share is in [`Network`]. That includes each peer's *pace*: how long it has recently taken to
-//! respond to a read (`Work::Answer`) or to sync a write (`Work::Sync`). A *probe* is an operation that is sent only to
+//! respond to a read (`WorkKind::Answer`) or to sync a write (`WorkKind::Sync`). A *probe* is an operation that is sent only to
 //! measure the pace. A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 //!
 //! A channel has a fixed number of *regular* connections, each with one batch in flight. While they are all busy, it
@@ -21,8 +21,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rondo_coordinator::register::RegisterMessage;
-use rondo_coordinator::{Now, ReplicaError, ReplicaRequest, Replicas, ReplyTo, Trace, Want};
-use rondo_gossip::health::Work;
+use rondo_coordinator::{Now, ReplicaError, ReplicaRequest, Replicas, ReplyContent, ReplyTo, Trace};
+use rondo_gossip::health::WorkKind;
 use rondo_gossip::health::limits::PROBE_TIMEOUT;
 use rondo_ring::{ClusterVersion, Epoch, NodeId};
 use rondo_storage::Key;
@@ -166,7 +166,7 @@ impl Peers {
     }
 
     /// Sends a probe, unless the peer's pace was measured recently. Only the response time matters, not the result.
-    fn probe(&self, node: NodeId, work: Work, key: &Key) {
+    fn probe(&self, node: NodeId, work: WorkKind, key: &Key) {
         // `health` holds the statistics of each peer. Of several callers at the same time, only one gets the claim.
         if self.network.health.entry(node).claim_probe(work) {
             self.send_probe(node, work, key, Box::new(drop));
@@ -175,15 +175,15 @@ impl Peers {
 
     /// Sends an operation that makes the peer do this kind of work. `reply` is dropped if the cluster version is too
     /// low for the peer to understand the probe.
-    pub(super) fn send_probe(&self, node: NodeId, work: Work, key: &Key, reply: ReplyTo) {
+    pub(super) fn send_probe(&self, node: NodeId, work: WorkKind, key: &Key, reply: ReplyTo) {
         // Peers understand a request that only syncs their disk from `CONFIRMATIONS` on.
-        if work == Work::Sync && self.network.identity.cluster_version() < ClusterVersion::CONFIRMATIONS {
+        if work == WorkKind::Sync && self.network.identity.cluster_version() < ClusterVersion::CONFIRMATIONS {
             return;
         }
 
         let request = match work {
-            Work::Answer => ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
-            Work::Sync => ReplicaRequest::Register(Box::new(RegisterMessage::Sync)),
+            WorkKind::Answer => ReplicaRequest::Read { key: key.clone(), want: ReplyContent::Digest },
+            WorkKind::Sync => ReplicaRequest::Register(Box::new(RegisterMessage::Sync)),
         };
         let deadline = self.network.now() + PROBE_TIMEOUT;
         // `Epoch::ANY` is accepted whichever topology the peer has.
@@ -264,10 +264,10 @@ impl Replicas for Peers {
     /// Finds out whether the replica `awaited` still responds, and measures the pace of this node and of `others`.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]) {
         self.network.probe_own_disk();
-        self.probe(awaited, Work::Answer, key);
+        self.probe(awaited, WorkKind::Answer, key);
 
         for &node in others {
-            for work in Work::ALL {
+            for work in WorkKind::ALL {
                 self.probe(node, work, key);
             }
         }
@@ -279,7 +279,7 @@ impl Replicas for Peers {
         let of_peer = |work| stats.as_ref().and_then(|stats| stats.pace(work)).unwrap_or_default();
         let slower_of_both = |work| self.network.own_times().pace(work).max(of_peer(work));
 
-        Work::ALL.into_iter().map(slower_of_both).max().unwrap_or_default()
+        WorkKind::ALL.into_iter().map(slower_of_both).max().unwrap_or_default()
     }
 
     /// Notes that a peer has asked this node to let other replicas lead registers for a while, because it keeps
@@ -292,6 +292,6 @@ impl Replicas for Peers {
     /// node's disk, unless that was done recently.
     fn pace(&self) -> Duration {
         self.network.probe_own_disk();
-        self.network.pace(&Work::ALL, |_| true)
+        self.network.pace(&WorkKind::ALL, |_| true)
     }
 }

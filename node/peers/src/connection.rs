@@ -35,12 +35,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::Network;
 use super::error::PeerError;
-use super::handshake::{self, Challenge, End, Hello, MESSAGE_BYTES_MAX, Purpose, Transcript};
+use super::handshake::{self, Challenge, ConnectionPurpose, End, Hello, MESSAGE_BYTES_MAX, Transcript};
 use super::progress::Progress;
 use super::refusal::{Cause, Refused};
 use super::tls::{Exporter, TlsFailure};
 use super::{ROUTE_HELLO, ROUTE_PROOF, body};
-use opening::Steps;
+use opening::ConnectSteps;
 
 /// Maximum size of the read buffer, chosen so that large batches need few reads.
 const READ_BUFFER_BYTES_MAX: usize = 256 << 10;
@@ -147,12 +147,12 @@ struct Attempt {
     network: Arc<Network>,
     address: String,
     /// Whether the connection will carry batches or control messages.
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     /// The node that must be at the address, or `None` if any node will do.
     expects: Option<NodeId>,
     /// Tracks the time limit of the current step, which `begin` restarts and `due` returns. It also knows whether the
     /// peer's operating system has *accepted* a TCP connection of this attempt.
-    steps: Arc<Steps>,
+    steps: Arc<ConnectSteps>,
 }
 
 impl Attempt {

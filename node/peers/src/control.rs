@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::client::Network;
 use super::error::PeerError;
 use super::options::CONTROL_BYTES_MAX;
-use call::Call;
+use call::ControlCall;
 use pool::Pool;
 
 /// A *probe* is a small message that checks whether a node responds. Its limits are generous, because a late response
@@ -144,8 +144,14 @@ impl Control {
         }
 
         let (sender, result) = oneshot::channel();
-        let call =
-            Call { pool: self.pool.clone(), address: address.into(), expects, body, limits, caller: Some(sender) };
+        let call = ControlCall {
+            pool: self.pool.clone(),
+            address: address.into(),
+            expects,
+            body,
+            limits,
+            caller: Some(sender),
+        };
         rondo_host::spawn(call.run());
 
         // The task ends without a result only if the process does.

@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::Connection;
-use super::connection::opening::{Opening, until};
+use super::connection::opening::{ConnectAttempt, until};
 use super::connection_worker::{Channel, CloseReason, TICK, WorkerConnection};
 use super::traffic_class::TrafficClass;
 use slow_writes::OwnSyncs;
@@ -47,12 +47,12 @@ const OPENING_MAX: usize = 16;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The further connections that a node may still open.
-pub(super) struct Allowance {
+pub(super) struct ConnectionAllowance {
     connections: Semaphore,
     openings: Semaphore,
 }
 
-impl Default for Allowance {
+impl Default for ConnectionAllowance {
     fn default() -> Self {
         Self { connections: Semaphore::new(PER_NODE_MAX), openings: Semaphore::new(OPENING_MAX) }
     }
@@ -138,7 +138,7 @@ impl Channel {
     /// Opens a further connection. `None` if the attempt fails, or stalls while the peer is otherwise active.
     async fn open_further(&self) -> Option<Connection> {
         let permit = self.network.further_connections.openings.acquire().await;
-        let Opening { steps, mut result } = self.open().ok()?;
+        let ConnectAttempt { steps, mut result } = self.open().ok()?;
         let mut opened = until(|| steps.due(), result.as_mut()).await;
 
         // A handshake that has missed its limit continues (P9), but must not hold up handshakes with other peers.

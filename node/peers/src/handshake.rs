@@ -57,7 +57,7 @@ impl WireVersions {
 /// The kind of messages that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Purpose {
+pub(super) enum ConnectionPurpose {
     Control = 0,
     Operations = 1,
 }
@@ -65,7 +65,7 @@ pub(super) enum Purpose {
 /// First message: which node connects, and to which one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
-    pub(super) purpose: Purpose,
+    pub(super) purpose: ConnectionPurpose,
     pub(super) node: NodeId,
     pub(super) cluster: Option<u128>,
     /// The node that the sender expects at this address. `None` if any node will do.
@@ -92,7 +92,12 @@ pub(super) enum End {
 }
 
 impl Hello {
-    pub(super) fn new(identity: &Identity, purpose: Purpose, expects: Option<NodeId>, nonce: [u8; 32]) -> Self {
+    pub(super) fn new(
+        identity: &Identity,
+        purpose: ConnectionPurpose,
+        expects: Option<NodeId>,
+        nonce: [u8; 32],
+    ) -> Self {
         Self {
             purpose,
             node: identity.node(),
@@ -120,13 +125,13 @@ impl Hello {
         let wire = WireVersions { lowest, highest };
 
         // A hello from the first release has no wire versions. Its purpose byte stands where `lowest` is expected.
-        if wire.lowest <= Purpose::Operations as u8 {
+        if wire.lowest <= ConnectionPurpose::Operations as u8 {
             return Err(Cause::Version);
         }
 
         let purpose = match input.try_get_u8().map_err(malformed)? {
-            0 => Purpose::Control,
-            1 => Purpose::Operations,
+            0 => ConnectionPurpose::Control,
+            1 => ConnectionPurpose::Operations,
             _ => return Err(Cause::Malformed),
         };
         let (node, cluster) = take_node_and_cluster(input)?;
@@ -233,11 +238,11 @@ impl Transcript<'_> {
 }
 
 /// Nodes of different clusters never communicate. Without a cluster, a node may only use control messages, to find one.
-fn check_clusters(purpose: Purpose, one: Option<u128>, other: Option<u128>) -> Result<(), Cause> {
+fn check_clusters(purpose: ConnectionPurpose, one: Option<u128>, other: Option<u128>) -> Result<(), Cause> {
     match (one, other) {
         (Some(one), Some(other)) if one != other => Err(Cause::OtherCluster),
         (Some(_), Some(_)) => Ok(()),
-        _ if purpose == Purpose::Control => Ok(()),
+        _ if purpose == ConnectionPurpose::Control => Ok(()),
         _ => Err(Cause::NotMember),
     }
 }
@@ -322,13 +327,13 @@ mod tests {
         identity
     }
 
-    fn hello(purpose: Purpose, cluster: Option<u128>, expects: Option<u128>) -> Hello {
+    fn hello(purpose: ConnectionPurpose, cluster: Option<u128>, expects: Option<u128>) -> Hello {
         Hello::new(&identity(1, b"s", cluster), purpose, expects.map(NodeId), [5; 32])
     }
 
     #[test]
     fn messages_come_back_as_they_were_and_are_small() {
-        let hello = hello(Purpose::Operations, Some(9), Some(2));
+        let hello = hello(ConnectionPurpose::Operations, Some(9), Some(2));
         let bytes = hello.encode();
         assert!(bytes.len() <= MESSAGE_BYTES_MAX);
         assert_eq!(Hello::decode(&mut bytes.clone()), Ok(hello.clone()));
@@ -352,7 +357,7 @@ mod tests {
         let agree = |ours: (u8, u8), theirs: (u8, u8)| {
             let [ours, theirs] = [ours, theirs].map(|(lowest, highest)| WireVersions { lowest, highest });
             let here = identity(2, b"s", Some(9)).with_wire(ours);
-            let hello = Hello { wire: theirs, ..hello(Purpose::Operations, Some(9), None) };
+            let hello = Hello { wire: theirs, ..hello(ConnectionPurpose::Operations, Some(9), None) };
             let challenge = hello.answer(&here, [0; 32]).map_err(|refused| refused.cause)?;
             hello.check(&challenge).map(|()| challenge.wire).map_err(|refused| refused.cause)
         };
@@ -365,16 +370,16 @@ mod tests {
     fn both_sides_refuse_another_node_and_another_cluster() {
         let here = identity(2, b"s", Some(9));
         let cause = |hello: Hello| hello.answer(&here, [0; 32]).map(drop).map_err(|refused| refused.cause);
-        assert_eq!(cause(hello(Purpose::Operations, Some(9), Some(3))), Err(Cause::WrongNode));
-        assert_eq!(cause(hello(Purpose::Control, Some(8), None)), Err(Cause::OtherCluster));
-        assert_eq!(cause(hello(Purpose::Operations, None, Some(2))), Err(Cause::NotMember));
-        assert_eq!(cause(hello(Purpose::Control, None, Some(2))), Ok(()));
+        assert_eq!(cause(hello(ConnectionPurpose::Operations, Some(9), Some(3))), Err(Cause::WrongNode));
+        assert_eq!(cause(hello(ConnectionPurpose::Control, Some(8), None)), Err(Cause::OtherCluster));
+        assert_eq!(cause(hello(ConnectionPurpose::Operations, None, Some(2))), Err(Cause::NotMember));
+        assert_eq!(cause(hello(ConnectionPurpose::Control, None, Some(2))), Ok(()));
 
-        let challenge = hello(Purpose::Control, None, None).answer(&here, [0; 32]).unwrap();
+        let challenge = hello(ConnectionPurpose::Control, None, None).answer(&here, [0; 32]).unwrap();
         let cause = |hello: Hello| hello.check(&challenge).map_err(|refused| refused.cause);
-        assert_eq!(cause(hello(Purpose::Control, Some(9), Some(3))), Err(Cause::WrongNode));
-        assert_eq!(cause(hello(Purpose::Control, Some(8), Some(2))), Err(Cause::OtherCluster));
-        assert_eq!(cause(hello(Purpose::Operations, None, Some(2))), Err(Cause::NotMember));
+        assert_eq!(cause(hello(ConnectionPurpose::Control, Some(9), Some(3))), Err(Cause::WrongNode));
+        assert_eq!(cause(hello(ConnectionPurpose::Control, Some(8), Some(2))), Err(Cause::OtherCluster));
+        assert_eq!(cause(hello(ConnectionPurpose::Operations, None, Some(2))), Err(Cause::NotMember));
     }
 
     fn transcript(exporter: Option<Exporter>) -> Transcript<'static> {

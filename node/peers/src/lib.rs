@@ -80,7 +80,7 @@ pub use resolver::Resolver;
 pub use sampler::Sampler;
 pub use serve::{Arrival, PeerHandler, PeerServer};
 pub use simulated::SimulatedSession;
-pub use stats::{ClassCounters, Evidence, Health, PeerStats};
+pub use stats::{ClassCounters, LivenessEvidence, PeerStats, PeerStatsTable};
 pub use times::latency_window::{Latencies, LatencyWindow, quantile_place};
 pub use times::own::OwnTimes;
 pub use times::round_trips::RoundTrips;

@@ -14,10 +14,10 @@
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
-use super::connection::opening::{CONNECT_TRIPS, Opening, Steps};
+use super::connection::opening::{CONNECT_TRIPS, ConnectAttempt, ConnectSteps};
 use super::connection_worker::{Channel, TICK};
 use super::error::PeerError;
-use super::handshake::Purpose;
+use super::handshake::ConnectionPurpose;
 use super::stats::InFlightBatch;
 
 /// A step of the first attempt seems lost after this multiple of the time that operations wait for a connection.
@@ -85,10 +85,10 @@ impl Channel {
     }
 
     /// Begins an attempt to connect to the peer's advertised address.
-    pub(super) fn open(&self) -> Result<Opening, PeerError> {
+    pub(super) fn open(&self) -> Result<ConnectAttempt, PeerError> {
         let address = self.network.addresses().get(self.node).ok_or(PeerError::NoAddress(self.node))?;
-        let steps = Steps::new(&self.network, Some(self.node), self.network.options().connect_timeout);
-        Ok(Opening::new(&self.network, &address, Purpose::Operations, Some(self.node), steps))
+        let steps = ConnectSteps::new(&self.network, Some(self.node), self.network.options().connect_timeout);
+        Ok(ConnectAttempt::new(&self.network, &address, ConnectionPurpose::Operations, Some(self.node), steps))
     }
 
     /// Treats a late handshake as a failure, so that requests turn to other replicas.

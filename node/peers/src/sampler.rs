@@ -5,7 +5,7 @@
 //! is decided in this file.
 //!
 //! A *probe* is a small operation that is sent only to measure a peer. A node's *pace* is the time that it currently
-//! takes for one kind of [`Work`]: to respond, or to sync its disk.
+//! takes for one kind of [`WorkKind`]: to respond, or to sync its disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{Now, Refusal, ReplicaReply, ReplicaRequest, Replicas};
 use rondo_gossip::health::limits::{Limits, PROBE_TIMEOUT};
-use rondo_gossip::health::{DiskSample, PeerSample, Probe, ProbeResult, Sample, Traffic, TrafficSample, Work};
+use rondo_gossip::health::{DiskSample, PeerSample, Probe, ProbeResult, Sample, Traffic, TrafficSample, WorkKind};
 use rondo_ring::{Epoch, NodeId};
 use rondo_storage::Key;
 use rondo_storage::store::{EarlierWrites, Store};
@@ -68,7 +68,7 @@ impl Sampler {
             cluster_version: self.network.identity().cluster_version(),
             // How long this process has recently been kept from running. It is read last, so that it includes any pause
             // that has lengthened the other times.
-            recent_pause: self.network.own_times().pace(Work::Answer),
+            recent_pause: self.network.own_times().pace(WorkKind::Answer),
             disk,
             totals: None,
             asked_to_step_down_at: *self.network.asked_to_step_down_at.lock(),
@@ -95,7 +95,7 @@ impl Sampler {
             says_it_is_stuck: stats.says_it_is_stuck(),
             answered_at: stats.answered_at(),
             traffic,
-            paces: Work::ALL.map(|work| stats.pace(work)),
+            paces: WorkKind::ALL.map(|work| stats.pace(work)),
             sustained_write_time: stats.sustained_write_time(),
         }
     }
@@ -105,7 +105,7 @@ impl Sampler {
         DiskSample {
             is_full: store.is_full(),
             write_age: self.write_age(&store, now),
-            sync_time: self.network.own_times().pace(Work::Sync),
+            sync_time: self.network.own_times().pace(WorkKind::Sync),
             sync_age: self.network.own_times().sync_age(),
         }
     }

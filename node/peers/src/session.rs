@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout};
 
 use super::batch::BatchError;
 use super::error::PeerError;
-use super::handshake::{self, End, Hello, MESSAGE_BYTES_MAX, Purpose, Transcript};
+use super::handshake::{self, ConnectionPurpose, End, Hello, MESSAGE_BYTES_MAX, Transcript};
 use super::options::CONTROL_BYTES_MAX;
 use super::progress::Progress;
 use super::refusal::{Cause, Refused};
@@ -73,7 +73,7 @@ enum Phase {
 struct ProvedPeer {
     node: NodeId,
     cluster: Option<u128>,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     /// The version of the batches on this connection.
     wire: u8,
 }
@@ -240,16 +240,16 @@ impl Session {
             ROUTE_HELLO => self.hello(read(MESSAGE_BYTES_MAX).await?),
             ROUTE_PROOF => self.proof(&read(MESSAGE_BYTES_MAX).await?),
             ROUTE_OPS => {
-                let peer = self.authorised_peer(Purpose::Operations)?;
+                let peer = self.authorised_peer(ConnectionPurpose::Operations)?;
                 let body = read(self.server.options().batch_bytes_max).await?;
                 self.operations(peer, body).await
             }
             ROUTE_REST => {
-                let peer = self.authorised_peer(Purpose::Operations)?;
+                let peer = self.authorised_peer(ConnectionPurpose::Operations)?;
                 self.rest_of_batch(peer).await
             }
             ROUTE_CONTROL => {
-                let peer = self.authorised_peer(Purpose::Control)?;
+                let peer = self.authorised_peer(ConnectionPurpose::Control)?;
                 let body = read(CONTROL_BYTES_MAX).await?;
                 Ok(self.control(peer, body).await)
             }
@@ -344,7 +344,7 @@ impl Session {
     }
 
     /// Returns the peer if it may send requests of this kind.
-    fn authorised_peer(&self, purpose: Purpose) -> Result<ProvedPeer, Denied> {
+    fn authorised_peer(&self, purpose: ConnectionPurpose) -> Result<ProvedPeer, Denied> {
         let Phase::Proved(peer) = *self.phase.lock() else {
             return Err(Refused { cause: Cause::Malformed, node: None }.into());
         };

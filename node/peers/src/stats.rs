@@ -1,11 +1,11 @@
 //! Statistics of each peer, for the metrics and the failure detector. All workers share them.
 //!
 //! Connections record their batches and failures in the peer's [`PeerStats`], without waiting for a lock. Routing and
-//! the health monitor read the resulting [`Evidence`] on whether the peer is alive. [`Health`] holds the statistics of
+//! the health monitor read the resulting [`LivenessEvidence`] on whether the peer is alive. [`PeerStatsTable`] holds the statistics of
 //! all peers.
 //!
 //! - A peer's *distance* is the network round trip to it, or zero if it is near. It extends the time limits.
-//! - A node's *pace* is the time that it currently takes for one kind of [`Work`]: to respond, or to sync its disk. If
+//! - A node's *pace* is the time that it currently takes for one kind of [`WorkKind`]: to respond, or to sync its disk. If
 //!   all nodes have a slow pace, a slow response is no reason to suspect one of them.
 //! - A *stamp* is a time stored in an atomic integer: microseconds since the origin, plus one, so that 0 means never.
 
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use rondo_coordinator::{Now, ReplicaError};
-use rondo_gossip::health::Work;
+use rondo_gossip::health::WorkKind;
 use rondo_ring::NodeId;
 
 use super::TrafficClass;
@@ -32,7 +32,7 @@ pub(super) const OVERDUE_TRIPS: u32 = 4;
 
 /// Current evidence on whether a peer is alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Evidence {
+pub struct LivenessEvidence {
     /// When the peer last answered, on any connection.
     pub last_success: Option<Now>,
     /// When a connection, handshake or batch last failed.
@@ -46,7 +46,7 @@ pub struct Evidence {
     pub reads_overdue: bool,
 }
 
-impl Evidence {
+impl LivenessEvidence {
     /// Whether requests should avoid the peer: a batch is overdue, or the peer has failed and not answered since.
     pub fn suspect(&self) -> bool {
         self.overdue || self.has_failed_last()
@@ -116,7 +116,7 @@ pub struct PeerStats {
     /// Whether the peer's last message reported that its disk is stuck.
     says_it_is_stuck: AtomicBool,
     classes: [ClassStats; TrafficClass::ALL.len()],
-    /// For each kind of [`Work`].
+    /// For each kind of [`WorkKind`].
     paces: [SharedPace; 2],
     /// How far away the peer is.
     pub round_trips: RoundTrips,
@@ -168,12 +168,12 @@ impl PeerStats {
         options: &PeerOptions,
         farthest: impl Fn() -> Duration,
         excused: impl Fn(TrafficClass) -> Duration,
-    ) -> Evidence {
+    ) -> LivenessEvidence {
         let now = self.now();
-        let mut evidence = Evidence {
+        let mut evidence = LivenessEvidence {
             last_success: from_stamp(self.last_success.load(Relaxed)),
             last_failure: from_stamp(self.last_failure.load(Relaxed)),
-            ..Evidence::default()
+            ..LivenessEvidence::default()
         };
 
         for class in TrafficClass::ALL {
@@ -211,7 +211,7 @@ impl PeerStats {
     }
 
     /// The time that the peer currently takes for this work, including the wait for a batch that is still unanswered.
-    pub(super) fn pace(&self, work: Work) -> Option<Duration> {
+    pub(super) fn pace(&self, work: WorkKind) -> Option<Duration> {
         let class = class_of(work);
         let has_shown_life = self.waiting_since(class).is_some_and(|since| self.was_alive_since(since));
         let measured = self.paces[work as usize].at(self.now());
@@ -224,30 +224,30 @@ impl PeerStats {
 
     /// The pace of the batches of writes that have been answered.
     pub(super) fn answered_write_time(&self) -> Duration {
-        self.paces[Work::Sync as usize].at(self.now()).unwrap_or_default()
+        self.paces[WorkKind::Sync as usize].at(self.now()).unwrap_or_default()
     }
 
     /// The time that batches of writes have reached in each of the last three periods of measurement, so that a single
     /// stall does not count. `None` if one of the periods has no sample.
     pub(super) fn sustained_write_time(&self) -> Option<Duration> {
-        self.paces[Work::Sync as usize].sustained(self.now())
+        self.paces[WorkKind::Sync as usize].sustained(self.now())
     }
 
     /// The time that the last batch of this work took.
-    pub(super) fn latest_time(&self, work: Work) -> Option<Duration> {
+    pub(super) fn latest_time(&self, work: WorkKind) -> Option<Duration> {
         self.paces[work as usize].latest()
     }
 
     /// Notes the time from the departure of a batch to its answer.
     pub(super) fn note_pace(&self, class: TrafficClass, took: Duration) {
-        if let Some(work) = Work::ALL.into_iter().find(|work| class_of(*work) == class) {
+        if let Some(work) = WorkKind::ALL.into_iter().find(|work| class_of(*work) == class) {
             self.paces[work as usize].note(self.beyond_distance(took), self.now());
         }
     }
 
     /// Whether the caller should send a probe, which is an operation sent only to measure the pace. None is needed
     /// while another batch measures this work, or if it was measured or probed lately.
-    pub(super) fn claim_probe(&self, work: Work) -> bool {
+    pub(super) fn claim_probe(&self, work: WorkKind) -> bool {
         self.waiting_since(class_of(work)).is_none() && self.paces[work as usize].claim_probe(self.now())
     }
 
@@ -348,7 +348,7 @@ fn from_stamp(stamp: u64) -> Option<Now> {
     stamp.checked_sub(1).map(Duration::from_micros)
 }
 
-/// Makes a batch count as unanswered in the peer's [`Evidence`], until this guard is dropped.
+/// Makes a batch count as unanswered in the peer's [`LivenessEvidence`], until this guard is dropped.
 ///
 /// All batches of a class share one cell, `waiting_since`, which holds the start of the oldest one:
 ///
@@ -391,12 +391,12 @@ impl Drop for InFlightBatch {
 
 /// Statistics of the peers that were contacted.
 #[derive(Debug)]
-pub struct Health {
+pub struct PeerStatsTable {
     origin: Instant,
     peers: ArcSwap<BTreeMap<NodeId, Arc<PeerStats>>>,
 }
 
-impl Health {
+impl PeerStatsTable {
     pub(super) fn new(origin: Instant) -> Self {
         Self { origin, peers: ArcSwap::default() }
     }
@@ -471,14 +471,14 @@ mod tests {
             (Arc::new(PeerStats::new(tokio::time::Instant::now().into_std())), Duration::from_millis(200));
         let _batch = InFlightBatch::new(&peer, TrafficClass::Write);
         tokio::time::advance(late).await;
-        assert_eq!(peer.pace(Work::Sync), None);
+        assert_eq!(peer.pace(WorkKind::Sync), None);
         peer.succeeded();
-        assert_eq!(Work::ALL.map(|work| peer.pace(work)), [None, Some(late)]);
+        assert_eq!(WorkKind::ALL.map(|work| peer.pace(work)), [None, Some(late)]);
     }
 
     #[test]
     fn the_oldest_waiting_batch_is_what_shows() {
-        let health = Health::new(Instant::now());
+        let health = PeerStatsTable::new(Instant::now());
         let peer = health.entry(NodeId(1));
         let options = PeerOptions::default();
         assert_eq!(peer.evidence(&options, Duration::default, quick).oldest_unanswered, None);

@@ -73,7 +73,7 @@ mod request;
 mod service;
 mod time;
 
-pub use rondo_antientropy::transfer::{Obstacle, PartitionProgress, Progress};
+pub use rondo_antientropy::transfer::{PartitionProgress, Progress, TransferObstacle};
 
 pub use background::anti_entropy::{AntiEntropy, ClientLatencies, RepairStatus};
 pub use background::backup::{BackupError, BackupJob, BackupJobError, Backups};
@@ -82,14 +82,14 @@ pub use background::scrub::{ScrubStatus, Scrubber};
 pub use background::stability::{ReapingStatus, StabilityDriver};
 pub use background::usage::{BucketUsage, ClusterUsage, QuotaUse, Quotas, UsageCounter};
 pub use base::aside::aside;
-pub use base::budget::{Budget, Reservation};
+pub use base::budget::{MemoryBudget, Reservation};
 pub use base::events::{Event, EventKind, EventLog};
 pub use base::memory;
 pub use base::panics;
 pub use base::rate_limit::RateLimits;
 pub use base::recent_size::RecentSize;
-pub use base::workers::Workers;
-pub use catalogue::access::{Grant, InFlight, Scope, Sender, TokenRefused};
+pub use base::workers::BackgroundWorkers;
+pub use catalogue::access::{Grant, InFlight, RequestSender, Scope, TokenRefused};
 pub use catalogue::buckets::Buckets;
 pub use catalogue::defaults::Defaults;
 pub use catalogue::error::BucketError;
@@ -102,18 +102,19 @@ pub use lifecycle::start::{MembershipEnd, Ports, Server};
 pub use membership::refusals::ChangeError;
 pub use membership::{UpgradeCommand, UpgradeError};
 pub use observe::audit::{AuditEntry, AuditFileKind};
-pub use observe::forecast::{Growth, Proposal, Resize, SpaceCheck};
+pub use observe::forecast::{Growth, ProposedMove, Resize, SpaceCheck};
 pub use observe::health;
 pub use observe::overview::{ClientRequests, Overview};
-pub use observe::staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
+pub use observe::staleness::{AGES_MS, Estimate, SAMPLES_MIN, StalenessReport};
 pub use problem::{
-    Absence, Audience, BucketSet, Certificate, DoesNotFit, MissingSpace, MoveBlocker, NewNodes, Problem, Room,
-    Shortage, Subject, WayOut,
+    Absence, Audience, BucketSet, Certificate, DoesNotFit, MissingSpace, MoveBlocker, NewNodes, Problem,
+    ReplicaCapacity, Shortage, Subject, WayOut,
 };
 pub use request::steps::Answered;
 pub use request::transaction::{ReadyTransaction, TransactionStatus, Transactions};
 pub use request::watch::{
-    CATCH_UP_BYTES, KeyStates, Missed, Sent, Subscription, WatchEvent, WatchPosition, WatchRefused, Watches,
+    CATCH_UP_BYTES, KeyStates, MissedChanges, SentEvents, Subscription, WatchEvent, WatchPosition, WatchRefused,
+    Watches,
 };
 pub use service::admin::{Admin, MemberTransfers, MovePlan};
 pub use service::bucket_change::{BucketRequest, ChangedBucket};

@@ -3,9 +3,9 @@
 //!
 //! The rules are state machines in the `gossip` crate. One task on the control thread owns these machines and does
 //! their I/O. The rest of the node holds a [`Membership`] handle, through which it sends events to the task and reads
-//! the task's [`Published`] state.
+//! the task's [`PublishedMembership`] state.
 //!
-//! The task begins as [`Forming`] (`forming.rs`), and becomes a [`Member`] (`member.rs`) once the node belongs to a
+//! The task begins as [`FormingNode`] (`forming.rs`), and becomes a [`Member`] (`member.rs`) once the node belongs to a
 //! cluster. Start reading at `member.rs`. Most other submodules add the methods for one subject to [`Member`].
 //!
 //! State that a machine must not forget, such as a vote, is on disk before any response that depends on it is sent
@@ -47,7 +47,7 @@ use rondo_gossip::{Bootstrap, BootstrapRecord, GossipOptions, Message, NodeInfo,
 use rondo_ring::topology::{Change, Recovery};
 use rondo_ring::view::Distances;
 use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
-use rondo_storage::store::{Start, StartHistory, Store};
+use rondo_storage::store::{NodeStart, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::base::drain::DrainState;
@@ -59,11 +59,11 @@ use crate::membership::files::{FileWriter, Files};
 use crate::membership::transfer_table::TransferTable;
 use crate::time::Clock;
 use durable::Writes;
-use forming::Forming;
+use forming::FormingNode;
 pub(crate) use health::NodeHealth;
 use member::Member;
 use refusals::ChangeError;
-use task::Task;
+use task::MembershipTask;
 pub use upgrade::{UpgradeCommand, UpgradeError};
 
 /// Interval of the task's timer.
@@ -113,7 +113,7 @@ pub(crate) trait Network: Send + Sync + 'static {
 /// Callback for a reply. It is dropped if no reply comes.
 pub(crate) type OnReply = Box<dyn FnOnce(NodeId, Message) + Send>;
 
-/// Work that another thread hands to the task. `O` is the part of the task that it runs on: [`Task`] or [`Member`].
+/// Work that another thread hands to the task. `O` is the part of the task that it runs on: [`MembershipTask`] or [`Member`].
 type Continuation<O> = Box<dyn FnOnce(&mut O) + Send>;
 
 /// Everything that the membership task reacts to.
@@ -129,7 +129,7 @@ enum MembershipEvent {
     /// The usage of this node's disk was measured.
     Disk { used_bytes: u64, available_bytes: u64 },
     /// A write of the bootstrap state has ended.
-    BootstrapWritten(Continuation<Task>),
+    BootstrapWritten(Continuation<MembershipTask>),
     /// Work that needs a cluster. It is dropped if this node is not a member yet.
     ForMember(Continuation<Member>),
 }
@@ -138,7 +138,7 @@ enum MembershipEvent {
 #[derive(Clone)]
 pub(crate) struct Membership {
     events: mpsc::UnboundedSender<MembershipEvent>,
-    published: Arc<ArcSwap<Published>>,
+    published: Arc<ArcSwap<PublishedMembership>>,
     changes: watch::Receiver<()>,
     /// Whether this node is being drained before it stops.
     pub(crate) drain: Arc<DrainState>,
@@ -148,7 +148,7 @@ pub(crate) struct Membership {
 
 /// The state that the membership task publishes. It is replaced as a whole.
 #[derive(Clone, Default)]
-pub(crate) struct Published {
+pub(crate) struct PublishedMembership {
     /// The record of how the cluster was bootstrapped, once this node belongs to one.
     pub(crate) bootstrap_record: Option<Arc<BootstrapRecord>>,
     /// The view for the coordinator, once this node serves requests.
@@ -201,7 +201,7 @@ pub(crate) enum ProcessEnd {
     },
 }
 
-impl Published {
+impl PublishedMembership {
     /// Whether a member is up. No member is up until this node serves requests.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.view.as_ref().is_some_and(|view| view.liveness(node) == Liveness::Up)
@@ -215,7 +215,7 @@ impl Membership {
     }
 
     /// The published state. Takes no lock, because every request needs it.
-    pub(crate) fn now(&self) -> arc_swap::Guard<Arc<Published>> {
+    pub(crate) fn now(&self) -> arc_swap::Guard<Arc<PublishedMembership>> {
         self.published.load()
     }
 
@@ -260,7 +260,7 @@ impl Membership {
     /// Lets this node take requests: the task announces this start to the other members, and publishes a view.
     ///
     /// `starts` is the disk's history of starts, as it was when the node checked whether the disk is an old copy.
-    pub(crate) fn serve(&self, start: Start, starts: StartHistory) {
+    pub(crate) fn serve(&self, start: NodeStart, starts: StartHistory) {
         self.as_member(move |member| member.serve(start, starts));
     }
 
@@ -353,11 +353,11 @@ pub(crate) fn start(
 
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());
-    let published = Arc::new(ArcSwap::from_pointee(Published::default()));
+    let published = Arc::new(ArcSwap::from_pointee(PublishedMembership::default()));
     let health = NodeHealth::new(network.own_times());
     let drain = Arc::new(DrainState::default());
 
-    let task = Task {
+    let task = MembershipTask {
         drain: drain.clone(),
         this: config.this,
         seeds: config.seeds,
@@ -376,7 +376,7 @@ pub(crate) fn start(
         changed,
         events: events.clone(),
     };
-    let forming = Forming { task, options: config.options, upgrade, votes, remembered, catalogue, registry };
+    let forming = FormingNode { task, options: config.options, upgrade, votes, remembered, catalogue, registry };
     forming.publish();
 
     let state = TaskState::after(Box::new(forming));
@@ -384,16 +384,16 @@ pub(crate) fn start(
     Ok(Membership { events, published, changes, drain, health })
 }
 
-/// The two states of the task. A member never returns to `Forming`: a node that has left starts afresh in a new
+/// The two states of the task. A member never returns to `FormingNode`: a node that has left starts afresh in a new
 /// process.
 enum TaskState {
-    Forming(Box<Forming>),
+    Forming(Box<FormingNode>),
     Member(Box<Member>),
 }
 
 impl TaskState {
     /// The state that follows `forming`. The node becomes a member once its bootstrap record is on disk.
-    fn after(forming: Box<Forming>) -> Self {
+    fn after(forming: Box<FormingNode>) -> Self {
         match forming.task.bootstrap_record().cloned() {
             Some(bootstrap_record) => Self::Member(Box::new(forming.into_member(bootstrap_record))),
             None => Self::Forming(forming),

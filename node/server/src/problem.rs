@@ -25,8 +25,8 @@ mod wire;
 
 use std::time::Duration;
 
-use rondo_antientropy::Delay;
-use rondo_antientropy::transfer::Obstacle;
+use rondo_antientropy::ReapingDelay;
+use rondo_antientropy::transfer::TransferObstacle;
 use rondo_api::{Advice, Behind, Check};
 use rondo_coordinator::WaitReason;
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use sentence::{bytes_in_words, delay_in_words};
 pub use space::{DoesNotFit, MissingSpace};
 pub use subject::{Audience, Subject};
-pub(crate) use subject::{Everyone, HIDDEN_BUCKET};
+pub(crate) use subject::{FullAudience, HIDDEN_BUCKET};
 
 /// The zone of a node whose settings name none.
 pub(crate) const UNSET_ZONE: &str = "default";
@@ -62,11 +62,11 @@ pub enum Problem {
     /// the bucket has its new kind.
     BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<WaitReason> },
     /// The cluster is too small for the default N.
-    DefaultNTooHigh { n: u8, room: Room },
+    DefaultNTooHigh { n: u8, room: ReplicaCapacity },
     /// The cluster is too small for the N of a bucket.
-    BucketNTooHigh { bucket: String, n: u8, is_linearizable: bool, room: Room },
+    BucketNTooHigh { bucket: String, n: u8, is_linearizable: bool, room: ReplicaCapacity },
     /// Deleted objects cannot be reaped because of a member.
-    ReapingDelayed { member: String, delay: Delay },
+    ReapingDelayed { member: String, delay: ReapingDelay },
     /// The members run these releases.
     MixedReleases { releases: Vec<String> },
 
@@ -243,7 +243,7 @@ pub enum Shortage {
 
 /// The most replicas that a key can have in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Room {
+pub enum ReplicaCapacity {
     /// The number of members, in a cluster without regions.
     Members(usize),
     /// The number of replica slots that have a member.
@@ -266,7 +266,7 @@ pub struct NewNodes {
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum MoveBlocker {
     /// A copy to or from this peer meets an obstacle.
-    Copy { obstacle: Obstacle, peer: Option<String> },
+    Copy { obstacle: TransferObstacle, peer: Option<String> },
     /// The disk has reached the limit for copies, and lacks about this much for the rest of the move.
     NoSpace { missing_bytes: u64 },
     /// No copy is under way, and this member is down.
@@ -408,6 +408,6 @@ impl Problem {
 
     /// The sentence and the remedy in one line, for a reader who may see everything.
     pub fn with_remedy(&self) -> String {
-        format!("{self}. {}", self.remedy(&Everyone))
+        format!("{self}. {}", self.remedy(&FullAudience))
     }
 }

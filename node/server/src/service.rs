@@ -48,13 +48,13 @@ use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
 use crate::background::usage::UsageCounter;
 use crate::base::events::EventLog;
-use crate::base::workers::Workers;
+use crate::base::workers::BackgroundWorkers;
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::quorums::level_in_force;
 use crate::membership::Membership;
 use crate::observe::health::Observer;
-use crate::observe::overview::{Overview, Reporter, Tally};
-use crate::observe::staleness::{Estimator, Report};
+use crate::observe::overview::{Overview, Reporter, WorkerTally};
+use crate::observe::staleness::{Estimator, StalenessReport};
 use crate::request::drive::Driver;
 use crate::request::transaction::Transactions;
 use crate::request::watch::Watches;
@@ -103,7 +103,7 @@ pub(crate) struct SharedServices {
     pub(crate) watches: Arc<Watches>,
     pub(crate) scrubber: Arc<Scrubber>,
     /// The background tasks, for the health checks. These are not the worker threads that serve connections.
-    pub(crate) workers: Workers,
+    pub(crate) workers: BackgroundWorkers,
     pub(crate) transactions: Arc<Transactions>,
     /// Makes and checks the `Rondo-Context` tokens, which are not access tokens. Set when the cluster is formed, and
     /// again when its secret changes.
@@ -123,7 +123,7 @@ pub struct Service {
     /// Coordinates this worker's requests, and owns its connections to peers.
     pub(crate) driver: Arc<Driver>,
     /// Counts this worker's operations by bucket, key and access token.
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) tally: Arc<WorkerTally>,
 }
 
 impl Service {
@@ -133,7 +133,7 @@ impl Service {
     }
 
     /// Estimates the staleness of reads from a bucket with this N: how likely they are to miss a recent write.
-    pub async fn staleness(&self, n: ReplicationFactor) -> Arc<Report> {
+    pub async fn staleness(&self, n: ReplicationFactor) -> Arc<StalenessReport> {
         let this = self.shared.node;
         let others: Vec<_> = self.members().iter().map(|member| member.id).filter(|&id| id != this).collect();
         self.shared.staleness.report(this, &others, n.get().into(), self.now()).await

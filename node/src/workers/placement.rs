@@ -17,7 +17,7 @@ use rondo_host::workers;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 
-use super::spread::{ClockSample, Meter, Spread};
+use super::spread::{ClockSample, LoadMeter, Spread};
 
 /// How often a worker measures its load even if it has no connections. Without these measurements, the CPU time of its
 /// timers would add up, and the next measurement would mistake the sum for one slow step.
@@ -25,13 +25,13 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// Measures the load of the worker that runs on this thread.
-    static METER: Cell<Meter> = Cell::default();
+    static METER: Cell<LoadMeter> = Cell::default();
 }
 
 /// The runtimes of the workers, and how many of them are in use.
 pub(super) struct Placement {
     runtimes: Vec<Handle>,
-    /// The times that are passed to [`Spread`] and [`Meter`] count from this instant.
+    /// The times that are passed to [`Spread`] and [`LoadMeter`] count from this instant.
     origin: Instant,
     /// `None` if the number in use never changes, as with a single worker.
     spread: Option<Mutex<Spread>>,
@@ -54,7 +54,7 @@ impl Placement {
     /// Measures the calling worker's load periodically. Never returns.
     pub(super) async fn keep_measuring(self: Arc<Self>) {
         let first_sample = ClockSample { now: self.origin.elapsed(), worked: thread_cpu_time() };
-        METER.set(Meter::new(first_sample));
+        METER.set(LoadMeter::new(first_sample));
 
         loop {
             tokio::time::sleep(IDLE_INTERVAL).await;

@@ -4,7 +4,7 @@
 //! wake-ups, which can double the CPU time of a request. So a node uses the fewest workers that keep up easily. If in
 //! doubt, it uses more.
 //!
-//! Each worker has a [`Meter`], which turns samples of its clocks into reports. The reports of all workers go to one
+//! Each worker has a [`LoadMeter`], which turns samples of its clocks into reports. The reports of all workers go to one
 //! [`Spread`], which doubles or halves the number in use. Neither reads a clock: `placement.rs` passes the times in.
 //!
 //! A *step* is the work that a worker does between two samples. Samples are taken when connections are polled, so a
@@ -97,12 +97,12 @@ pub(super) struct ClockSample {
 
 /// Turns the clock samples of one worker into reports.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Meter {
+pub(super) struct LoadMeter {
     latest: ClockSample,
     window_began: ClockSample,
 }
 
-impl Meter {
+impl LoadMeter {
     /// The shortest time between two samples, each of which costs a system call.
     const INTERVAL: Duration = Duration::from_millis(1);
 
@@ -148,14 +148,14 @@ mod tests {
     /// Workers with a core each, in virtual time.
     struct Node {
         spread: Spread,
-        meters: Vec<Meter>,
+        meters: Vec<LoadMeter>,
         now: Duration,
         strain: f64,
     }
 
     impl Node {
         fn new(workers: usize) -> Self {
-            let meters = vec![Meter::default(); workers];
+            let meters = vec![LoadMeter::default(); workers];
             Self { spread: Spread::new(workers), meters, now: Duration::ZERO, strain: 0.0 }
         }
 

@@ -1,11 +1,11 @@
 //! Computes the next topology: it applies the requested changes, and takes every move one step further.
 //!
-//! Members report their progress to one voter, the *driver*. The driver collects the reports into [`Facts`], calls
+//! Members report their progress to one voter, the *driver*. The driver collects the reports into [`TopologyFacts`], calls
 //! [`Topology::advance`], and proposes the result to the voters. It keeps no state of its own, so any other voter can
 //! take over.
 //!
 //! A partition moves from its old replicas to its new ones in four [phases](Phase). Each new replica, a *receiver*,
-//! copies the data from old replicas, its *sources*. A receiver and its sources make up a [`Handover`], which is
+//! copies the data from old replicas, its *sources*. A receiver and its sources make up a [`IncomingReplica`], which is
 //! unrelated to the handover of a drained node.
 //!
 //! 1. `Old` becomes `Filling` when the receivers and sources are up, and the receivers have room for another copy.
@@ -29,12 +29,12 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::Change;
 use super::plan::departures_last;
-use super::{Handover, Phase, Replication, Role, Topology, TopologyMember};
+use super::{IncomingReplica, Phase, Replication, Role, Topology, TopologyMember};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 
 /// What the driver knows when it computes the next topology. Outdated facts delay a move, but never break it.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct TopologyFacts {
     /// The requested changes, in any order. Those that are refused or carried out already change nothing.
     pub changes: Vec<Change>,
     /// Who requested the changes, for the event history.
@@ -48,7 +48,7 @@ pub struct Facts {
     /// The leaving members that have hints, or still accept new ones.
     pub with_hints: BTreeSet<NodeId>,
     /// The copies of partitions that receivers have completed.
-    pub complete: BTreeSet<Copied>,
+    pub complete: BTreeSet<PartitionCopied>,
     /// The buckets that may need a resize. `before` is the N with which each was created, and `after` the requested N.
     pub factors: BTreeMap<String, Replication>,
     /// The buckets in `factors` that were created with the [default N](super::FirstN::Default), if the default has ever
@@ -63,7 +63,7 @@ pub struct Facts {
 /// A complete copy of a partition: the receiver has merged everything that its sources held after they had installed
 /// the topology `since`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Copied {
+pub struct PartitionCopied {
     /// The node that copied the partition.
     pub receiver: NodeId,
     /// The partition.
@@ -73,9 +73,9 @@ pub struct Copied {
     pub since: Epoch,
 }
 
-impl Facts {
+impl TopologyFacts {
     /// Whether the receiver and all sources of a handover are up.
-    fn are_all_up(&self, handover: &Handover) -> bool {
+    fn are_all_up(&self, handover: &IncomingReplica) -> bool {
         !self.down.contains(&handover.receiver) && handover.sources.iter().all(|source| !self.down.contains(source))
     }
 
@@ -105,7 +105,7 @@ impl Topology {
     ///
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
     /// moves, whose layout is balanced and spread over the zones (R1 to R8).
-    pub fn advance(&self, facts: &Facts) -> Option<Self> {
+    pub fn advance(&self, facts: &TopologyFacts) -> Option<Self> {
         // When replica slots move to other regions, the voters follow only after the data. `should_voters_move` says
         // whether that time has come.
         let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.should_voters_move(&facts.down);
@@ -157,7 +157,7 @@ impl Topology {
     }
 
     /// Whether the topology after this one may drop a leaving or lost member that is no longer a replica.
-    fn may_release(&self, member: &TopologyMember, facts: &Facts) -> bool {
+    fn may_release(&self, member: &TopologyMember, facts: &TopologyFacts) -> bool {
         if member.role == Role::Lost {
             return true;
         }
@@ -172,7 +172,7 @@ impl Topology {
     }
 
     /// Carries out the requested changes that are allowed.
-    fn apply_requested_changes(&mut self, facts: &Facts) {
+    fn apply_requested_changes(&mut self, facts: &TopologyFacts) {
         for change in departures_last(&facts.changes) {
             // New replica slots wait while a region with slots, or a majority of the future voters, is down. A member
             // is declared lost only while it is down.
@@ -192,7 +192,7 @@ impl Topology {
     }
 
     /// Takes each partition out of `Filling` or `Filled` if the facts allow it.
-    fn end_phases(&mut self, facts: &Facts) {
+    fn end_phases(&mut self, facts: &TopologyFacts) {
         for partition in self.partitions() {
             match self.phase(partition) {
                 Phase::Filling => self.try_end_filling(partition, facts),
@@ -202,7 +202,7 @@ impl Topology {
         }
     }
 
-    fn try_end_filling(&mut self, partition: PartitionId, facts: &Facts) {
+    fn try_end_filling(&mut self, partition: PartitionId, facts: &TopologyFacts) {
         let handovers = self.essential_handovers(partition);
 
         // If a source or receiver has gone down, the partition goes back to `Old`. Its writes then no longer depend on
@@ -213,7 +213,7 @@ impl Topology {
         }
 
         let since = self.since[usize::from(partition.0)];
-        let has_complete_copy = |receiver| facts.complete.contains(&Copied { receiver, partition, since });
+        let has_complete_copy = |receiver| facts.complete.contains(&PartitionCopied { receiver, partition, since });
         if handovers.iter().all(|handover| has_complete_copy(handover.receiver)) {
             self.set_phase(partition, Phase::Filled);
         }
@@ -221,10 +221,11 @@ impl Topology {
 
     /// Ends `Filled` once the sources have installed that phase. Until then they could still answer reads, so writes
     /// must continue to reach them.
-    fn try_end_filled(&mut self, partition: PartitionId, facts: &Facts) {
+    fn try_end_filled(&mut self, partition: PartitionId, facts: &TopologyFacts) {
         let since = self.since[usize::from(partition.0)];
-        let have_sources_installed =
-            |handovers: &[Handover]| handovers.iter().all(|handover| facts.have_installed(&handover.sources, since));
+        let have_sources_installed = |handovers: &[IncomingReplica]| {
+            handovers.iter().all(|handover| facts.have_installed(&handover.sources, since))
+        };
 
         if have_sources_installed(&self.handovers(partition)) {
             self.ahead.remove(&partition);
@@ -258,7 +259,7 @@ impl Topology {
     }
 
     /// Takes partitions from `Old` to `Filling`, as many as their receivers may copy at a time.
-    fn begin_moves(&mut self, facts: &Facts) {
+    fn begin_moves(&mut self, facts: &TopologyFacts) {
         let mut filling = self.count_by_receiver(Phase::Filling);
         let filled = self.count_by_receiver(Phase::Filled);
 

@@ -6,7 +6,7 @@
 //!
 //! To *give up* a member is to declare it lost, along with its data. A member that *leaves* passes its data on first.
 //!
-//! A member that is neither leaving nor lost is *normal*. `Places` holds the number of replica slots of each region,
+//! A member that is neither leaving nor lost is *normal*. `ReplicaSlots` holds the number of replica slots of each region,
 //! and is empty in a cluster without regions.
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{RegionRefused, Role, Topology, TopologyMember};
 use crate::ids::{NodeId, ReplicationFactor};
 use crate::layout::{LayoutError, check_members};
-use crate::regions::{Places, full_zone, zone_within};
+use crate::regions::{ReplicaSlots, full_zone, zone_within};
 use crate::view::NodeList;
 use rondo_simulation::mutant;
 
@@ -45,7 +45,7 @@ pub enum Change {
     /// The layout gets this N. It must be the greatest N of all buckets.
     Replicas(ReplicationFactor),
     /// The regions get these replica slots, from cluster version 8 on. Members without a region get one.
-    Regions(Places),
+    Regions(ReplicaSlots),
 }
 
 impl Change {

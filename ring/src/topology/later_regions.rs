@@ -14,11 +14,11 @@
 //!    `Filled` until `us` has installed it too. Otherwise `us` and the lost member, if it is still running, could
 //!    answer a read that misses a write to the new replicas.
 //!
-//! A `Handover` is a receiver together with its sources. It is unrelated to the handover of a drained node.
+//! A `IncomingReplica` is a receiver together with its sources. It is unrelated to the handover of a drained node.
 
 use std::collections::BTreeSet;
 
-use super::{Handover, Topology};
+use super::{IncomingReplica, Topology};
 use crate::ClusterVersion;
 use crate::ids::{NodeId, PartitionId, ReplicationFactor};
 use crate::view::NodeList;
@@ -34,7 +34,7 @@ pub struct LaterSources {
 
 impl Topology {
     /// The sources without which a receiver can begin to serve. `None` if it needs all.
-    pub fn later_sources(&self, partition: PartitionId, handover: &Handover) -> Option<LaterSources> {
+    pub fn later_sources(&self, partition: PartitionId, handover: &IncomingReplica) -> Option<LaterSources> {
         // The receiver needs all sources below cluster version 9 (`ABSENT_REGIONS`), while a bucket's N is changing,
         // and if the move adds or removes a slot or puts one into another region.
         if self.version < ClusterVersion::ABSENT_REGIONS || self.is_resizing() || self.changes_regions(partition) {
@@ -58,7 +58,7 @@ impl Topology {
     }
 
     /// The handovers of a partition, each with only the sources that its receiver cannot do without.
-    pub(super) fn essential_handovers(&self, partition: PartitionId) -> Vec<Handover> {
+    pub(super) fn essential_handovers(&self, partition: PartitionId) -> Vec<IncomingReplica> {
         let mut handovers = self.handovers(partition);
         for handover in &mut handovers {
             if let Some(later) = self.later_sources(partition, handover) {

@@ -16,7 +16,7 @@
 //! it.
 //!
 //! The second job of this file is to say who copies from whom in `Filling`. Each new replica, a *receiver*, copies from
-//! one or more old replicas, its *sources*. Together they make up a `Handover`.
+//! one or more old replicas, its *sources*. Together they make up a `IncomingReplica`.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ use rondo_simulation::mutant;
 /// A node that becomes a replica, and the nodes whose data it needs. This is unrelated to the handover of a
 /// drained node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Handover {
+pub struct IncomingReplica {
     /// The node that becomes a replica. It copies what its sources hold.
     pub receiver: NodeId,
     /// The node that the receiver replaces. If that node is lost, or the number of replicas changes, the sources are
@@ -89,8 +89,8 @@ impl Topology {
     ///
     /// A receiver can have several sources here, because buckets with different N use different parts of the list of
     /// replicas, and the receiver may replace another node in each part.
-    pub fn handovers(&self, partition: PartitionId) -> Vec<Handover> {
-        let mut merged: Vec<Handover> = Vec::new();
+    pub fn handovers(&self, partition: PartitionId) -> Vec<IncomingReplica> {
+        let mut merged: Vec<IncomingReplica> = Vec::new();
         // Each N that a bucket can have, and each change of N that is under way in this partition.
         for n in self.possible_replications(partition) {
             for handover in self.placement(partition, n).sources_and_receivers() {
@@ -102,7 +102,7 @@ impl Topology {
         }
 
         // The sources in the receiver's own region come first, so that the distant ones have little left to send.
-        for Handover { receiver, sources } in &mut merged {
+        for IncomingReplica { receiver, sources } in &mut merged {
             sources.sort_unstable_by_key(|source| (self.region(*source) != self.region(*receiver), *source));
             sources.dedup();
         }
@@ -219,7 +219,7 @@ impl<'a> Placement<'a> {
     /// copy from all old replicas (T9). If the set grows, only the new replicas are receivers, which is enough to
     /// ensure that no more replicas lack a write than before. If it shrinks, all remaining replicas are receivers. The
     /// same holds for the replicas in each region (T10).
-    pub fn sources_and_receivers(&self) -> impl Iterator<Item = Handover> + use<'a> {
+    pub fn sources_and_receivers(&self) -> impl Iterator<Item = IncomingReplica> + use<'a> {
         let placement = *self;
         let shrinks = self.shrinks();
 
@@ -240,7 +240,7 @@ impl<'a> Placement<'a> {
         let mut leaving = without(self.old, self.new);
         receivers.into_iter().map(move |receiver| {
             let replaced = if is_one_for_one { placement.take_replaced(receiver, &mut leaving) } else { None };
-            Handover { receiver, sources: placement.sources_for(receiver, replaced) }
+            IncomingReplica { receiver, sources: placement.sources_for(receiver, replaced) }
         })
     }
 

@@ -1,6 +1,6 @@
 //! The regions of a topology, and the checks that `changes.rs` applies to membership changes that involve them.
 //!
-//! Each region has a number of replica slots in every partition, which the code also calls [`Places`]. A member's
+//! Each region has a number of replica slots in every partition, which the code also calls [`ReplicaSlots`]. A member's
 //! region is the prefix of its zone, as in `eu/a`. Two rules always hold (T10): either all members have a region or
 //! none has, and a region with slots has at least one *normal* member, which is neither leaving nor lost.
 //!
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use super::{Change, ChangeRefused, Role, Topology, TopologyError, TopologyMember};
 use crate::ClusterVersion;
 use crate::ids::{NodeId, PartitionId};
-use crate::regions::{FAULT_TOLERANT, Places, full_zone};
+use crate::regions::{FAULT_TOLERANT, ReplicaSlots, full_zone};
 
 /// Why the regions do not allow a change.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -93,12 +93,12 @@ pub enum RegionRefused {
 
 impl Topology {
     /// The replica slots of the regions. Partitions may still be moving to them.
-    pub fn places(&self) -> &Places {
+    pub fn places(&self) -> &ReplicaSlots {
         &self.places
     }
 
     /// Sets the replica slots of a topology that is being decoded. Fails unless they fit the members.
-    pub fn set_places(&mut self, places: Places) -> Result<(), TopologyError> {
+    pub fn set_places(&mut self, places: ReplicaSlots) -> Result<(), TopologyError> {
         self.places = places;
         self.check_places()
     }
@@ -155,7 +155,7 @@ impl Topology {
 
     /// Proposes replica slots with which every region has a copy of each key. No region loses a slot. If the new slots
     /// do not all fit, the first regions take precedence.
-    pub fn places_everywhere(&self) -> Places {
+    pub fn places_everywhere(&self) -> ReplicaSlots {
         let size_of = |region| self.normal_members_in(Some(region)).count();
         let regions = self.regions().into_iter().filter(|region| size_of(region) > 0);
         let mut proposal = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
@@ -175,11 +175,11 @@ impl Topology {
 
         let with_slots = proposal.into_iter().filter(|(_, slots)| *slots > 0);
         let entries = Vec::from_iter(with_slots.map(|(region, slots)| (region.to_owned(), slots as u8)));
-        Places::try_from(entries).unwrap_or_else(|_| self.places.clone())
+        ReplicaSlots::try_from(entries).unwrap_or_else(|_| self.places.clone())
     }
 
     /// Refuses new replica slots while the members that the change depends on are down.
-    pub fn check_reach(&self, places: &Places, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
+    pub fn check_reach(&self, places: &ReplicaSlots, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
         let mut after = self.clone();
         after.apply(&Change::Regions(places.clone()))?;
 
@@ -280,7 +280,11 @@ impl Topology {
 
     /// Checks new replica slots, and gives the members their regions if they have none yet. If `places` names one
     /// region, all members go there. Otherwise each zone becomes the region with the same name.
-    pub(super) fn assign_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
+    pub(super) fn assign_regions(
+        &self,
+        members: &mut [TopologyMember],
+        places: &ReplicaSlots,
+    ) -> Result<(), RegionRefused> {
         let first_region = places.first().ok_or(RegionRefused::NoPlaces)?;
         if places.total() > self.version.replicas_max().into() {
             return Err(RegionRefused::TooManyPlaces);
@@ -316,7 +320,7 @@ impl Topology {
     pub(super) fn check_slots_filled(
         &self,
         members_after: &[TopologyMember],
-        places_after: &Places,
+        places_after: &ReplicaSlots,
     ) -> Result<(), RegionRefused> {
         for (region, slots) in places_after.iter() {
             let members_now = self.normal_members_in(Some(region)).count();
@@ -338,7 +342,7 @@ impl Topology {
     pub(super) fn drop_lost_regions(&mut self) {
         self.places = self.places.only(|region| self.has_normal_member_in(region));
         if self.places.is_empty() {
-            self.places = Places::initial(&self.normal_layout_members(), self.n);
+            self.places = ReplicaSlots::initial(&self.normal_layout_members(), self.n);
         }
     }
 }

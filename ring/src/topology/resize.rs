@@ -12,7 +12,7 @@
 //!
 //! The default N is resized in the same way, and takes along the buckets that were created with it.
 //!
-//! `Facts` is what members have reported to the voter that computes the next topology. Its `factors` has, for each
+//! `TopologyFacts` is what members have reported to the voter that computes the next topology. Its `factors` has, for each
 //! bucket that may need a resize, the N with which it was created (`before`) and the requested N (`after`). Its `shed`
 //! has, for each member, the resize for which it has removed its rows. The topology's own `n` is the N of the layout,
 //! which must be enough for every bucket.
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Facts, Phase, Role, Topology};
+use super::{Phase, Role, Topology, TopologyFacts};
 use crate::ids::{Epoch, PartitionId, ReplicationFactor};
 
 /// The N of a bucket before and after a resize. Both are the same unless a resize is under way.
@@ -167,7 +167,7 @@ impl Topology {
     }
 
     /// Whether a resize is requested and can begin.
-    pub(super) fn is_resize_due(&self, facts: &Facts) -> bool {
+    pub(super) fn is_resize_due(&self, facts: &TopologyFacts) -> bool {
         // A resize waits for other moves, because their new replicas do not copy from all the old ones, as it requires.
         if self.next.is_some() || self.is_resizing() {
             return false;
@@ -178,7 +178,7 @@ impl Topology {
 
     /// The resize entry that a bucket needs, or `None` if it needs no new one. `requested` has the N with which the
     /// bucket was created, and the N that it is to have.
-    fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &Facts) -> Option<Replication> {
+    fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &TopologyFacts) -> Option<Replication> {
         // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own.
         let leaves_default = facts.began_with_default.contains(bucket) && self.resized(bucket).is_none();
         let first = if leaves_default { FirstN::Default(requested.before) } else { FirstN::Own(requested.before) };
@@ -195,7 +195,7 @@ impl Topology {
 
     /// Begins to resize all buckets that are to have another N. If necessary, the layout gets a greater N in the same
     /// move.
-    pub(super) fn begin_resize(&mut self, facts: &Facts) {
+    pub(super) fn begin_resize(&mut self, facts: &TopologyFacts) {
         // All entries are computed before any is stored, because a bucket's entry can depend on the default's old one.
         let mut entries = Vec::new();
         for (bucket, &requested) in &facts.factors {
@@ -218,7 +218,7 @@ impl Topology {
 
     /// Cancels the resize if yet another N has been requested for one of its buckets, and no read has asked the new
     /// replicas so far.
-    pub(super) fn withdraw_resize(&mut self, facts: &Facts) {
+    pub(super) fn withdraw_resize(&mut self, facts: &TopologyFacts) {
         let is_outdated = self.resized_buckets().any(|(bucket, n)| {
             n.changes() && facts.factors.get(bucket).is_some_and(|requested| requested.after != n.after)
         });
@@ -246,7 +246,7 @@ impl Topology {
     }
 
     /// Ends the resize once all partitions have moved, and no former replica has rows left.
-    pub(super) fn end_resize(&mut self, facts: &Facts) {
+    pub(super) fn end_resize(&mut self, facts: &TopologyFacts) {
         let Some(resize) = self.shedding() else { return };
 
         let lowers_n = self.resized_buckets().any(|(_, n)| n.after < n.before);

@@ -20,7 +20,7 @@ use super::{Compatibility, FormerMembers, Losses, Phase, Resizes, Role, Topology
 use crate::cluster_version::{ClusterVersion, only_in_json};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
-use crate::regions::Places;
+use crate::regions::ReplicaSlots;
 
 /// Why a topology was refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub(super) struct StoredTopology {
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     former: FormerMembers,
     #[serde(default, skip_serializing_if = "Places::is_empty", with = "only_in_json")]
-    places: Places,
+    places: ReplicaSlots,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     losses: Losses,
     #[serde(default, skip_serializing_if = "Compatibility::is_current", with = "only_in_json")]

@@ -10,7 +10,7 @@
 //!    current file, a `segment`, and syncs it. Only long runs of `copies` from other nodes bypass the log.
 //! 3. The writer inserts the batches into the `memtable`s, makes them visible to readers, and calls `done`.
 //! 4. The flush thread writes full memtables as `table`s (`background`). Large `values` get tables of their own.
-//! 5. The `catalogue` writes a new `manifest`, the file that lists all tables. Log segments whose batches are all in
+//! 5. The `table_set` writes a new `manifest`, the file that lists all tables. Log segments whose batches are all in
 //!    tables are then removed.
 //! 6. The compaction threads merge tables (`background`). They do not copy the large values.
 //!
@@ -20,7 +20,7 @@
 //! - A *batch* is a list of writes that are applied together. It gets a *sequence number*, and is *published* once
 //!   readers can see it. Its callback, `done`, receives the result.
 //! - A *keyspace* is one of four separate maps: objects, names, hints and metadata.
-//! - The *catalogue* is the engine's record of its memtables and tables, which `now()` returns. It is not the
+//! - The *table set* is the engine's record of its memtables and tables, which `now()` returns. It is not the
 //!   cluster's.
 //! - The *generation* counts write failures. A batch that was built before the last failure is rejected.
 //! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
@@ -41,7 +41,7 @@
 
 mod background;
 mod call_timer;
-mod catalogue;
+mod table_set;
 mod checkpoint;
 mod contents;
 mod copies;
@@ -82,13 +82,13 @@ use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
 
 use self::background::Erasure;
-use self::catalogue::{Catalogue, log_dir};
-use self::core::{Core, Pinned, ScanLimits};
+use self::table_set::{TableSet, log_dir};
+use self::core::{Core, PinnedSnapshot, ScanLimits};
 use self::files::unopenable;
 use self::log::Log;
 use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
-use self::space::{Claim, Purpose};
+use self::space::{SpaceClaim, BatchPurpose};
 use self::writer::{Command, QueuedBatch};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, ErasureError,
@@ -141,23 +141,23 @@ impl DiskEngine {
         let options = options.fitted_to(volume_bytes);
 
         check_format(dir)?;
-        let (catalogue, flushed) = Catalogue::open(dir, options.cache_bytes)?;
+        let (table_set, flushed) = TableSet::open(dir, options.cache_bytes)?;
 
         // The tables have the batches up to `flushed`. The later ones go from the log back into the memtables.
-        let memtables = Arc::clone(catalogue.now().active());
+        let memtables = Arc::clone(table_set.now().active());
         // The `&[]` says that no scan is running, so no older version of a row need be kept.
         let insert = |sequence, write| memtables.insert(sequence, write, &[]);
         let recovered = recovery::recover(&log_dir(dir), flushed, insert)?;
         if recovered.is_damaged {
-            catalogue.shared.damages.note_log();
+            table_set.shared.damages.note_log();
         }
 
         let published = recovered.end.last;
-        let replay = replay::of(&catalogue.now(), flushed);
+        let replay = replay::of(&table_set.now(), flushed);
         let (wake_syncer, syncer_wakeups) = bounded(1);
         let log = Log::new(dir, options.log_segment_bytes, recovered.end, wake_syncer);
 
-        let core = Arc::new(Core::new(options, catalogue, log.shared(), published, summarize));
+        let core = Arc::new(Core::new(options, table_set, log.shared(), published, summarize));
         core.measure_space();
         // Notes whether the recovered memtables are larger than the free space.
         core.space.check_overdraft();
@@ -167,7 +167,7 @@ impl DiskEngine {
 
     /// Creates an empty engine whose batches have the numbers after `sequence`. `dir` must not exist.
     pub fn create_after(dir: &Path, sequence: u64, options: &EngineOptions) -> Result<Self, EngineError> {
-        catalogue::begin(dir, sequence)?;
+        table_set::begin(dir, sequence)?;
         Self::open(dir, options)
     }
 
@@ -208,12 +208,12 @@ impl Engine for DiskEngine {
 
     fn size_from_memory(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         self.check_open().ok()?;
-        self.core.catalogue.now().size(key, size_in, IoMode::NonBlocking)
+        self.core.table_set.now().size(key, size_in, IoMode::NonBlocking)
     }
 
     fn size(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         self.check_open().ok()?;
-        self.core.catalogue.now().size(key, size_in, IoMode::Blocking)
+        self.core.table_set.now().size(key, size_in, IoMode::Blocking)
     }
 
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -241,7 +241,7 @@ impl Engine for DiskEngine {
     }
 
     fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
-        let contents = Arc::clone(&self.core.catalogue.now());
+        let contents = Arc::clone(&self.core.table_set.now());
         contents.prefetch(keys, needs_value);
     }
 
@@ -286,7 +286,7 @@ impl Engine for DiskEngine {
 
     fn pin_objects(&self) -> Result<Box<dyn PinnedObjects>, EngineError> {
         self.check_open()?;
-        Ok(Box::new(Pinned::take(Arc::clone(&self.core))))
+        Ok(Box::new(PinnedSnapshot::take(Arc::clone(&self.core))))
     }
 
     fn observe_flushes(&self, observer: Arc<dyn FlushObserver>) {
@@ -335,7 +335,7 @@ impl Engine for DiskEngine {
         let bytes = super::check_batch(&batch)?;
         // The claim is the disk space to set aside. `Upkeep` may use the reserve, whereas `Values` must leave most of
         // it.
-        let claim = Claim::new(&batch, bytes, Purpose::Upkeep);
+        let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Upkeep);
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
 
@@ -347,13 +347,13 @@ impl Engine for DiskEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
-        let claim = Claim::new(&batch, bytes, Purpose::Values);
+        let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Values);
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
 
     fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
-        let claim = Claim::new(&batch, bytes, Purpose::Values);
+        let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Values);
 
         // A copy may bypass the log. An empty batch must not: it leaves no trace in a table, so only the log can
         // account for its sequence number.
@@ -363,11 +363,11 @@ impl Engine for DiskEngine {
     }
 
     fn damage(&self) -> Vec<Damage> {
-        self.core.catalogue.damages()
+        self.core.table_set.damages()
     }
 
     fn give_up(&self, damage: &Damage) {
-        if self.core.catalogue.shared.damages.give_up(damage) {
+        if self.core.table_set.shared.damages.give_up(damage) {
             self.core.signal.request();
         }
     }
@@ -404,7 +404,7 @@ impl Engine for DiskEngine {
 
     fn status(&self) -> EngineStatus {
         let core = &self.core;
-        let contents = core.catalogue.now();
+        let contents = core.table_set.now();
         let trouble = core.trouble();
         let syncs = core.log.syncs.read();
 
@@ -415,7 +415,7 @@ impl Engine for DiskEngine {
             fsyncs_total: syncs.calls,
             fsync_time_total: syncs.total,
             log_wait: syncs.pending.max(core.log.writes.read().pending),
-            read_wait: core.catalogue.shared.reads.oldest_age(),
+            read_wait: core.table_set.shared.reads.oldest_age(),
             flushes_total: core.counters.flushes.load(Ordering::Relaxed),
             compactions_total: core.counters.compactions.load(Ordering::Relaxed),
             stall_ms_total: core.counters.stall_us.load(Ordering::Relaxed) / 1_000,
@@ -427,7 +427,7 @@ impl Engine for DiskEngine {
             last_write_failed: core.failing.load(Ordering::Relaxed),
             trouble,
             published: core.published.load(Ordering::Relaxed),
-            flushed: core.catalogue.released.load(Ordering::Relaxed),
+            flushed: core.table_set.released.load(Ordering::Relaxed),
         }
     }
 
@@ -475,7 +475,7 @@ impl Engine for DiskEngine {
         drop(self.erasure.lock());
 
         self.core.log.remove_unused_files();
-        if let Err(error) = self.core.catalogue.note_given_up() {
+        if let Err(error) = self.core.table_set.note_given_up() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
         }
 

@@ -40,7 +40,7 @@ use super::DirectoryError;
 use super::recovery::read_eligibility::UntrustedPartitions;
 use identity::{Identity, new_instance};
 pub use left_folders::folders_set_aside;
-use starts::{Start, StartHistory};
+use starts::{NodeStart, StartHistory};
 
 /// The highest format of a directory that this release reads. A directory begins with format 1, and then
 /// [follows the cluster version](DataDirectory::set_format).
@@ -181,10 +181,10 @@ impl DataDirectory {
     }
 
     /// This start. It is reported to the peers once it has been assessed and the node serves.
-    pub fn start(&self) -> Start {
+    pub fn start(&self) -> NodeStart {
         let identity = self.identity.lock();
         let instance = identity.starts.instance().expect("opening the directory counted a start");
-        Start { counter: identity.starts.counter(), instance }
+        NodeStart { counter: identity.starts.counter(), instance }
     }
 
     /// Stores a small record of the node in its own file, durably. After a crash the file has the old or the new

@@ -4,7 +4,7 @@
 //! the stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds
 //! the key's lock. If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
 //!
-//! The rules get the plain values as `Facts`, and ask for the others through the trait `Node`. Some of those concern
+//! The rules get the plain values as `WriteFacts`, and ask for the others through the trait `LazyFacts`. Some of those concern
 //! retries: a row recognises a retry by its receipts, so the rules must know which receipts may have gone with an
 //! earlier row of the key.
 
@@ -13,7 +13,7 @@ use super::reclaim::removed_receipts::Removal;
 use super::status::{Counters, add_one};
 use super::{ServingState, Session, StoreCore, StoreError};
 use crate::Key;
-use crate::versions::row::{Facts, Node, Refusal};
+use crate::versions::row::{LazyFacts, Refusal, WriteFacts};
 
 /// What this node knows of a key beside its row.
 pub(super) struct KeyKnowledge<'a> {
@@ -35,8 +35,8 @@ impl<'a> KeyKnowledge<'a> {
 
     /// The facts for a write at this time. `session` names the storage instance of the write's dot, and the counter
     /// above which the row has all of that instance's writes (`knows_after`).
-    pub(super) fn facts(&self, session: Session, now_us: u64) -> Facts<'_> {
-        Facts {
+    pub(super) fn facts(&self, session: Session, now_us: u64) -> WriteFacts<'_> {
+        WriteFacts {
             now_us,
             actor: session.actor,
             knows_after: session.knows_after,
@@ -50,7 +50,7 @@ impl<'a> KeyKnowledge<'a> {
     }
 }
 
-impl Node for KeyKnowledge<'_> {
+impl LazyFacts for KeyKnowledge<'_> {
     /// A counter for a new dot, higher than `above` and than all earlier ones. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
         // If the partition is lost later, this instance must be replaced, or its dots would cover the lost write (S2).

@@ -37,10 +37,10 @@ use crate::Key;
 use crate::engine::Write;
 use crate::versions::Object;
 use entries::{BucketEntries, EntryKind};
-pub use ledger::Gaps;
+pub use ledger::FeedGaps;
 pub(super) use ledger::Ledger;
 pub use origins::Origin;
-pub use page::{FeedChange, FeedPage, FeedRequest, Promise};
+pub use page::{FeedChange, FeedPage, FeedRequest, StampPromise};
 pub(super) use upkeep::{NoteExpiries, Tidy};
 
 /// The upper limit of [`write_span_us`]. It is twice the longest request with the default settings.

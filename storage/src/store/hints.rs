@@ -45,7 +45,7 @@ use super::facts::KeyKnowledge;
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::KeyAccess;
-use super::{Change, Findings, Hints, StoreCore, StoreError, Stored, Updated, WriteCallback};
+use super::{Change, Hints, ReadFindings, StoreCore, StoreError, StoredKey, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError, Keyspace};
 use crate::versions::Object;
@@ -87,7 +87,7 @@ pub struct HintPage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyHints {
     /// All hints for the key, merged. Unknown if some of them cannot be read.
-    pub stored: Stored,
+    pub stored: StoredKey,
     /// The nodes for which the hints are kept.
     pub targets: Vec<NodeId>,
 }
@@ -137,7 +137,7 @@ impl Hints<'_> {
         }
 
         // No replica can be asked for what the hints lack, so what the coordinator has found is final.
-        let findings = Findings { is_final: true, ..change.findings.clone() };
+        let findings = ReadFindings { is_final: true, ..change.findings.clone() };
         let change = &Change { findings, ..change.clone() };
 
         // A fallback makes dots under a separate storage instance. The argument is the counter up to which its own

@@ -34,8 +34,8 @@ use super::{IndexId, Store, StoreCore, StoreError};
 use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
-pub use departed::Departed;
-use names::{Walk, WalkStep};
+pub use departed::DepartedKeys;
+use names::{MergedRanges, WalkStep};
 use nominations::Nominations;
 use reader::{RowReader, SizedRow};
 pub use selection::Selection;
@@ -89,7 +89,7 @@ pub struct ListPage {
     pub index: Option<IndexState>,
     /// The keys that writes have recently moved out of the page, for a search that [looks back](Search::look_back),
     /// that is, asks for the moves within a given time.
-    pub departed: Option<Departed>,
+    pub departed: Option<DepartedKeys>,
 }
 
 /// The state of the index that a search uses, on the replica that has read the page.
@@ -151,7 +151,7 @@ impl ListRange {
     }
 
     /// Up to `count` positions whose rows a page will probably read next.
-    fn next_to_read<'a>(&self, walk: &'a Walk<'_>, count: usize) -> Vec<&'a str> {
+    fn next_to_read<'a>(&self, walk: &'a MergedRanges<'_>, count: usize) -> Vec<&'a str> {
         let mut positions = walk.upcoming();
         positions.retain(|position| self.covers(position));
 
@@ -304,7 +304,8 @@ impl StoreCore {
     /// Whether the index has left out any key because it exceeds a limit. Each such key has a special entry (X4).
     fn has_skipped_keys(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
         let skipped = ListRange { selection: range.selection.skipped_by(search), ..range.clone() };
-        let first = Walk::new(&*self.engine, &skipped).next().map_err(|error| self.counters.damaged_or(error))?;
+        let first =
+            MergedRanges::new(&*self.engine, &skipped).next().map_err(|error| self.counters.damaged_or(error))?;
         Ok(first != WalkStep::End)
     }
 
@@ -320,7 +321,7 @@ impl StoreCore {
         let selection = &range.selection;
         let now_us = self.clock.now_us();
 
-        let mut walk = Walk::new(&*self.engine, range);
+        let mut walk = MergedRanges::new(&*self.engine, range);
         if walk.is_damaged() {
             return Err(StoreError::Damaged);
         }

@@ -7,7 +7,7 @@
 //! Often the replica already has everything in the envelope. It then writes nothing, but acknowledges only once the
 //! stored object is as durable as the sender has asked for ([`StoreCore::wait_for`]).
 //!
-//! The `Sender` decides which rules apply. `Source` is the replica from which this node copies a partition, `Leader` is
+//! The `MergeSender` decides which rules apply. `Source` is the replica from which this node copies a partition, `Leader` is
 //! the leader of a register, `Witness` is a node that knows that a majority has the version, and `Any` is every other
 //! sender.
 //!
@@ -40,14 +40,14 @@ use super::{MergeOutcome, Store, StoreCore, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
 use crate::versions::register::Appearance;
-use crate::versions::row::{self, Base, Sender};
+use crate::versions::row::{self, BaseRow, MergeSender};
 use crate::versions::{ConcurrentDots, Object};
 use merged_object::{MergeEffect, MergedObject, OldRow};
 
 /// Where a merged envelope comes from, and what follows from that.
 #[derive(Clone, Copy)]
 pub(super) struct MergeSource {
-    pub(super) sender: Sender,
+    pub(super) sender: MergeSender,
     /// What watches and the change feed are told. Counts only for a copied row. For other rows, the cause follows from
     /// what the merge changes.
     pub(super) cause: Cause,
@@ -97,7 +97,7 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = MergeSource { sender: Sender::Any, cause: Cause::Write, space: UsableSpace::Free };
+        let from = MergeSource { sender: MergeSender::Any, cause: Cause::Write, space: UsableSpace::Free };
         self.core.merge(key, incoming, base, from, durability, planned, mode, claim)
     }
 
@@ -110,7 +110,7 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = MergeSource { sender: Sender::Any, cause: Cause::Write, space: UsableSpace::Copies };
+        let from = MergeSource { sender: MergeSender::Any, cause: Cause::Write, space: UsableSpace::Copies };
         self.core.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
@@ -137,7 +137,7 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = MergeSource { sender: Sender::Source, cause: Cause::Copy(origin), space: UsableSpace::Copies };
+        let from = MergeSource { sender: MergeSender::Source, cause: Cause::Copy(origin), space: UsableSpace::Copies };
         self.core.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
@@ -151,7 +151,7 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = MergeSource { sender: Sender::Witness, cause: Cause::Write, space: UsableSpace::Free };
+        let from = MergeSource { sender: MergeSender::Witness, cause: Cause::Write, space: UsableSpace::Free };
         self.core.merge(key, incoming, None, from, Durability::Fsync, planned, mode, |_| claim())
     }
 }
@@ -165,11 +165,11 @@ fn resolves_intent(held: &StoredState, incoming: &Object) -> bool {
 }
 
 /// Classifies a merge for the check against its bucket's mode. Only a client's request is planned with an epoch.
-fn writer(sender: Sender, planned: Epoch) -> Writer {
+fn writer(sender: MergeSender, planned: Epoch) -> Writer {
     match sender {
-        Sender::Leader { n, .. } => Writer::Leader(n),
-        Sender::Any if planned != Epoch::ANY => Writer::Eventual,
-        Sender::Any | Sender::Source | Sender::Witness => Writer::Background,
+        MergeSender::Leader { n, .. } => Writer::Leader(n),
+        MergeSender::Any if planned != Epoch::ANY => Writer::Eventual,
+        MergeSender::Any | MergeSender::Source | MergeSender::Witness => Writer::Background,
     }
 }
 
@@ -214,15 +214,15 @@ impl StoreCore {
 
         // The change feed keeps some dead rows from being reaped. If such a row is absent, this replica has lost it.
         // The absence does not prove that it was replaced, so it is merged like a copy.
-        let is_lost_row = source.sender == Sender::Any
+        let is_lost_row = source.sender == MergeSender::Any
             && matches!(state, StoredState::Nothing)
             && self.keeps_settled_row(key, &object);
-        let sender = if is_lost_row { Sender::Source } else { source.sender };
-        let cause = if sender == Sender::Source { source.cause } else { self.cause_of_merge(&state, &object) };
+        let sender = if is_lost_row { MergeSender::Source } else { source.sender };
+        let cause = if sender == MergeSender::Source { source.cause } else { self.cause_of_merge(&state, &object) };
 
         let (row, old) = OldRow::take_apart(state);
         let is_built_on_stored_row = base.is_some_and(|digest| old.replaced == ReplacedRow::Digest(digest));
-        let base = if is_built_on_stored_row { Base::HeldRow } else { Base::Unknown };
+        let base = if is_built_on_stored_row { BaseRow::HeldRow } else { BaseRow::Unknown };
         let merged = row::merge(row, object, sender, base, &stable, expected.as_deref())
             .map_err(|refusal| self.counters.refused(refusal))?;
 
@@ -242,14 +242,14 @@ impl StoreCore {
         }
 
         // Only the leader can tell whether a new version of a register is valid (S8).
-        if is_register && sender == Sender::Any && merged.is_new() {
+        if is_register && sender == MergeSender::Any && merged.is_new() {
             return Err(StoreError::Undecided);
         }
 
         let mut done = claim(merged.concurrent.take()).ok_or(StoreError::GivenUp)?;
         if let MergeEffect::AlreadyStored { queued_write } = merged.effect {
             // The stored row may be a copy, which is less durable than any write of a client until it is synced.
-            let may_be_a_copy = sender != Sender::Source && self.writes.sync_progress.has_unsynced_copies();
+            let may_be_a_copy = sender != MergeSender::Source && self.writes.sync_progress.has_unsynced_copies();
             let required = if may_be_a_copy { Durability::Fsync } else { durability };
 
             match self.wait_for(&access, queued_write, required, done) {
@@ -275,7 +275,7 @@ impl StoreCore {
         self: &Arc<Self>,
         key: &Key,
         incoming: &Object,
-        sender: Sender,
+        sender: MergeSender,
         needed: AllowedWrites,
         planned: Epoch,
         mode: IoMode,
@@ -299,8 +299,8 @@ impl StoreCore {
     }
 
     /// If the sender is a leader, returns an error unless this node has promised exactly that leader's round (S8).
-    fn check_leader(&self, key: &Key, sender: Sender) -> Result<(), StoreError> {
-        let Sender::Leader { n, round } = sender else { return Ok(()) };
+    fn check_leader(&self, key: &Key, sender: MergeSender) -> Result<(), StoreError> {
+        let MergeSender::Leader { n, round } = sender else { return Ok(()) };
         if mutant("accepts from any leader") {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 //! One replica of a register is its leader for a numbered *round*, which a majority of the replicas has promised to
 //! follow ([`rounds`](super::rounds)). The coordinator drives a request through these calls:
 //!
-//! 1. On the leader, [`Registers::propose`] evaluates a [`Proposal`] and writes the next version ([`leader`]).
+//! 1. On the leader, [`Registers::propose`] evaluates a [`LeaderRequest`] and writes the next version ([`leader`]).
 //! 2. On the other replicas, [`Registers::accept`] stores that version. If the request wrote no new version,
 //!    [`Registers::confirm`] checks that they have the present one.
 //! 3. Once a majority has the version, it is *decided*, and the client gets its response.
@@ -41,7 +41,7 @@ use super::write::{Cause, KeyAccess, PendingWrite, QueuedRow, StoredState, diges
 use super::{Change, Registers, Store, StoreCore, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
-use crate::versions::row::Sender;
+use crate::versions::row::MergeSender;
 use crate::versions::row::register::{Operation, RegisterOutcome};
 use crate::versions::{Dot, Generation, Object, Round};
 
@@ -49,7 +49,7 @@ use waiters::Waiters;
 
 /// A request for the leader.
 #[derive(Clone, Debug)]
-pub struct Proposal {
+pub struct LeaderRequest {
     /// The key.
     pub key: Key,
     /// N of the bucket.
@@ -76,7 +76,7 @@ pub struct MajorityRead {
 
 /// The leader's response to a request, and what must happen before the client may get it.
 #[derive(Clone, Debug)]
-pub struct Proposed {
+pub struct LeaderResponse {
     /// The decision.
     pub outcome: RegisterOutcome,
     /// The version that it is based on. `None` if the key was never written.
@@ -90,13 +90,13 @@ pub struct Proposed {
     pub round: Round,
 }
 
-impl Proposed {
+impl LeaderResponse {
     fn decided(outcome: RegisterOutcome, object: Option<Bytes>, round: Round) -> Self {
         Self { outcome, object, is_decided: true, kept: None, round }
     }
 }
 
-impl Proposal {
+impl LeaderRequest {
     fn change(&self) -> Option<&Change> {
         self.operation.change()
     }
@@ -117,7 +117,7 @@ impl Proposal {
 
     /// Whether an earlier attempt of this request may have written a version.
     fn may_have_earlier_attempt(&self) -> bool {
-        let is_retry = self.change().is_some_and(|change| change.attempt.is_repeated);
+        let is_retry = self.change().is_some_and(|change| change.attempt.is_retry);
         is_retry || (self.operation.writes() && self.attempted_after.is_some())
     }
 
@@ -208,7 +208,8 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let from = MergeSource { sender: Sender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Free };
+        let from =
+            MergeSource { sender: MergeSender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Free };
         self.core.merge(key, object, None, from, durability, planned, mode, |_| claim())?;
         Ok(())
     }
@@ -227,7 +228,7 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
         let from =
-            MergeSource { sender: Sender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Reserve };
+            MergeSource { sender: MergeSender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Reserve };
         self.core.merge(key, object, None, from, Durability::Fsync, planned, mode, |_| claim())?;
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Keeps this node's promises to the leaders of linearizable buckets, and tracks which keys it leads itself (S8).
 //!
 //! Keys of one partition in buckets with the same N have the same replicas, so they share a leader: they are a
-//! [`Group`]. A leader's term is a numbered *round*, like a ballot in Paxos. A node becomes the leader when a majority
+//! [`LeaderGroup`]. A leader's term is a numbered *round*, like a ballot in Paxos. A node becomes the leader when a majority
 //! of the replicas has [promised](Registers::promise) it a round. A version's counter consists of its round and a
 //! *sequence* number within that round.
 //!
@@ -55,7 +55,7 @@ pub const PROMISE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Keys that share a leader: those of one partition in buckets with the same N.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Group {
+pub struct LeaderGroup {
     /// The partition of the keys.
     pub partition: PartitionId,
     /// N of the buckets.
@@ -120,13 +120,13 @@ struct Leadership {
 
 /// The rounds of all groups.
 #[derive(Debug)]
-pub(super) struct Rounds {
+pub(super) struct LeaderRounds {
     partitions: PartitionCount,
     /// For each partition, the groups in the order of their N.
     groups: Box<[Mutex<[GroupRounds; N_VALUES]>]>,
 }
 
-impl Rounds {
+impl LeaderRounds {
     /// Loads what was promised. Also returns the partitions whose promises cannot be read. This node must not vote
     /// there before it has asked the other replicas. `now`: the time on the [steady](Store::steady) clock.
     pub(super) fn load(engine: &dyn Engine, partitions: PartitionCount, now: Duration) -> (Self, Vec<PartitionId>) {
@@ -147,7 +147,7 @@ impl Rounds {
     }
 
     /// The first token of a group that another node has named. Fails if there is no such partition.
-    fn token(&self, group: Group) -> Result<Token, StoreError> {
+    fn token(&self, group: LeaderGroup) -> Result<Token, StoreError> {
         if group.partition.0 >= self.partitions.get() {
             return Err(StoreError::Moved);
         }
@@ -160,18 +160,18 @@ impl Rounds {
         self.groups[usize::from(partition.0)].lock()
     }
 
-    fn get(&self, group: Group) -> GroupRounds {
+    fn get(&self, group: LeaderGroup) -> GroupRounds {
         self.lock(group.partition)[index_of(group)]
     }
 
     /// The group of a key.
-    pub(super) fn group(&self, token: Token, n: ReplicationFactor) -> Group {
-        Group { partition: self.partitions.partition_of(token), n }
+    pub(super) fn group(&self, token: Token, n: ReplicationFactor) -> LeaderGroup {
+        LeaderGroup { partition: self.partitions.partition_of(token), n }
     }
 
     /// The round in which this node leads the group, for a request that was planned with this epoch. `generation` is
     /// the engine's. Call it after the write was counted as in flight, so that a later promise waits for the write.
-    pub(super) fn led_round(&self, group: Group, planned: Epoch, generation: u64) -> Result<Round, StoreError> {
+    pub(super) fn led_round(&self, group: LeaderGroup, planned: Epoch, generation: u64) -> Result<Round, StoreError> {
         let GroupRounds { promised, leading, .. } = self.get(group);
         let Some(leading) = leading else { return Err(StoreError::NotLeader(promised)) };
 
@@ -185,7 +185,7 @@ impl Rounds {
     /// Takes the sequence number for the next version in this round. The version's counter will be higher than `above`
     /// and than the [sealed](Registers::seal) counter. Call it with the key locked, so that a later version of the key
     /// has a higher number.
-    pub(super) fn next_sequence(&self, group: Group, round: Round, above: u64) -> Result<u32, StoreError> {
+    pub(super) fn next_sequence(&self, group: LeaderGroup, round: Round, above: u64) -> Result<u32, StoreError> {
         let rounds = &mut self.lock(group.partition)[index_of(group)];
 
         let mut counter_floor = rounds.sealed.max(above);
@@ -276,7 +276,7 @@ fn round_of(counter: u64) -> Round {
 }
 
 /// The index of a group among the groups of its partition.
-fn index_of(group: Group) -> usize {
+fn index_of(group: LeaderGroup) -> usize {
     usize::from(group.n.get()) - 1
 }
 
@@ -291,12 +291,12 @@ fn row_of(partition: PartitionId) -> Bytes {
 
 impl Registers<'_> {
     /// The group of a key in a bucket with this N. `None` before [`begin`](crate::store::Store::begin).
-    pub fn group(&self, token: Token, n: ReplicationFactor) -> Option<Group> {
+    pub fn group(&self, token: Token, n: ReplicationFactor) -> Option<LeaderGroup> {
         Some(self.core.serving.get()?.rounds.group(token, n))
     }
 
     /// The highest round that this node has promised to any leader of the group.
-    pub fn promised(&self, group: Group) -> Round {
+    pub fn promised(&self, group: LeaderGroup) -> Round {
         self.core.serving.get().map_or(Round(0), |serving| serving.rounds.get(group).promised)
     }
 
@@ -312,7 +312,7 @@ impl Registers<'_> {
     /// lease has ended. After any error, `done` is not called.
     pub fn promise(
         &self,
-        group: Group,
+        group: LeaderGroup,
         round: Round,
         candidacy: Candidacy,
         planned: Epoch,
@@ -357,7 +357,7 @@ impl Registers<'_> {
     /// # Errors
     /// [`StoreError::Outvoted`] if the round has a different leader. It names the next round, so that the node holds an
     /// election.
-    pub fn note_leader(&self, group: Group, round: Round, node: NodeId) -> Result<(), StoreError> {
+    pub fn note_leader(&self, group: LeaderGroup, round: Round, node: NodeId) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         serving.rounds.token(group)?;
         let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
@@ -419,7 +419,7 @@ impl Registers<'_> {
     }
 
     /// Notes that a promise has been made: everything from lower rounds is on disk.
-    pub fn note_promise(&self, group: Group, round: Round) {
+    pub fn note_promise(&self, group: LeaderGroup, round: Round) {
         if let Some(serving) = self.core.serving.get() {
             let settled = &mut serving.rounds.lock(group.partition)[index_of(group)].settled;
             *settled = round.max(*settled);
@@ -428,12 +428,12 @@ impl Registers<'_> {
 
     /// Succeeds if this node has promised exactly this round, so that what it holds is a vote for the round's leader.
     /// Call it after the value was read.
-    pub fn has_promised(&self, group: Group, round: Round) -> Result<(), StoreError> {
+    pub fn has_promised(&self, group: LeaderGroup, round: Round) -> Result<(), StoreError> {
         self.core.serving()?.rounds.get(group).check_follows(round)
     }
 
     /// The round in which this node leads the group, for requests that are planned with this epoch.
-    pub fn leads(&self, group: Group, planned: Epoch) -> Option<Round> {
+    pub fn leads(&self, group: LeaderGroup, planned: Epoch) -> Option<Round> {
         let generation = self.core.dots.session(&*self.core.engine).generation;
         self.core.serving.get()?.rounds.led_round(group, planned, generation).ok()
     }
@@ -442,7 +442,7 @@ impl Registers<'_> {
     ///
     /// The sequence numbers begin at a random number below 2³¹. Rounds repeat in a cluster that was restored from a
     /// backup or from snapshots, and an ETag from before the restore must not match a new version.
-    pub fn lead(&self, group: Group, round: Round, planned: Epoch) {
+    pub fn lead(&self, group: LeaderGroup, round: Round, planned: Epoch) {
         let Some(serving) = self.core.serving.get() else { return };
         let session = self.core.dots.session(&*self.core.engine);
         let now_us = self.core.clock.now_us();

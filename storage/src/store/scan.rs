@@ -2,7 +2,7 @@
 //!
 //! Reads see only *published* rows, whose writes have left the engine's queue. A read of a key looks in the cache of
 //! recent values, and then in the engine. The result is a vote in a quorum only if this node can vouch for it: if the
-//! row is damaged, or the partition may lack acknowledged writes, the key is [`Stored::Unknown`], never missing (S3).
+//! row is damaged, or the partition may lack acknowledged writes, the key is [`StoredKey::Unknown`], never missing (S3).
 //!
 //! A *page* is the rows that one call of a scan returns. A row's key begins with the key's token, so a range of tokens
 //! is a range of rows.
@@ -12,8 +12,8 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use rondo_ring::Token;
 
-use super::rows::heads::{EngineRow, Found};
-use super::{StoreCore, StoreError, Stored};
+use super::rows::heads::{EngineRow, HeadRead};
+use super::{StoreCore, StoreError, StoredKey};
 use crate::Key;
 use crate::engine::{Engine, EngineError, Keyspace};
 use crate::versions::{Generation, Object};
@@ -61,25 +61,25 @@ pub(super) fn bounds(first: Token, last: Token, after: Option<&[u8]>) -> (Vec<u8
 impl StoreCore {
     /// Reads a key. A row that cannot be read, or that may be older than an acknowledged write, is unknown (S3).
     /// Returns `None` only if the disk has to be read and `mode` does not allow it.
-    pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<Stored> {
+    pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<StoredKey> {
         // This look-up never uses a summary, which `Infallible` tells the compiler.
-        let look_up = || self.row(key, mode).map(Found::<Infallible, _>::Row);
-        let Found::Row(stored) = self.read_cached(key, look_up)?;
+        let look_up = || self.row(key, mode).map(HeadRead::<Infallible, _>::Row);
+        let HeadRead::Row(stored) = self.read_cached(key, look_up)?;
         Some(stored)
     }
 
     /// Takes a key from the cache of recent values, or else calls `look_up` and adds the row to the cache.
     ///
-    /// `look_up` returns the row, or `Found::InSummary` if the small summary that the engine keeps of a large row was
+    /// `look_up` returns the row, or `HeadRead::InSummary` if the small summary that the engine keeps of a large row was
     /// enough for the caller. A summary is not cached. `None` if `look_up` returns `None`.
     pub(super) fn read_cached<T>(
         &self,
         key: &Key,
-        look_up: impl FnOnce() -> Option<Found<T, EngineRow>>,
-    ) -> Option<Found<T>> {
+        look_up: impl FnOnce() -> Option<HeadRead<T, EngineRow>>,
+    ) -> Option<HeadRead<T>> {
         tracing::trace!(target: "rondo::step", "read {key:?}");
         if let Some(envelope) = self.writes.value_cache.get(key.row()) {
-            return Some(Found::Row(self.as_vote(key, Stored::Found(envelope))));
+            return Some(HeadRead::Row(self.as_vote(key, StoredKey::Found(envelope))));
         }
 
         // The row may be cached only if no write of its stripe is queued during the read. Otherwise it could replace a
@@ -89,12 +89,12 @@ impl StoreCore {
             if self.writes.value_cache.is_enabled() { self.writes.stripes.version(key.token()) } else { None };
 
         let stored = match look_up()? {
-            Found::InSummary(result) => return Some(Found::InSummary(result)),
-            Found::Row(row) => self.verified(row),
+            HeadRead::InSummary(result) => return Some(HeadRead::InSummary(result)),
+            HeadRead::Row(row) => self.verified(row),
         };
 
         if let Some(stripe_version) = stripe_version
-            && let Stored::Found(envelope) = &stored
+            && let StoredKey::Found(envelope) = &stored
         {
             // The key may be a slice of a network buffer, and the envelope a slice of a table block.
             let row = Bytes::copy_from_slice(key.row());
@@ -103,20 +103,20 @@ impl StoreCore {
             self.writes.stripes.if_unchanged(key.token(), stripe_version, || self.writes.value_cache.put(row, copy));
         }
 
-        Some(Found::Row(self.as_vote(key, stored)))
+        Some(HeadRead::Row(self.as_vote(key, stored)))
     }
 
     /// Like [`read`](Self::read), for calls that read many keys once. It bypasses the cache, so that frequently read
     /// values stay there.
-    pub(super) fn read_uncached(&self, key: &Key) -> Stored {
+    pub(super) fn read_uncached(&self, key: &Key) -> StoredKey {
         match self.row(key, IoMode::Blocking) {
             Some(row) => self.stored_as(key, row),
-            None => Stored::Unknown(None),
+            None => StoredKey::Unknown(None),
         }
     }
 
     /// What a row from the engine counts as in a request.
-    pub(super) fn stored_as(&self, key: &Key, row: EngineRow) -> Stored {
+    pub(super) fn stored_as(&self, key: &Key, row: EngineRow) -> StoredKey {
         self.as_vote(key, self.verified(row))
     }
 
@@ -138,33 +138,33 @@ impl StoreCore {
     }
 
     /// Turns what is on the disk into this node's vote on the key.
-    fn as_vote(&self, key: &Key, mut stored: Stored) -> Stored {
+    fn as_vote(&self, key: &Key, mut stored: StoredKey) -> StoredKey {
         // A row from before the bucket changed its mode no longer exists for clients (S10).
-        if let Stored::Found(envelope) = &stored
+        if let StoredKey::Found(envelope) = &stored
             && Generation::of(envelope) < self.buckets.gate(key.bucket()).generation()
         {
-            stored = Stored::Missing;
+            stored = StoredKey::Missing;
         }
 
         if self.reads_count(key) {
             return stored;
         }
         match stored {
-            Stored::Found(envelope) => Stored::Unknown(Some(envelope)),
-            _ => Stored::Unknown(None),
+            StoredKey::Found(envelope) => StoredKey::Unknown(Some(envelope)),
+            _ => StoredKey::Unknown(None),
         }
     }
 
     /// Checks the envelope of a row.
-    fn verified(&self, row: EngineRow) -> Stored {
+    fn verified(&self, row: EngineRow) -> StoredKey {
         match row {
-            Ok(None) => Stored::Missing,
-            Ok(Some(envelope)) if Object::decode(&envelope).is_ok() => Stored::Found(envelope),
+            Ok(None) => StoredKey::Missing,
+            Ok(Some(envelope)) if Object::decode(&envelope).is_ok() => StoredKey::Found(envelope),
             Ok(Some(_)) | Err(EngineError::Damaged(_)) => {
                 self.counters.note_damage();
-                Stored::Unknown(None)
+                StoredKey::Unknown(None)
             }
-            Err(_) => Stored::Unknown(None),
+            Err(_) => StoredKey::Unknown(None),
         }
     }
 

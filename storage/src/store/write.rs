@@ -48,7 +48,7 @@ use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::Object;
 use crate::versions::register::Appearance;
-use crate::versions::row::{self, Applied};
+use crate::versions::row::{self, AppliedWrite};
 
 pub(super) use access::{KeyAccess, PendingWrite, StoredState};
 
@@ -183,7 +183,7 @@ impl StoreCore {
         // The facts are what the rules need besides the row, such as the time and the stable context.
         let knowledge = KeyKnowledge::of(self, key)?;
         let facts = knowledge.facts(access.session, self.clock.now_us());
-        let Applied { row, mut updated, includes_old_receipts } =
+        let AppliedWrite { row, mut updated, includes_old_receipts } =
             row::apply(object, change, &facts).map_err(|refusal| self.counters.refused(refusal))?;
 
         // A replica whose row has the same digest as the replaced one can then merge without decoding any receipts.

@@ -14,7 +14,7 @@ use rondo_ring::{NodeId, PartitionId};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, EngineError, MemoryEngine};
 use rondo_storage::store::{
-    DataDirectory, DirectoryError, PartitionSyncStatus, StartVerdict, Store, StoreOptions, Stored,
+    DataDirectory, DirectoryError, PartitionSyncStatus, StartVerdict, Store, StoreOptions, StoredKey,
 };
 
 const PEER: NodeId = NodeId(0xa);
@@ -145,11 +145,11 @@ fn a_damaged_engine_is_moved_aside_and_read_back() {
     let store = node.open().unwrap();
     assert_ne!(store.actor(), before);
     assert_eq!((store.recovery().untrusted().len(), store.status().quarantined_engines, node.aside().len()), (8, 1, 1));
-    assert_eq!(store.stored(&key("a")), Stored::Unknown(None), "the key must not count as missing");
+    assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None), "the key must not count as missing");
     assert_eq!(store.recovery().sync_status(PartitionId(0)), PartitionSyncStatus::Recovering);
     seconds(&store, 2);
     assert_eq!(store.recovery().sync_status(PartitionId(0)), PartitionSyncStatus::Recovered);
-    let Stored::Unknown(Some(_)) = store.stored(&key("a")) else {
+    let StoredKey::Unknown(Some(_)) = store.stored(&key("a")) else {
         panic!("the value is back, but is no vote before a refill")
     };
     assert_eq!(store.hints().page(PEER, None, 9, 1 << 20).unwrap().hints[0].object, hinted);
@@ -222,7 +222,7 @@ fn a_start_that_was_cut_short_while_it_moved_an_engine_is_taken_up() {
         let store = node.open().unwrap();
         assert_eq!((store.recovery().untrusted().len(), node.aside().len()), (8, 1), "step {step}");
         seconds(&store, 2);
-        assert!(matches!(store.stored(&key("a")), Stored::Unknown(Some(_))), "step {step}");
+        assert!(matches!(store.stored(&key("a")), StoredKey::Unknown(Some(_))), "step {step}");
     }
 }
 
@@ -242,7 +242,7 @@ fn nothing_of_a_node_that_left_comes_back() {
 
     let store = node.open().unwrap();
     seconds(&store, 2);
-    assert_eq!([key("a"), key("b")].map(|key| store.stored(&key)), [Stored::Missing, Stored::Missing]);
+    assert_eq!([key("a"), key("b")].map(|key| store.stored(&key)), [StoredKey::Missing, StoredKey::Missing]);
     assert_eq!((store.recovery().untrusted(), store.status().quarantined_engines, node.aside()), (vec![], 0, vec![]));
 }
 
@@ -264,6 +264,6 @@ fn an_engine_that_is_gone_is_a_loss() {
     drop(store);
     fs::remove_dir_all(node.path("engine")).unwrap();
     let store = node.open().unwrap();
-    assert_eq!((store.recovery().untrusted().len(), store.stored(&key("a"))), (8, Stored::Unknown(None)));
+    assert_eq!((store.recovery().untrusted().len(), store.stored(&key("a"))), (8, StoredKey::Unknown(None)));
     assert_eq!(store.recovery().sync_status(PartitionId(0)), PartitionSyncStatus::Recovered, "nothing is left to read");
 }

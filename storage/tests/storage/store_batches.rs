@@ -21,7 +21,10 @@ fn line(index: u16, rank: u16, value: &str) -> Change {
 }
 
 fn marked(change: Change) -> Change {
-    Change { attempt: Attempt { is_repeated: true, is_resent: true, since_us: NOW_US - 1, ..change.attempt }, ..change }
+    Change {
+        attempt: Attempt { is_retry: true, is_client_retry: true, since_us: NOW_US - 1, ..change.attempt },
+        ..change
+    }
 }
 
 fn attempt(store: &Store, change: &Change) -> Result<(), StoreError> {
@@ -89,7 +92,7 @@ fn three_versions() -> Change {
     let place = line(0, 0, "x").attempt;
     Change {
         context: Some(CausalContext::default()),
-        beside: Some([a, b].into()),
+        further_versions: Some([a, b].into()),
         attempt: place,
         siblings_max: 3,
         ..c

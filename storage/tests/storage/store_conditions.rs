@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rondo_ring::ClusterVersion;
 use rondo_storage::Key;
 use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, MemoryEngine, Write};
-use rondo_storage::store::{Change, Condition, IoMode, StartVerdict, Store, StoreError, Stored, Ttl, Updated};
+use rondo_storage::store::{Change, Condition, IoMode, StartVerdict, Store, StoreError, StoredKey, Ttl, Updated};
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata};
 
 fn engine() -> Arc<MemoryEngine> {
@@ -76,7 +76,7 @@ fn present_and_etags_are_compared_with_what_is_there() {
     let store = store_over(&engine(), 1);
     let nothing = failed(&store, &key("a"), only_if(Condition::Present, put("1")));
     assert_eq!(nothing, (None, CausalContext::default()));
-    assert_eq!(store.stored(&key("a")), Stored::Missing);
+    assert_eq!(store.stored(&key("a")), StoredKey::Missing);
 
     let first = write(&store, &key("a"), put("1"));
     let second = write(&store, &key("a"), only_if(Condition::Present, put("2")));

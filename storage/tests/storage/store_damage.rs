@@ -11,7 +11,8 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{
-    DiskProgress, DiskReport, IoMode, ListRange, PartitionSyncStatus, Start, StartVerdict, Store, StoreError, Stored,
+    DiskProgress, DiskReport, IoMode, ListRange, NodeStart, PartitionSyncStatus, StartVerdict, Store, StoreError,
+    StoredKey,
 };
 use rondo_storage::versions::ActorId;
 
@@ -47,7 +48,7 @@ fn a_disk_that_does_not_answer_loses_nothing() {
     merge(&peer, &key("a"), &first.object);
     write(&store, &key("a"), put("acknowledged here"));
     engine.refuse_reads();
-    assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
+    assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None));
     assert!(matches!(refused(&store, &key("a"), put("3")), StoreError::Engine(EngineError::Read(_))));
     let merged = store.merge(&key("a"), &first.object, Durability::Fsync, ANY, IoMode::Blocking, |_| {
         Some(WriteResults::default().done())
@@ -70,9 +71,9 @@ fn a_disk_that_does_not_answer_costs_no_hint() {
     keep(&store).unwrap();
     engine.refuse_reads();
     assert!(matches!(keep(&store), Err(StoreError::Engine(EngineError::Read(_)))));
-    assert_eq!(store.hints().stored(&key("a")).stored, Stored::Unknown(None));
+    assert_eq!(store.hints().stored(&key("a")).stored, StoredKey::Unknown(None));
     engine.answer_reads();
-    assert!(matches!(store.hints().stored(&key("a")).stored, Stored::Found(_)));
+    assert!(matches!(store.hints().stored(&key("a")).stored, StoredKey::Found(_)));
     assert_eq!(store.status().damaged_total, 0);
 }
 
@@ -91,7 +92,7 @@ fn damaged_objects_are_distrusted_and_given_up() {
     seconds(&store, 1);
     let partition = q(8).partition_of(key("a").token());
     assert_eq!((store.recovery().untrusted(), engine.damage()), (vec![partition], vec![]));
-    assert_eq!(store.stored(&key("a")), Stored::Unknown(None), "a row that was given up is not missing");
+    assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None), "a row that was given up is not missing");
     assert_eq!(store.merkle().root(partition), Some(0), "the tree covers the remaining rows");
 
     // The next write of the key must not cover the lost write.
@@ -118,10 +119,10 @@ fn damage_during_a_refill_takes_another_one() {
     store.tick();
     store.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap();
     assert_eq!(store.recovery().untrusted(), [partition]);
-    assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
+    assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None));
     merge(&store, &key("a"), &object);
     store.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap();
-    assert_eq!(store.stored(&key("a")), Stored::Found(object));
+    assert_eq!(store.stored(&key("a")), StoredKey::Found(object));
 }
 
 /// After a start, the first read must not report lost rows as missing.
@@ -133,12 +134,12 @@ fn what_a_damaged_log_has_lost_is_unknown_from_the_first_read_on() {
     machine.stop(store);
     machine.engine.lock().lose(Keyspace::Objects, key("a").row());
     let store = machine.start(StartVerdict::Confirmed);
-    assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
+    assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None));
     assert_ne!(write(&store, &key("a"), put("2")).dot.actor, first.dot.actor);
     // The distrust survives a start that never got to a refill.
     machine.crash(store, CrashLoss::Process);
     let store = machine.start(StartVerdict::Confirmed);
-    assert!(matches!(store.stored(&key("a")), Stored::Unknown(Some(_))));
+    assert!(matches!(store.stored(&key("a")), StoredKey::Unknown(Some(_))));
 }
 
 #[test]
@@ -206,7 +207,7 @@ fn many_damaged_rows_end_few_instances() {
     }
     for key in &rows {
         engine.damage_row(Keyspace::Objects, key.row());
-        let Stored::Found(object) = peer.stored(key) else { panic!("the peer has lost {key:?}") };
+        let StoredKey::Found(object) = peer.stored(key) else { panic!("the peer has lost {key:?}") };
         merge(&store, key, &object);
         write(&store, &hot, put("x"));
     }
@@ -220,7 +221,7 @@ fn many_damaged_rows_end_few_instances() {
 fn what_is_remembered_of_other_nodes_outlives_damage() {
     let machine = Machine::new();
     let store = machine.start(StartVerdict::Confirmed);
-    let start = Start { counter: 3, instance: ActorId(9) };
+    let start = NodeStart { counter: 3, instance: ActorId(9) };
     store.peer_disks().on_report(
         PEER,
         &DiskReport { sender: Some(DiskProgress { start, durable: 7, turn: 1, over: 0 }), receiver: None },

@@ -12,7 +12,7 @@ use crate::store_support::*;
 use rondo_ring::{ClusterVersion, PartitionId};
 use rondo_storage::engine::{DiskEngine, EngineError, EngineOptions};
 use rondo_storage::store::{
-    DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Rebuild, StartVerdict, Store, StoreOptions, Stored,
+    DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Rebuild, StartVerdict, Store, StoreOptions, StoredKey,
     WriteCallback,
 };
 
@@ -212,7 +212,7 @@ fn an_older_engine_put_back_is_noticed() {
     copy_dir(&dir.path().join("older"), &path.join("engine"));
     let store = start(&path);
     assert_eq!(store.recovery().untrusted().len(), 8);
-    assert_eq!(store.stored(&key("b")), Stored::Unknown(None), "the key must not count as missing");
+    assert_eq!(store.stored(&key("b")), StoredKey::Unknown(None), "the key must not count as missing");
 }
 
 /// The engine reports damage while its directory is called `engine`, and opens after it was moved aside.
@@ -239,14 +239,14 @@ fn a_damaged_engine_is_moved_aside_and_read_back() {
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_ne!(store.actor(), before);
     assert_eq!((store.status().quarantined_engines, store.recovery().untrusted().len()), (1, 8));
-    assert_eq!(store.stored(&key("7")), Stored::Unknown(None));
+    assert_eq!(store.stored(&key("7")), StoredKey::Unknown(None));
     assert_eq!(rebuild(&store), digests, "the old engine is read before the trees are built");
     store
         .recovery()
         .untrusted()
         .into_iter()
         .for_each(|partition| store.recovery().trust(&[partition], PartitionSyncStatus::Recovered).unwrap());
-    assert!((0..200).all(|n| matches!(store.stored(&key(&n.to_string())), Stored::Found(_))));
+    assert!((0..200).all(|n| matches!(store.stored(&key(&n.to_string())), StoredKey::Found(_))));
     put_durably(&store, "7", "later");
 }
 

@@ -9,7 +9,7 @@ use crate::store_support::*;
 use bytes::Bytes;
 use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
 use rondo_storage::store::feed::FeedStart;
-use rondo_storage::store::{BucketRule, BucketRules, Change, Findings, StableContext, Store, Ttl};
+use rondo_storage::store::{BucketRule, BucketRules, Change, ReadFindings, StableContext, Store, Ttl};
 use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
 
@@ -150,7 +150,7 @@ fn only_keys_with_a_value_have_a_name() {
 
 fn document(seconds: u64) -> Change {
     let edit = Edit::new(Action::Patch(Fields::of_patch(br#"{"a":1}"#).unwrap()));
-    let findings = Findings { learnt: Some(Arc::default()), ..Findings::default() };
+    let findings = ReadFindings { learnt: Some(Arc::default()), ..ReadFindings::default() };
     Change {
         edit: Some(Box::new(Edit { keeps_ttl: false, ..edit })),
         conflict: Conflict::Merge,

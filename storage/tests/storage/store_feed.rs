@@ -12,7 +12,9 @@ use rondo_storage::engine::{
     Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
 };
 use rondo_storage::store::feed::{FeedPage, FeedRequest, FeedStart, Origin};
-use rondo_storage::store::{BucketRule, BucketRules, Change, IoMode, StableContext, Store, Stored, Ttl, WriteObserver};
+use rondo_storage::store::{
+    BucketRule, BucketRules, Change, IoMode, StableContext, Store, StoredKey, Ttl, WriteObserver,
+};
 
 use crate::store_disk::{put_durably, start};
 use crate::store_support::{
@@ -304,7 +306,7 @@ struct Rereading(OnceLock<Weak<Store>>, Mutex<Vec<bool>>);
 impl WriteObserver for Rereading {
     fn written(&self, row: &Bytes, envelope: &Bytes) {
         let stored = self.0.get().and_then(Weak::upgrade).unwrap().stored(&Key::from_row(row.clone()).unwrap());
-        self.1.lock().unwrap().push(stored == Stored::Found(envelope.clone()));
+        self.1.lock().unwrap().push(stored == StoredKey::Found(envelope.clone()));
     }
 
     fn observes(&self, _: &str) -> bool {
@@ -347,7 +349,7 @@ fn a_tombstone_stays_for_as_long_as_its_change_is_kept() {
         let contexts = vec![(q(8).partition_of(key("a").token()), stable)];
         store.stability().join(contexts, store.stability().moment(), Box::new(drop)).unwrap();
         wait_until(&store, &clock, expired_us);
-        store.stored(&key("a")) != Stored::Missing
+        store.stored(&key("a")) != StoredKey::Missing
     };
     assert_eq!([HOUR_US / 2, HOUR_US, 2 * HOUR_US].map(|age| is_there_at(NOW_US + age)), [true, true, false]);
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::engine::{Durability, Engine, EngineError, Keyspace, MemoryEngine};
-use rondo_storage::store::{Fence, IoMode, ListRange, StartVerdict, Store, StoreError, Stored, Updated};
+use rondo_storage::store::{Fence, IoMode, ListRange, StartVerdict, Store, StoreError, StoredKey, Updated};
 
 /// Fences for all partitions that accept this epoch and later ones.
 fn fences(from: u64) -> impl Iterator<Item = (PartitionId, Fence)> {
@@ -79,7 +79,7 @@ fn s5_a_plan_can_be_too_new() {
     store.partitions().install(Epoch(4), fence(4)).unwrap();
     let acks = WriteResults::default();
     assert_eq!(planned(&store, 5, &acks).unwrap_err(), StoreError::Moved);
-    assert_eq!(store.read(&key("a"), Epoch(5)), Ok(Stored::Missing));
+    assert_eq!(store.read(&key("a"), Epoch(5)), Ok(StoredKey::Missing));
     store.partitions().install(Epoch(5), fence(5)).unwrap();
     planned(&store, 5, &acks).unwrap();
 }
@@ -142,7 +142,7 @@ fn s5_a_read_does_not_miss_what_was_removed_meanwhile() {
         remove(&moving, q(8).partition_of(key("a").token()));
     });
     assert_eq!(store.read(&key("a"), Epoch(1)), Err(StoreError::Moved));
-    assert_eq!(store.read(&key("a"), Epoch(2)), Ok(Stored::Missing));
+    assert_eq!(store.read(&key("a"), Epoch(2)), Ok(StoredKey::Missing));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn s5_a_start_accepts_no_plan_before_an_installation() {
     assert_eq!(planned(&store, 7, &WriteResults::default()).unwrap_err(), StoreError::Moved);
     assert_eq!(values(&store, &key("a")), ["1"], "operations without a plan are accepted");
     store.partitions().install(Epoch(7), fences(5)).unwrap();
-    assert!(matches!(store.read(&key("a"), Epoch(5)), Ok(Stored::Found(_))));
+    assert!(matches!(store.read(&key("a"), Epoch(5)), Ok(StoredKey::Found(_))));
 }
 
 /// A fallback coordinates writes too. Its hints are delivered according to the topology that it has installed.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, MemoryEngine, Write};
 use rondo_storage::store::{
-    BlindPut, BucketRule, BucketRules, Change, ConversionStep, Fence, IoMode, Store, StoreError, Stored,
+    BlindPut, BucketRule, BucketRules, Change, ConversionStep, Fence, IoMode, Store, StoreError, StoredKey,
 };
 use rondo_storage::versions::{Generation, Metadata, Object, Round, Sibling};
 
@@ -85,7 +85,7 @@ fn a_late_write_that_has_seen_a_register_leaves_it_alone() {
     let (replica, k, lock) = (store(1, rule(1, 3)), key("k"), register(1));
     replica.merge_copy(&k, &lock.encode(), Durability::Fsync, WriteResults::default().done()).unwrap();
     merge(&replica, &k, &write(&store(2, rule(0, 0)), &k, after(&lock.context, "bob")).object);
-    assert_eq!((replica.stored(&k), late_values(&replica)), (Stored::Found(lock.encode()), vec!["bob".into()]));
+    assert_eq!((replica.stored(&k), late_values(&replica)), (StoredKey::Found(lock.encode()), vec!["bob".into()]));
     replica.buckets().forget_late_write(&replica.buckets().late_writes(None, 1).unwrap()[0]).unwrap();
     assert!(late_values(&replica).is_empty());
 }
@@ -95,7 +95,7 @@ fn values_of_an_ended_generation_are_hidden_at_once_and_then_kept_apart() {
     let (store, names) = (store(1, rule(0, 0)), (100..400).map(|number: u32| number.to_string()).collect::<Vec<_>>());
     names.iter().for_each(|name| drop(write(&store, &key(name), put(name))));
     follow(&store, rule(2, 0));
-    assert_eq!(store.stored(&key("399")), Stored::Missing);
+    assert_eq!(store.stored(&key("399")), StoredKey::Missing);
     write(&store, &key("100"), put("new"));
     seconds(&store, 2);
     assert_eq!((late_values(&store), values(&store, &key("100"))), (names, vec!["new".into()]));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rondo_ring::{ClusterVersion, PartitionId, PartitionSet, Random};
 use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine};
 use rondo_storage::store::{
-    BucketRule, BucketRules, Change, Found, IoMode, ListRange, Selection, Store, Stored, Ttl, WallClock,
+    BucketRule, BucketRules, Change, HeadRead, IoMode, ListRange, Selection, Store, StoredKey, Ttl, WallClock,
 };
 use rondo_storage::versions::{Generation, Metadata, Object};
 
@@ -41,9 +41,9 @@ fn all_keys(with_values: bool) -> ListRange {
 
 fn digest(store: &Store, name: &str) -> Option<u64> {
     match store.read_digest(&key(name), ANY, IoMode::Blocking).unwrap() {
-        Found::InSummary(digest) => Some(digest),
-        Found::Row(Stored::Found(envelope)) => Object::digest(&envelope),
-        Found::Row(_) => None,
+        HeadRead::InSummary(digest) => Some(digest),
+        HeadRead::Row(StoredKey::Found(envelope)) => Object::digest(&envelope),
+        HeadRead::Row(_) => None,
     }
 }
 

@@ -15,7 +15,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, EngineError, EngineOptions, Keyspace, MemoryEngine, Order};
 use rondo_storage::store::{
     Condition, DataDirectory, Hint, HintPage, IoMode, ListRange, Selection, StartVerdict, Store, StoreError,
-    StoreOptions, Stored, Updated,
+    StoreOptions, StoredKey, Updated,
 };
 use rondo_storage::versions::Object;
 
@@ -107,13 +107,13 @@ fn hints_of_a_target_are_paged_in_order_and_apart_from_objects() {
     let mut rows: Vec<Bytes> = names.iter().map(|key| key.row().clone()).collect();
     rows.sort();
     assert_eq!(seen, rows);
-    assert_eq!(store.stored(&names[0]), Stored::Missing, "a hint is not an object of this node");
+    assert_eq!(store.stored(&names[0]), StoredKey::Missing, "a hint is not an object of this node");
     let read = store.hints().stored(&names[0]);
     assert_eq!(
         (read.targets.clone(), values_of(&Store::decode(&read.stored).unwrap())),
         (vec![A, B], vec!["other".to_owned(), "v".to_owned()],)
     );
-    assert_eq!(store.hints().stored(&key("never")).stored, Stored::Missing);
+    assert_eq!(store.hints().stored(&key("never")).stored, StoredKey::Missing);
 }
 
 /// Checks H2 and H4.
@@ -196,7 +196,7 @@ fn a_stand_in_coordinates_over_what_it_keeps() {
         let hint = page(&store, target).hints.remove(0);
         assert_eq!((texts(&hint), &hint.object), (vec!["new".to_owned()], &updated.object));
     }
-    assert_eq!(store.stored(&k), Stored::Missing);
+    assert_eq!(store.stored(&k), StoredKey::Missing);
     let repeated = store.hints().update(&k, &put("newer"), &[B], ANY, || Some(WriteResults::default().done())).unwrap();
     assert!(repeated.dot > updated.dot && repeated.dot.actor == updated.dot.actor);
     let conditional = rondo_storage::store::Change { condition: Some(Condition::Absent), ..put("x") };
@@ -315,7 +315,7 @@ fn a_damaged_hint_is_passed_over_and_counted() {
     keep(&store, A, &key("k"), &written(2, "v")).unwrap();
     let row = [&A.0.to_be_bytes()[..], key("k").row()].concat();
     engine.damage_row(Keyspace::Hints, &row);
-    assert!(matches!(store.hints().stored(&key("k")).stored, Stored::Unknown(None)));
+    assert!(matches!(store.hints().stored(&key("k")).stored, StoredKey::Unknown(None)));
     keep(&store, A, &key("k"), &written(3, "again")).unwrap();
     assert_eq!(texts(&page(&store, A).hints[0]), ["again"], "an unreadable hint is replaced");
 }

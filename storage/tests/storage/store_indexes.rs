@@ -11,7 +11,8 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine, Order};
 use rondo_storage::index::{Bound, ENTRIES_MAX, IndexFields, Literal, Range, Search, TERM_BYTES_MAX};
 use rondo_storage::store::{
-    BucketRule, BucketRules, Change, Findings, IndexId, IndexState, ListPage, ListRange, Rebuild, Selection, Store, Ttl,
+    BucketRule, BucketRules, Change, IndexId, IndexState, ListPage, ListRange, ReadFindings, Rebuild, Selection, Store,
+    Ttl,
 };
 use rondo_storage::versions::document::{Action, Edit, Fields};
 use rondo_storage::versions::{ActorId, Conflict};
@@ -282,7 +283,7 @@ fn of_documents(store: Store) -> Store {
 fn open_for(seconds: u64) -> Change {
     let edit = Some(Edit::new(Action::Replace(Fields::of_document(br#"{"status":["new","open"]}"#).unwrap())).into());
     let (findings, ttl) =
-        (Findings { learnt: Some(Arc::default()), ..Findings::default() }, Ttl::new(seconds).unwrap());
+        (ReadFindings { learnt: Some(Arc::default()), ..ReadFindings::default() }, Ttl::new(seconds).unwrap());
     Change { edit, findings, conflict: Conflict::Merge, ttl: Some(ttl.into()), ..put("{}") }
 }
 

@@ -146,7 +146,7 @@ proptest! {
                     write(&stores[at].1, &key("a"), last(Change { context, ttl: Ttl::new(ttl_s).ok().map(Into::into), ..change }));
                 }
                 Step::Merge { from, to } => {
-                    if let rondo_storage::store::Stored::Found(object) = stores[from].1.stored(&key("a")) {
+                    if let rondo_storage::store::StoredKey::Found(object) = stores[from].1.stored(&key("a")) {
                         merge(&stores[to].1, &key("a"), &object);
                     }
                 }

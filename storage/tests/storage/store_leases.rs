@@ -13,7 +13,8 @@ use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Group, IoMode, LEASE, MajorityRead, Operation, Proposal, StartHistory, Store, StoreError, WallClock,
+    Candidacy, IoMode, LEASE, LeaderGroup, LeaderRequest, MajorityRead, Operation, StartHistory, Store, StoreError,
+    WallClock,
 };
 use rondo_storage::versions::{ActorId, Metadata, Round};
 
@@ -21,7 +22,7 @@ fn n() -> ReplicationFactor {
     ReplicationFactor::new(3).unwrap()
 }
 
-fn group(store: &Store) -> Group {
+fn group(store: &Store) -> LeaderGroup {
     store.registers().group(key("pear").token(), n()).unwrap()
 }
 
@@ -36,11 +37,11 @@ fn write(store: &Store, key: &Key, value: &str) {
     let mut change = put(value);
     change.metadata = Metadata { write_id: value.len() as u64, ..Metadata::default() };
     let operation = Operation::Write(Box::new(change));
-    let proposal = Proposal { key: key.clone(), n: n(), operation, attempted_after: None };
+    let proposal = LeaderRequest { key: key.clone(), n: n(), operation, attempted_after: None };
     let consulted = MajorityRead { round: Round(1), greatest: None, agree_with: None };
     let done = || Some(WriteResults::default().done());
     let proposed = store.registers().propose(&proposal, Some(&consulted), ANY, IoMode::Blocking, done).unwrap();
-    let object = Store::decode(&rondo_storage::store::Stored::Found(proposed.object.unwrap())).unwrap();
+    let object = Store::decode(&rondo_storage::store::StoredKey::Found(proposed.object.unwrap())).unwrap();
     store.registers().note_version(key, object.register().unwrap().dot, Round(1));
 }
 

@@ -13,7 +13,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine};
 use rondo_storage::store::{
     Change, IoMode, MergeOutcome, PartitionSyncStatus, StableContext, StartHistory, StartVerdict, Store, StoreError,
-    Stored, Ttl,
+    StoredKey, Ttl,
 };
 use rondo_storage::versions::ActorId;
 
@@ -61,7 +61,7 @@ fn a_deleted_key_goes_once_every_replica_has_seen_it_and_its_old_value_stays_awa
 
     for late in [&old, &tombstone] {
         assert_eq!(merge(&store, &key, late), MergeOutcome::Unchanged);
-        assert_eq!(store.stored(&key), Stored::Missing);
+        assert_eq!(store.stored(&key), StoredKey::Missing);
     }
     // Written again, then the old value arrives once more.
     write(&store, &key, put("new"));
@@ -164,7 +164,7 @@ fn a_stable_context_is_durable_and_ends_with_the_ownership() {
     store.stability().follow_replication(&factors(2)).unwrap();
     let is_refused = |old: &Bytes| {
         merge(&store, &key, old);
-        store.stored(&key) == Stored::Missing
+        store.stored(&key) == StoredKey::Missing
     };
     assert!(is_refused(&old));
     let with_another = BTreeMap::from([(String::new(), 3), ("fruit".into(), 2), ("new".into(), 1)]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rondo_ring::{ClusterVersion, Random};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Attempt, Change, Condition, Findings, IoMode, Store, StoreError, Stored, Ttl};
+use rondo_storage::store::{Attempt, Change, Condition, IoMode, ReadFindings, Store, StoreError, StoredKey, Ttl};
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object, Receipt, Receipts, Series};
 
 use crate::store_reaping::settle;
@@ -27,7 +27,7 @@ fn keyed(request: u64, change: Change) -> Change {
 }
 
 fn marked(since_us: u64, change: Change) -> Change {
-    Change { attempt: Attempt { is_repeated: true, since_us, ..Attempt::default() }, ..change }
+    Change { attempt: Attempt { is_retry: true, since_us, ..Attempt::default() }, ..change }
 }
 
 /// The request with this number of a client.
@@ -265,7 +265,7 @@ fn a_deleted_row_stays_for_the_window_and_a_later_retry_is_refused() {
         clock.set(NOW_US + second * SECOND_US);
         settle(&a, &key("a"), NOW_US + second * SECOND_US, &[]);
         seconds(&a, 3);
-        assert_eq!(a.stored(&key("a")) == Stored::Missing, is_reaped);
+        assert_eq!(a.stored(&key("a")) == StoredKey::Missing, is_reaped);
     }
     assert_eq!(refused(&a, &key("a"), marked(NOW_US, keyed(1, put("old")))), StoreError::OutcomeForgotten);
 }
@@ -406,7 +406,7 @@ fn a_write_at_a_replica_that_missed_a_renewal_erases_nothing() {
         write(&a, &key("a"), Change { condition: etag.map(Condition::Renewing), ..living(3_600) });
         clock.set(NOW_US + second * SECOND_US);
         seconds(&stale, 12);
-        let findings = Findings { is_final: true, ..Findings::default() };
+        let findings = ReadFindings { is_final: true, ..ReadFindings::default() };
         write(&stale, &key("a"), Change { siblings_max, findings, ..after(&CausalContext::default(), "other") });
         assert_eq!(heal(&[&a, &stale]), ["other", "renewed"]);
     }
@@ -417,7 +417,7 @@ fn a_context_with_the_first_round_of_an_overwrite_replaces_its_second() {
     let ([a, b, _], _) = replicas();
     let earlier = write(&a, &key("a"), put("old"));
     let first = write(&a, &key("a"), put("new"));
-    let findings = Findings { first_round: Some(first.dot), ..Findings::default() };
+    let findings = ReadFindings { first_round: Some(first.dot), ..ReadFindings::default() };
     write(&a, &key("a"), Change { findings, context: Some(first.context.clone()), ..put("new") });
     send(&a, &b);
     for (context, left) in [(earlier.context, vec!["new"]), (first.context, vec![])] {
@@ -440,7 +440,7 @@ fn a_write_names_its_base_unless_a_merge_with_that_could_change_its_receipts() {
 
     assert_eq!(write(&a, &key("a"), keyed(2, put("second"))).base, None, "a retry");
     write(&b, &key("a"), keyed(3, put("third")));
-    let findings = Findings { learnt: Some(Arc::new(held(&b))), ..Findings::default() };
+    let findings = ReadFindings { learnt: Some(Arc::new(held(&b))), ..ReadFindings::default() };
     let fourth = write(&a, &key("a"), Change { findings, ..keyed(4, put("fourth")) });
     assert_eq!(fourth.base, None, "it is built on what another owner has");
 }

@@ -18,8 +18,8 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Change, Condition, Group, IoMode, MajorityRead, Operation, Proposal, Proposed, RegisterOutcome,
-    StartVerdict, Store, StoreError, Stored, Ttl, WriteObserver,
+    Candidacy, Change, Condition, IoMode, LeaderGroup, LeaderRequest, LeaderResponse, MajorityRead, Operation,
+    RegisterOutcome, StartVerdict, Store, StoreError, StoredKey, Ttl, WriteObserver,
 };
 use rondo_storage::versions::register::{Bounds, NO_VALUE};
 use rondo_storage::versions::{CausalContext, ETag, Metadata, PastWrite, Receipts, Round};
@@ -28,7 +28,7 @@ fn n() -> ReplicationFactor {
     ReplicationFactor::new(3).unwrap()
 }
 
-fn group(store: &Store, key: &Key) -> Group {
+fn group(store: &Store, key: &Key) -> LeaderGroup {
     store.registers().group(key.token(), n()).unwrap()
 }
 
@@ -46,16 +46,20 @@ fn lead(store: &Store, key: &Key, round: u32) {
     store.registers().lead(group(store, key), Round(round), ANY);
 }
 
-fn proposal(key: &Key, operation: Operation) -> Proposal {
-    Proposal { key: key.clone(), n: n(), operation, attempted_after: None }
+fn proposal(key: &Key, operation: Operation) -> LeaderRequest {
+    LeaderRequest { key: key.clone(), n: n(), operation, attempted_after: None }
 }
 
-fn propose(store: &Store, proposal: &Proposal, consulted: Option<&MajorityRead>) -> Result<Proposed, StoreError> {
+fn propose(
+    store: &Store,
+    proposal: &LeaderRequest,
+    consulted: Option<&MajorityRead>,
+) -> Result<LeaderResponse, StoreError> {
     store.registers().propose(proposal, consulted, ANY, IoMode::Blocking, || Some(WriteResults::default().done()))
 }
 
 /// Carries out a request after a majority was asked, all of which have `greatest`.
-fn decide(store: &Store, proposal: &Proposal, round: u32, greatest: Option<Bytes>) -> Proposed {
+fn decide(store: &Store, proposal: &LeaderRequest, round: u32, greatest: Option<Bytes>) -> LeaderResponse {
     propose(store, proposal, Some(&MajorityRead { round: Round(round), greatest, agree_with: None })).unwrap()
 }
 
@@ -156,7 +160,7 @@ fn repeat_additions(version: ClusterVersion, remembered: usize) {
     let (store, visits) = (store_held_at(version, &Arc::default(), &TestClock::at(NOW_US)), key("visits"));
     lead(&store, &visits, 1);
     let add = |id| proposal(&visits, Operation::Add(1, Bounds::NONE, named(id, put(""))));
-    let sum = |proposed: Proposed| match proposed.outcome {
+    let sum = |proposed: LeaderResponse| match proposed.outcome {
         RegisterOutcome::Written { sum, .. } => sum,
         other => panic!("{other:?}"),
     };
@@ -169,7 +173,7 @@ fn repeat_additions(version: ClusterVersion, remembered: usize) {
     assert_eq!(sum(propose(&store, &add(4), None).unwrap()), Some(1), "a deleted number counts as 0");
 
     // Many writes later, the node no longer knows. A node that had sent the request before gets no second addition.
-    let again = Proposal { attempted_after: Some(0), ..add(4) };
+    let again = LeaderRequest { attempted_after: Some(0), ..add(4) };
     (1..remembered as u64).for_each(|later| drop(propose(&store, &add(10 + later), None).unwrap()));
     assert_eq!(sum(propose(&store, &again, None).unwrap()), Some(1));
     propose(&store, &add(10), None).unwrap();
@@ -199,7 +203,7 @@ fn only_the_answer_to_an_earlier_request_of_the_client_is_replayed() {
     let is_replayed = |id, asked_us, attempted_after| {
         let mut change = named(id, put("green"));
         change.attempt.asked_us = asked_us;
-        let proposal = Proposal { attempted_after, ..proposal(&pear, Operation::Write(change)) };
+        let proposal = LeaderRequest { attempted_after, ..proposal(&pear, Operation::Write(change)) };
         matches!(decide(&store, &proposal, 1, None).outcome, RegisterOutcome::Replayed { .. })
     };
     let (keyed, later_us) = (1 << 63, NOW_US + 1_000_000);
@@ -240,7 +244,10 @@ fn a_refused_retry_changes_no_context() {
             |id, seen| proposal(&key, Operation::Write(named(id, Change { context: Some(seen), ..put("new") })));
         let is_refused =
             |proposal| matches!(decide(&store, &proposal, round, None).outcome, RegisterOutcome::Refused { .. });
-        assert!(is_refused(Proposal { attempted_after: Some(0), ..after(1, value.into_iter().collect()) }), "{name}");
+        assert!(
+            is_refused(LeaderRequest { attempted_after: Some(0), ..after(1, value.into_iter().collect()) }),
+            "{name}"
+        );
         assert!(is_refused(after(2, value.into_iter().collect())), "{name}");
         assert!(!is_refused(after(3, nothing.clone())), "{name}");
         decide(&store, &proposal(&key, Operation::Write(named(4, delete()))), round, None);
@@ -248,7 +255,7 @@ fn a_refused_retry_changes_no_context() {
     }
 }
 
-fn counter(proposed: &Proposed) -> u64 {
+fn counter(proposed: &LeaderResponse) -> u64 {
     let RegisterOutcome::Written { dot, .. } = proposed.outcome else { panic!("{proposed:?}") };
     dot.counter
 }
@@ -275,15 +282,15 @@ fn reap_register(version: ClusterVersion, reaped_us: u64) {
     seconds(&store, 3);
     accept(&store, &pear, 4, &old).unwrap();
     store.merge_decided(&pear, &old, ANY, IoMode::Blocking, || Some(WriteResults::default().done())).unwrap();
-    assert_eq!(store.stored(&pear), Stored::Missing);
+    assert_eq!(store.stored(&pear), StoredKey::Missing);
 
     // The leader of a bucket with another N has rounds of its own.
     let n = ReplicationFactor::new(1).unwrap();
-    let other = Group { n, ..group(&store, &pear) };
+    let other = LeaderGroup { n, ..group(&store, &pear) };
     store.registers().promise(other, Round(1), Candidacy::New, ANY, WriteResults::default().done()).unwrap();
     store.registers().lead(other, Round(1), ANY);
     let consulted = MajorityRead { round: Round(1), greatest: None, agree_with: None };
-    let low = propose(&store, &Proposal { n, ..proposal(&pear, write("low")) }, Some(&consulted));
+    let low = propose(&store, &LeaderRequest { n, ..proposal(&pear, write("low")) }, Some(&consulted));
     assert_eq!(low.unwrap_err(), StoreError::Outvoted(Round(4)));
 }
 
@@ -380,7 +387,7 @@ fn only_a_version_that_clients_can_tell_from_the_last_one_is_reported() {
         lead(&stores[0], &pear, round);
         promise(&stores[1], &pear, round).unwrap();
         let proposed =
-            decide(&stores[0], &Proposal { attempted_after: Some(0), ..proposal(&pear, operation) }, round, None);
+            decide(&stores[0], &LeaderRequest { attempted_after: Some(0), ..proposal(&pear, operation) }, round, None);
         accept(&stores[1], &pear, round, &proposed.object.unwrap()).unwrap();
         (reports.each_ref().map(|reports| reports.0.swap(0, Ordering::Relaxed)), proposed.outcome)
     };

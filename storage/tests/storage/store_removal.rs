@@ -9,7 +9,7 @@ use rondo_ring::{Epoch, PartitionId};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
-use rondo_storage::store::{Fence, Rebuild, StartVerdict, Store, StoreError, Stored};
+use rondo_storage::store::{Fence, Rebuild, StartVerdict, Store, StoreError, StoredKey};
 
 /// The partition that is removed.
 const GONE: PartitionId = PartitionId(3);
@@ -39,7 +39,7 @@ fn s6_rows_names_and_digests_are_gone_and_the_others_stay() {
     // Reads fill the cache of recent values, from which the rows have to disappear as well.
     assert!(gone.iter().all(|key| values(&store, key) == ["old"]));
     remove(&store, GONE);
-    assert!(gone.iter().all(|key| store.stored(key) == Stored::Missing));
+    assert!(gone.iter().all(|key| store.stored(key) == StoredKey::Missing));
     assert!(kept.iter().all(|key| values(&store, key) == ["old"]));
     assert_eq!((digests(), rows(&engine)), (expected, (kept.len(), kept.len())));
 
@@ -83,7 +83,7 @@ fn s5_readers_get_the_value_or_learn_that_it_moved() {
         let readers = [0, 100].map(|first| {
             let keys = gone.iter().cycle().skip(first);
             let mut reads = keys.map(|key| store.read(key, Epoch(1)));
-            scope.spawn(move || reads.find(|read| !matches!(read, Ok(Stored::Found(_)))))
+            scope.spawn(move || reads.find(|read| !matches!(read, Ok(StoredKey::Found(_)))))
         });
         store.partitions().install(Epoch(2), fence(2)).unwrap();
         remove(&store, GONE);

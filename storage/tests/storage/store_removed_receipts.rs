@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rondo_ring::ClusterVersion;
 use rondo_storage::engine::MemoryEngine;
-use rondo_storage::store::{Attempt, BucketRule, BucketRules, Change, IoMode, Store, StoreError, Stored, Ttl};
+use rondo_storage::store::{Attempt, BucketRule, BucketRules, Change, IoMode, Store, StoreError, StoredKey, Ttl};
 use rondo_storage::versions::{Generation, Metadata};
 
 use crate::store_reaping::settle;
@@ -28,7 +28,7 @@ fn attempt(store: &Store, name: &str, change: &Change) -> Result<(), StoreError>
 /// Repeats request 1 in a partition whose replicas agree on the present.
 fn repeat(store: &Store, name: &str, since_us: u64) -> Result<(), StoreError> {
     settle(store, &key(name), store.clock().now_us(), &[]);
-    attempt(store, name, &Change { attempt: Attempt { is_repeated: true, since_us, ..Attempt::default() }, ..keyed(1) })
+    attempt(store, name, &Change { attempt: Attempt { is_retry: true, since_us, ..Attempt::default() }, ..keyed(1) })
 }
 
 /// Writes "gone" with request 1 at `NOW_US`, deletes it, and reaps it ten minutes later.
@@ -38,7 +38,7 @@ fn reap(store: &Store, clock: &TestClock) {
     clock.set(NOW_US + 10 * MINUTE_US);
     settle(store, &key("gone"), store.clock().now_us(), &[]);
     seconds(store, 3);
-    assert_eq!(store.stored(&key("gone")), Stored::Missing);
+    assert_eq!(store.stored(&key("gone")), StoredKey::Missing);
 }
 
 fn begin_next_generation(store: &Store) {

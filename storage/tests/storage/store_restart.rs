@@ -13,8 +13,8 @@ use proptest::prelude::Rng;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, EngineError, EngineStatus, MemoryEngine};
 use rondo_storage::store::{
-    Change, IoMode, PartitionSyncStatus, ReportedDisk, Start, StartVerdict, Store, StoreError, StoreOptions, Stored,
-    assess_start,
+    Change, IoMode, NodeStart, PartitionSyncStatus, ReportedDisk, StartVerdict, Store, StoreError, StoreOptions,
+    StoredKey, assess_start,
 };
 use rondo_storage::versions::ActorId;
 
@@ -32,10 +32,10 @@ fn nothing_is_served_before_the_start_is_judged() {
     let machine = Machine::new();
     let store = machine.open();
     assert_eq!(refused(&store, &key("a"), put("1")), StoreError::NotBegun);
-    assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
+    assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None));
     assert_eq!(evaluated(&store, &[]), StartVerdict::Confirmed, "a new directory needs no peer");
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
-    assert_eq!(store.stored(&key("a")), Stored::Missing);
+    assert_eq!(store.stored(&key("a")), StoredKey::Missing);
     assert!(store.recovery().untrusted().is_empty());
     write(&store, &key("a"), put("1"));
 }
@@ -119,7 +119,7 @@ fn an_unconfirmed_start_is_a_new_instance_whose_reads_count() {
     store.begin(StartVerdict::Unconfirmed, q(8)).unwrap();
     assert_ne!(store.actor(), before);
     assert_eq!(values(&store, &key("a")), ["1"]);
-    assert!(matches!(store.stored(&key("a")), Stored::Found(_)));
+    assert!(matches!(store.stored(&key("a")), StoredKey::Found(_)));
 }
 
 #[test]
@@ -137,16 +137,16 @@ fn an_old_copy_of_the_directory_is_found_out() {
 
     // The node continues without the copy for two starts and reports them to its peer.
     let copied = old.open();
-    let last = ReportedDisk { start: Start { counter: 3, instance: ActorId(2) }, durable: 0 };
+    let last = ReportedDisk { start: NodeStart { counter: 3, instance: ActorId(2) }, durable: 0 };
     let verdict = evaluated(&copied, &[Some(last)]);
     assert_eq!(verdict, StartVerdict::Stale { highest_seen: 3 });
     let before = copied.directory().unwrap().start().instance;
     copied.begin(verdict, q(8)).unwrap();
     assert_ne!(copied.actor(), before);
     assert_eq!(copied.recovery().untrusted().len(), 8);
-    let Stored::Unknown(Some(read)) = copied.stored(&key("a")) else { panic!("a read from an old copy counts") };
+    let StoredKey::Unknown(Some(read)) = copied.stored(&key("a")) else { panic!("a read from an old copy counts") };
     assert_eq!(values_of(&rondo_storage::versions::Object::decode(&read).unwrap()), ["old"]);
-    assert_eq!(copied.stored(&key("never")), Stored::Unknown(None));
+    assert_eq!(copied.stored(&key("never")), StoredKey::Unknown(None));
 
     // The next start of the copy can be confirmed, and its partitions stay distrusted.
     let announced = start_of(&copied);
@@ -155,12 +155,12 @@ fn an_old_copy_of_the_directory_is_found_out() {
     let reopened = old.open();
     assert_eq!(evaluated(&reopened, &[Some(announced)]), StartVerdict::Confirmed);
     reopened.begin(StartVerdict::Confirmed, q(8)).unwrap();
-    assert!(matches!(reopened.stored(&key("a")), Stored::Found(_)));
+    assert!(matches!(reopened.stored(&key("a")), StoredKey::Found(_)));
     assert_eq!((reopened.recovery().untrusted().len(), reopened.status().untrusted_partitions), (7, 7));
     for partition in reopened.recovery().untrusted() {
         reopened.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap();
     }
-    assert_eq!(reopened.stored(&key("never")), Stored::Missing);
+    assert_eq!(reopened.stored(&key("never")), StoredKey::Missing);
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn an_engine_behind_the_mark_lost_acknowledged_writes() {
         let store = machine.start(StartVerdict::Confirmed);
         assert_ne!(store.actor(), before);
         assert_eq!(store.recovery().untrusted().len(), 8, "clean: {clean}");
-        assert!(matches!(store.stored(&key("a")), Stored::Unknown(Some(_))));
+        assert!(matches!(store.stored(&key("a")), StoredKey::Unknown(Some(_))));
         drop(store);
         let store = machine.start(StartVerdict::Confirmed);
         assert_eq!(store.recovery().untrusted().len(), 8, "the next start must remember the loss");

@@ -9,7 +9,7 @@ use crate::store_support::*;
 use rondo_ring::{NodeId, Token};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
-use rondo_storage::store::{Change, DiskRecord, StartVerdict, Store, Stored, assess_start};
+use rondo_storage::store::{Change, DiskRecord, StartVerdict, Store, StoredKey, assess_start};
 
 const THIS: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
@@ -122,10 +122,10 @@ fn an_older_copy_is_found_out_with_the_first_message_of_one_who_knows_better() {
     let store = restored(&machine, store, &old);
     store.begin(StartVerdict::Unconfirmed, q(8)).unwrap();
     (0..5).for_each(|_| drop(write(&store, &key("b"), put("its numbers are ahead again"))));
-    assert!(matches!(store.stored(&key("a")), Stored::Found(_)));
+    assert!(matches!(store.stored(&key("a")), StoredKey::Found(_)));
     assert!(message((&store, THIS), (&peer, PEER)), "this report must not replace what the peer remembers");
     assert!(!message((&peer, PEER), (&store, THIS)));
-    assert!(matches!(store.stored(&key("a")), Stored::Unknown(_)));
+    assert!(matches!(store.stored(&key("a")), StoredKey::Unknown(_)));
     assert!(message((&peer, PEER), (&store, THIS)), "the same loss is reported only once");
 
     // `note_all_reported` records the loss, so the next start still distrusts all partitions.

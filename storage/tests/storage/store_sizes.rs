@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use rondo_ring::ClusterVersion;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Attempt, Change, Findings, KeyTrouble, StoreError};
+use rondo_storage::store::{Attempt, Change, KeyTrouble, ReadFindings, StoreError};
 
 use crate::store_support::*;
 
 /// A sibling whose coordinator has reached no quorum.
 fn alone(mebibytes: usize) -> Change {
-    let findings = Findings { is_final: true, ..Findings::default() };
+    let findings = ReadFindings { is_final: true, ..ReadFindings::default() };
     Change { value: Some(vec![0; mebibytes << 20].into()), findings, ..sibling("") }
 }
 
 fn with_quorum(mebibytes: usize) -> Change {
-    Change { findings: Findings { learnt: Some(Arc::default()), ..Findings::default() }, ..alone(mebibytes) }
+    Change { findings: ReadFindings { learnt: Some(Arc::default()), ..ReadFindings::default() }, ..alone(mebibytes) }
 }
 
 #[test]

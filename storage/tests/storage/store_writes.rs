@@ -8,7 +8,7 @@ use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::Rng;
 use rondo_storage::engine::{Batch, Durability, Engine, EngineError, Keyspace, MemoryEngine, Write};
-use rondo_storage::store::{Change, Findings, IoMode, MergeOutcome, StoreError, Stored, Ttl};
+use rondo_storage::store::{Change, IoMode, MergeOutcome, ReadFindings, StoreError, StoredKey, Ttl};
 use rondo_storage::versions::CausalContext;
 
 fn engine() -> Arc<MemoryEngine> {
@@ -18,9 +18,9 @@ fn engine() -> Arc<MemoryEngine> {
 #[test]
 fn a_write_is_read_back_and_replaced() {
     let store = store_over(&engine(), 1);
-    assert_eq!(store.stored(&key("a")), Stored::Missing);
+    assert_eq!(store.stored(&key("a")), StoredKey::Missing);
     let first = write(&store, &key("a"), put("1"));
-    assert_eq!(store.stored(&key("a")), Stored::Found(first.object.clone()));
+    assert_eq!(store.stored(&key("a")), StoredKey::Found(first.object.clone()));
     let second = write(&store, &key("a"), put("2"));
     assert_eq!(values(&store, &key("a")), ["2"]);
     assert!(second.dot > first.dot && second.context.contains(first.dot) && second.siblings == 1);
@@ -108,7 +108,7 @@ fn expired_versions_count_for_nothing_and_do_not_pile_up() {
         if object(&store, &key("a")).siblings.len() == 3 {
             assert!(matches!(refused(&store, &key("a"), short("x")), StoreError::Behind(_)), "one may be renewed");
         }
-        let findings = Findings { learnt: Some(object(&store, &key("a")).into()), ..Findings::default() };
+        let findings = ReadFindings { learnt: Some(object(&store, &key("a")).into()), ..ReadFindings::default() };
         assert_eq!(
             write(&store, &key("a"), Change { findings, ..short(&n.to_string()) }).siblings,
             1,
@@ -130,7 +130,7 @@ fn s1_a_write_builds_on_the_one_in_the_queue() {
     let second =
         store.update(&key("a"), &after(&first.context, "2"), &[], ANY, IoMode::Blocking, || Some(acks.done())).unwrap();
     assert_eq!((second.siblings, engine.waiting()), (1, 2));
-    assert_eq!(store.stored(&key("a")), Stored::Missing, "nothing is published yet");
+    assert_eq!(store.stored(&key("a")), StoredKey::Missing, "nothing is published yet");
     assert_eq!(acks.take(), []);
     engine.release();
     assert_eq!((acks.take(), values(&store, &key("a"))), (vec![Ok(()), Ok(())], vec!["2".into()]));
@@ -210,7 +210,7 @@ fn replicas_that_merged_the_same_are_equal() {
         assert_eq!(merge(store, &key("k"), &resolved.object), MergeOutcome::Queued);
         assert_eq!(
             store.stored(&key("k")),
-            Stored::Found(resolved.object.clone()),
+            StoredKey::Found(resolved.object.clone()),
             "the incoming envelope is stored unchanged"
         );
     }
@@ -315,16 +315,16 @@ fn s3_a_damaged_row_is_unknown_and_a_merge_repairs_it() {
     }
     for (n, damage) in (1..).zip(damages) {
         damage();
-        assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
+        assert_eq!(store.stored(&key("a")), StoredKey::Unknown(None));
         assert_eq!(refused(&store, &key("a"), put("3")), StoreError::Damaged);
         assert_eq!(merge(&store, &key("a"), &second.object), MergeOutcome::Queued);
         // The incoming object may lack a write that was acknowledged here, so it is no vote until the partition has
         // been refilled.
-        assert_eq!(store.stored(&key("a")), Stored::Unknown(Some(second.object.clone())));
+        assert_eq!(store.stored(&key("a")), StoredKey::Unknown(Some(second.object.clone())));
         let partition = q(8).partition_of(key("a").token());
         assert_eq!(store.recovery().untrusted(), [partition]);
         store.recovery().trust(&[partition], rondo_storage::store::PartitionSyncStatus::Complete).unwrap();
-        assert_eq!(store.stored(&key("a")), Stored::Found(second.object.clone()));
+        assert_eq!(store.stored(&key("a")), StoredKey::Found(second.object.clone()));
         assert_eq!(store.status().repaired_total, n);
     }
     assert!(store.status().damaged_total >= 12);

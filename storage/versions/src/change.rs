@@ -6,7 +6,7 @@
 //! One request can have several *attempts*, because a client or a forwarding node that gets no response tries again.
 //! [`Attempt`] has what a replica needs to apply the request only once.
 //!
-//! `Findings` has what the coordinator has learnt by reading other replicas before the write. A *conversion* changes a
+//! `ReadFindings` has what the coordinator has learnt by reading other replicas before the write. A *conversion* changes a
 //! bucket's mode or N, and writes its keys again. A client's *token* is its encoded context.
 
 use std::num::NonZeroU64;
@@ -57,22 +57,22 @@ pub struct Change {
     /// Further versions that the write stores beside its own, as siblings, in the same step. Such a write replaces all
     /// that the replica has, and all that its context covers. Of each further version, only the value, the metadata,
     /// the TTL, the edit and the fingerprint are used. Only from cluster version 9 on.
-    pub beside: Option<Box<[Change]>>,
+    pub further_versions: Option<Box<[Change]>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
     /// What tells this attempt from others of the same request.
     pub attempt: Attempt,
     /// What the coordinator tells its own store. It is never sent to another node.
-    pub findings: Findings,
+    pub findings: ReadFindings,
 }
 
 /// One attempt of a request. It travels with a forwarded write.
 #[derive(Clone, Debug, Default)]
 pub struct Attempt {
     /// Whether this is a retry, so that an earlier attempt may have been applied. Only from cluster version 8 on.
-    pub is_repeated: bool,
+    pub is_retry: bool,
     /// Whether the client itself has marked the request as a retry, and not only a node that forwards it.
-    pub is_resent: bool,
+    pub is_client_retry: bool,
     /// When the first attempt began at the earliest, in µs since 1970, by the slowest clock among the members.
     pub since_us: u64,
     /// The series of the request. Only from cluster version 8 on.
@@ -103,7 +103,7 @@ pub struct Attempt {
 
 /// What the coordinator has found out before it asks its store to write. The default is that of a write that reads nothing.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub struct ReadFindings {
     /// What other replicas hold, as far as they have told the coordinator.
     pub learnt: Option<Arc<Object>>,
     /// Whether the write goes on without having read a majority of the replicas.
@@ -130,7 +130,7 @@ impl Change {
     pub fn may_renew_again(&self) -> bool {
         let renews_document = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
         let is_renewal = renews_document || self.renews();
-        is_renewal && Metadata::is_chosen_by_client(self.metadata.write_id) && !self.attempt.is_repeated
+        is_renewal && Metadata::is_chosen_by_client(self.metadata.write_id) && !self.attempt.is_retry
     }
 
     /// Whether the write only gives a version a new TTL.
@@ -148,13 +148,13 @@ impl Change {
 
     /// The size of the values that the write stores, in bytes.
     pub fn value_bytes(&self) -> usize {
-        let all = self.beside.iter().flatten().chain([self]);
+        let all = self.further_versions.iter().flatten().chain([self]);
         all.filter_map(|change| change.value.as_ref()).map(Bytes::len).sum()
     }
 
-    /// The versions [beside](Self::beside) its own, each as a write of this attempt.
+    /// The versions [beside](Self::further_versions) its own, each as a write of this attempt.
     pub(crate) fn writes_beside(&self) -> impl Iterator<Item = Self> {
-        self.beside.iter().flatten().map(|version| Self {
+        self.further_versions.iter().flatten().map(|version| Self {
             attempt: Attempt { fingerprint: version.attempt.fingerprint, ..self.attempt.clone() },
             findings: self.findings.clone(),
             ..version.clone()

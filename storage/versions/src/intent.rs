@@ -4,7 +4,7 @@
 //!
 //! 1. A [`Prepare`] has the key's leader evaluate the line, and store ("lay") the result as an [`Intent`]. The intent
 //!    locks the key. The intent on the lowest key is the *primary*, and the others are *secondaries* that point to it.
-//! 2. A [`Step`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
+//! 2. A [`IntentStep`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
 //!    secondaries.
 //!
 //! A line writes its key, adds to it, or is a *check*, which only tests a condition. A transaction that is aborted or
@@ -26,7 +26,7 @@ pub const KEYS_MAX: usize = 100;
 
 /// What tells an intent from all others of its key. Counters never repeat, so an intent that is gone never returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Serial {
+pub struct IntentSerial {
     /// The generation of the key's bucket.
     pub generation: Generation,
     /// The counter of the version that laid the intent. Never 0.
@@ -39,7 +39,7 @@ pub struct IntentId {
     /// The key on which it lies.
     pub key: Key,
     /// Which intent of that key it is.
-    pub serial: Serial,
+    pub serial: IntentSerial,
 }
 
 /// The part that an intent has in its transaction. The *primary* is the intent on the lowest locked key, and records the decision.
@@ -57,14 +57,14 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
     /// Which intent of the key it is.
-    pub serial: Serial,
+    pub serial: IntentSerial,
     /// Where its fate is decided.
     pub role: Role,
 }
 
 /// What becomes of the register if the intent is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum IntentEffect {
     /// It stays as it is: the line is a check, or the primary has been applied.
     Nothing,
     /// It gets this version. The dot by which clients know the version is chosen at that moment.
@@ -83,7 +83,7 @@ pub struct Intent {
     /// The receipt that it leaves when it is applied, without its dot and its sum. Until then, its time is when the intent was laid.
     pub receipt: Receipt,
     /// What happens to the register when the intent is applied.
-    pub effect: Effect,
+    pub effect: IntentEffect,
     /// Whether reads must wait for the intent too. That is so if its transaction has checks that lay no intent, and are
     /// instead verified once the other keys are locked. Such a transaction takes effect at that moment, which is before
     /// its commit, so a read must no longer return the old value (N12).
@@ -93,7 +93,7 @@ pub struct Intent {
 impl Intent {
     /// Whether it has a version that the register may yet get.
     pub fn writes(&self) -> bool {
-        !matches!(self.effect, Effect::Nothing)
+        !matches!(self.effect, IntentEffect::Nothing)
     }
 
     /// Whether it is the primary of a transaction that has happened.
@@ -110,7 +110,7 @@ impl Intent {
     /// The intent in a [summary](Object::summary), which only tells that there is one. It has no value and no keys.
     pub(crate) fn summary(&self) -> Self {
         let lock = Lock { serial: self.lock.serial, role: Role::Undecided };
-        Self { lock, attempt: self.attempt, receipt: self.receipt, effect: Effect::Nothing, blocks_reads: false }
+        Self { lock, attempt: self.attempt, receipt: self.receipt, effect: IntentEffect::Nothing, blocks_reads: false }
     }
 }
 
@@ -151,7 +151,7 @@ pub struct Prepare {
     /// The primary. `None` if this line is to be the primary, or lays no intent.
     pub primary: Option<IntentId>,
     /// What the key is to do.
-    pub purpose: Purpose,
+    pub purpose: PreparePurpose,
 }
 
 impl Prepare {
@@ -161,7 +161,7 @@ impl Prepare {
 
 /// What a [`Prepare`] asks of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum PreparePurpose {
     /// Evaluate the line, lay its intent, and say whether the key may have forgotten an earlier attempt. From cluster
     /// version 10 on.
     Lay {
@@ -178,16 +178,16 @@ pub enum Purpose {
 
 /// A request about one intent. It does nothing to any other intent, so it may be repeated, and may arrive late.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct IntentStep {
     /// Which intent of the key is meant.
-    pub serial: Serial,
+    pub serial: IntentSerial,
     /// The write id of the transaction, if the sender wants its result even after another node has applied it. Otherwise 0.
     pub request: u64,
     /// What to do with it.
     pub action: Action,
 }
 
-/// What a [`Step`] does.
+/// What a [`IntentStep`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Applies an undecided primary, and lists these secondaries in it.
@@ -202,16 +202,16 @@ pub enum Action {
     Recall,
 }
 
-/// The response to a [`Prepare`] or a [`Step`] that has neither written a value nor been refused.
+/// The response to a [`Prepare`] or a [`IntentStep`] that has neither written a value nor been refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntentAnswer {
     /// The key has this intent of the attempt.
-    Laid(Serial),
+    Laid(IntentSerial),
     /// Like `Laid`, but the key may have forgotten that an earlier attempt has committed.
-    LaidInDoubt(Serial),
-    /// The line of a [trial](Purpose::Trial) holds.
+    LaidInDoubt(IntentSerial),
+    /// The line of a [trial](PreparePurpose::Trial) holds.
     Holds,
-    /// A [recall](Purpose::Recall) has found that no attempt has committed.
+    /// A [recall](PreparePurpose::Recall) has found that no attempt has committed.
     New,
     /// The step has found its intent, and has removed it.
     Removed,

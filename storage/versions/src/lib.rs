@@ -60,7 +60,7 @@ pub mod token;
 mod ttl;
 mod wire;
 
-pub use change::{Attempt, BlindPut, Change, Findings, MergeOutcome, Updated};
+pub use change::{Attempt, BlindPut, Change, MergeOutcome, ReadFindings, Updated};
 pub use condition::Condition;
 pub use conflict::Conflict;
 pub use context::CausalContext;
@@ -69,7 +69,7 @@ pub use envelope::EnvelopeError;
 pub use etag::{ETag, ETagError};
 pub use generation::Generation;
 pub use key::Key;
-pub use object::{Concurrent, ConcurrentDots, Object};
+pub use object::{ConcurrentDots, ConcurrentValues, Object};
 pub use receipts::{BatchProgress, Citations, LinePosition, Receipt, Receipts, Series};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};

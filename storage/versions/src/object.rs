@@ -17,7 +17,7 @@
 //!   one, which is in `siblings`. An operation first moves the others there too (`rejoin_duplicates`), and takes them
 //!   out again at its end (`set_duplicates_apart`).
 //! - A plain overwrite must replace every earlier version, but its coordinator may lack some. The other replicas report
-//!   these (`Concurrent`), and the coordinator writes the value again under a later dot: its *second round*.
+//!   these (`ConcurrentValues`), and the coordinator writes the value again under a later dot: its *second round*.
 //! - A document stores *entries*, small parts of writes, instead of versions, and has its own merge.
 //!
 //! A client holds its context in a token of limited size. `fitted` cuts a context to that size, and keeps the given
@@ -39,11 +39,11 @@ use super::document::Document;
 use super::{CausalContext, Conflict, Dot, ETag, Generation, Metadata, Sibling};
 
 /// What a replica knows of concurrent versions that a write did not replace. Usually `None`.
-pub type ConcurrentDots = Option<Box<Concurrent>>;
+pub type ConcurrentDots = Option<Box<ConcurrentValues>>;
 
 /// The values that a replica keeps beside a write, and that the write's coordinator has never seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Concurrent {
+pub struct ConcurrentValues {
     /// Their dots, and those of the versions that they have replaced.
     pub dots: CausalContext,
     /// How many of them were alive at the time of the write.
@@ -237,7 +237,7 @@ impl Object {
                 return None;
             }
             let document = Some(self.encode());
-            return Some(Box::new(Concurrent { dots: CausalContext::default(), values: 0, document }));
+            return Some(Box::new(ConcurrentValues { dots: CausalContext::default(), values: 0, document }));
         }
 
         if other.siblings.iter().any(|written| !self.holds(written.dot)) {
@@ -255,7 +255,7 @@ impl Object {
         let written_us = other.siblings.iter().map(|written| written.metadata.modified_us).max().unwrap_or(0);
         let shown = self.shown(written_us, Conflict::Siblings);
         let values = shown.filter(|version| other.has_missed(version)).count() as u32;
-        Some(Box::new(Concurrent { dots, values, document: None }))
+        Some(Box::new(ConcurrentValues { dots, values, document: None }))
     }
 
     /// Whether the write that produced this object has missed a version that its coordinator must hear of.

@@ -1,6 +1,6 @@
 //! The rules by which a write or a merge changes a row: the object that one replica holds for a key.
 //!
-//! The rules are pure functions of the row, the input and a few [`Facts`] about the node, such as the time. The store
+//! The rules are pure functions of the row, the input and a few [`WriteFacts`] about the node, such as the time. The store
 //! calls them under the key's lock, and queues the result. So tests can try every order of writes and merges without a
 //! store (`storage/versions/tests/versions/orders.rs`).
 //!
@@ -17,7 +17,7 @@
 //! 3. The write's condition is evaluated.
 //! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
 //!
-//! The write is a `Change`. It has an `edit` if it changes a document, and `beside` if it stores further versions as
+//! The write is a `Change`. It has an `edit` if it changes a document, and `further_versions` if it stores further versions as
 //! siblings of its own. Its result is an `Updated`: the new envelope, and what the response needs. A `RequestHistory`
 //! holds the row's decoded receipts during the write.
 
@@ -30,8 +30,8 @@ pub mod register;
 mod retry;
 mod value;
 
-pub use facts::{Facts, Node};
-pub use merge::{Base, Merged, Row, Sender, merge};
+pub use facts::{LazyFacts, WriteFacts};
+pub use merge::{BaseRow, MergeSender, MergedRow, Row, merge};
 pub use refusal::Refusal;
 
 use crate::{Change, Condition, Object, Sibling, Updated};
@@ -39,20 +39,20 @@ use retry::RequestHistory;
 
 /// A write that the rules have accepted.
 #[derive(Clone, Debug)]
-pub struct Applied {
+pub struct AppliedWrite {
     /// The new row.
     pub row: Object,
     /// The envelope of the new row, and the response for the client.
     pub updated: Updated,
     /// Whether the old row had receipts, and merging them into the new row is certain to change nothing. A replica that
-    /// holds the old row can then skip that comparison ([`Base::HeldRow`]).
+    /// holds the old row can then skip that comparison ([`BaseRow::HeldRow`]).
     pub includes_old_receipts: bool,
 }
 
 /// Applies a client's write to the row of its coordinating replica. For a key without a row, pass an
 /// [empty](Object::empty) object.
 #[inline]
-pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Applied, Refusal> {
+pub fn apply(mut row: Object, change: &Change, facts: &WriteFacts<'_>) -> Result<AppliedWrite, Refusal> {
     // `learnt` is what the coordinator has read from the other replicas.
     let has_learnt = match change.findings.learnt.as_deref() {
         Some(learnt) => merge::learn(&mut row, learnt, facts)?,
@@ -67,18 +67,18 @@ pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Appl
     }
 
     let WriteOutcome { updated, includes_old_receipts } = write(&mut row, change, facts)?;
-    Ok(Applied { row, updated, includes_old_receipts: includes_old_receipts && !has_learnt })
+    Ok(AppliedWrite { row, updated, includes_old_receipts: includes_old_receipts && !has_learnt })
 }
 
 /// Like [`apply`], for a fallback that reaches no replica. `hinted` is the merge of its hints for the key.
-pub fn apply_to_hints(mut hinted: Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+pub fn apply_to_hints(mut hinted: Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Updated, Refusal> {
     write(&mut hinted, change, facts).map(|outcome| outcome.updated)
 }
 
 /// The result of [`write()`].
 struct WriteOutcome {
     updated: Updated,
-    /// See [`Applied::includes_old_receipts`].
+    /// See [`AppliedWrite::includes_old_receipts`].
     includes_old_receipts: bool,
 }
 
@@ -90,14 +90,14 @@ impl WriteOutcome {
 }
 
 /// Steps 2 to 4 of a client's write, which are the same for a replica and for a fallback.
-fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<WriteOutcome, Refusal> {
+fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<WriteOutcome, Refusal> {
     // If a node with a faster clock has told the client that the document has expired, the edit counts as happening
     // after that expiry.
     let now_us = match &change.edit {
         Some(edit) => edit.time(row, facts.now_us),
         None => facts.now_us,
     };
-    let facts = &Facts { now_us, ..*facts };
+    let facts = &WriteFacts { now_us, ..*facts };
 
     // The conversion of a bucket to another mode writes a key only if it has no version yet. A receipt would not be
     // enough to keep a late write out, because receipts are forgotten:
@@ -133,7 +133,7 @@ fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<WriteOu
 
     let includes_old_receipts = history.as_ref().is_some_and(|history| history.includes_old_receipts);
     let updated = match &change.edit {
-        Some(_) if change.beside.is_some() => document::write_all(row, change, facts)?,
+        Some(_) if change.further_versions.is_some() => document::write_all(row, change, facts)?,
         Some(edit) => document::write(row, change, edit, history, facts)?,
         None => value::write(row, change, history, facts)?,
     };
@@ -153,7 +153,7 @@ fn evaluate_condition<'a>(
     condition: &Condition,
     row: &'a Object,
     change: &Change,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) -> Result<ConditionOutcome<'a>, Refusal> {
     // This node may have lost an acknowledged value with its disk. It would let `If-None-Match: *` succeed a second
     // time.

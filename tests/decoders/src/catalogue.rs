@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use rondo_gossip::catalogue::{Answer, Catalogue, Edit, Edited, Edition, Entries, Page, Request, Situation, Writes};
+use rondo_gossip::catalogue::{
+    Catalogue, CatalogueRequest, CatalogueResponse, ClusterSituation, Edit, Edited, Edition, Entries, Page, Writes,
+};
 use rondo_gossip::decisions::{self, AcceptorState, Decided, Position};
 use rondo_gossip::{Message, Registry};
 use rondo_ring::NodeId;
@@ -32,8 +34,11 @@ fn member(id: NodeId) -> Catalogue {
 }
 
 /// Lets the first voter propose an edit. `answer` gets each of its requests.
-fn propose(prepare: impl FnOnce(&mut Catalogue), mut answer: impl FnMut(NodeId, &Request) -> Answer) {
-    let situation = Situation {
+fn propose(
+    prepare: impl FnOnce(&mut Catalogue),
+    mut answer: impl FnMut(NodeId, &CatalogueRequest) -> CatalogueResponse,
+) {
+    let situation = ClusterSituation {
         topology: view().topology(),
         down: [].into(),
         silent: [].into(),
@@ -51,7 +56,7 @@ fn propose(prepare: impl FnOnce(&mut Catalogue), mut answer: impl FnMut(NodeId, 
 }
 
 /// The request to a voter, which then goes on with what it has learnt.
-pub(crate) fn request(request: Request) {
+pub(crate) fn request(request: CatalogueRequest) {
     let handle = |voter: &mut Catalogue| {
         check_message(&Message::CatalogueAnswer(Box::new(voter.handle(FROM, request, &registry(), NOW))));
     };
@@ -59,24 +64,24 @@ pub(crate) fn request(request: Request) {
 }
 
 /// The answer to each request of a proposer.
-pub(crate) fn answer(answer: &Answer) {
+pub(crate) fn answer(answer: &CatalogueResponse) {
     propose(|_| (), |_, _| answer.clone());
 }
 
 pub(crate) fn seeds() -> Vec<Message> {
     let page = Page { entries: vec![("fruit".into(), "{}".into())], is_last: false };
-    let mut messages = vec![Message::CatalogueAnswer(Box::new(Answer::Base(Some(page))))];
+    let mut messages = vec![Message::CatalogueAnswer(Box::new(CatalogueResponse::Base(Some(page))))];
     let mut members = std::collections::BTreeMap::new();
-    let mut exchange = |to, request: &Request| {
+    let mut exchange = |to, request: &CatalogueRequest| {
         let answer = members.entry(to).or_insert_with(|| member(to)).handle(FROM, request.clone(), &registry(), NOW);
         messages.push(Message::Catalogue(Box::new(request.clone())));
         messages.push(Message::CatalogueAnswer(Box::new(answer.clone())));
         answer
     };
     propose(|_| (), &mut exchange);
-    exchange(FROM, &Request::Decision(decisions::Request::Ask));
-    exchange(FROM, &Request::Base { of: Position::NONE, after: "a".into() });
-    exchange(FROM, &Request::Registry { after: "a".into() });
-    exchange(FROM, &Request::LacksVotes(Edition::first(view().topology()).position()));
+    exchange(FROM, &CatalogueRequest::Decision(decisions::DecisionRequest::Ask));
+    exchange(FROM, &CatalogueRequest::Base { of: Position::NONE, after: "a".into() });
+    exchange(FROM, &CatalogueRequest::Registry { after: "a".into() });
+    exchange(FROM, &CatalogueRequest::LacksVotes(Edition::first(view().topology()).position()));
     messages
 }

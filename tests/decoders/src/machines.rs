@@ -7,15 +7,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::evaluators::Permission;
+use rondo_coordinator::evaluators::EvaluationPermission;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, List, ListAction, ListEvent, ListRequest,
-    Now, Origin, QuorumKind, Read, ReadRequest, ReplicaReply, ReplicaRequest, StepNumber, Want, Write, WriteRequest,
+    Now, Origin, QuorumKind, Read, ReadRequest, ReplicaReply, ReplicaRequest, ReplyContent, StepNumber, Write,
+    WriteRequest,
 };
 use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, MemoryEngine};
-use rondo_storage::store::{BlindPut, Change, IoMode, Store, Stored, Updated, WallClock, WriteCallback};
+use rondo_storage::store::{BlindPut, Change, IoMode, Store, StoredKey, Updated, WallClock, WriteCallback};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
 
 use crate::registers;
@@ -84,7 +85,7 @@ pub(crate) fn change() -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }
@@ -115,7 +116,7 @@ fn serve_from(store: &Store, request: ReplicaRequest) {
             drop(store.hints().keep(target, &key, &object, durability, done));
             drop(store.hints().page(target, None, 10, PAGE_BYTES_MAX));
         }
-        ReplicaRequest::Read { key, want: Want::Hinted } => drop(store.hints().stored(&key)),
+        ReplicaRequest::Read { key, want: ReplyContent::Hinted } => drop(store.hints().stored(&key)),
         ReplicaRequest::Read { key, .. } | ReplicaRequest::ReadForCondition { key, .. } => {
             drop(store.read(&key, Epoch::ANY))
         }
@@ -185,7 +186,7 @@ fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(StepNumb
             }
             Some(Action::Send { to, .. }) => Event::Reply { from: to, result: Ok(reply.clone()) },
             Some(Action::ReadHere { .. } | Action::ReadHintsHere { .. }) => {
-                Event::ReadHere(Stored::Found(object().encode()))
+                Event::ReadHere(StoredKey::Found(object().encode()))
             }
             Some(Action::UpdateHere { .. } | Action::UpdateHints { .. }) => {
                 actions.extend(on_event(step, Event::Updated(Ok(updated())), now));
@@ -194,7 +195,7 @@ fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(StepNumb
             Some(Action::HintHere { .. }) => Event::Hinted(Ok(())),
             Some(Action::MergeHere { .. }) => Event::MergedHere(Ok(())),
             Some(Action::CatchUp(..)) => Event::CaughtUp(Box::new(Err(Failure::Busy))),
-            Some(Action::RequestPermission(..)) => Event::Permission(Permission::Granted),
+            Some(Action::RequestPermission(..)) => Event::Permission(EvaluationPermission::Granted),
             Some(Action::MayHedge { .. }) => Event::MayHedge(true),
             None => match wake.take() {
                 Some(at) => {

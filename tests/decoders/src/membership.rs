@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rondo_gossip::bootstrap::{BootstrapOptions, Request};
 use rondo_gossip::decisions::{AcceptorState, Decided, Decisions, Position, Reports};
-use rondo_gossip::upgrade::{Pledge, Question, Upgrade, UpgradeOptions};
+use rondo_gossip::upgrade::{Pledge, ReadinessRequest, Upgrade, UpgradeOptions};
 use rondo_gossip::{
     Bootstrap, BootstrapState, Entry, EntryVersion, Exchange, Gossip, GossipOptions, Message, NodeInfo, Registry,
     Update,
@@ -181,7 +181,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     messages.extend([exchange(info(3), 1), exchange(NodeInfo { incarnation: u64::MAX, ..info(1) }, u64::MAX)]);
     let version = ClusterVersion::HIGHEST;
     let pledge = Some(Pledge { after: decisions.known().position(), version });
-    for question in [None, Some(version)].map(|held| Question { held, pledge, is_ordered: held.is_none() }) {
+    for question in [None, Some(version)].map(|held| ReadinessRequest { held, pledge, is_ordered: held.is_none() }) {
         messages.extend([Message::AskVersion(question), Message::Version(upgrade().handle(question, &mut decisions))]);
     }
     messages.push(Message::Join(Box::new(info(6)), version));

@@ -8,7 +8,8 @@ use rondo_coordinator::{CoordinatorOptions, Now, Origin, Register, RegisterReque
 use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::store::{
-    Candidacy, Group, IoMode, MajorityRead, Operation, Proposal, Proposed, RegisterOutcome, Store, StoreError, Stored,
+    Candidacy, IoMode, LeaderGroup, LeaderRequest, LeaderResponse, MajorityRead, Operation, RegisterOutcome, Store,
+    StoreError, StoredKey,
 };
 use rondo_storage::versions::Round;
 
@@ -52,7 +53,7 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
     }
 }
 
-fn promise(store: &Store, group: Group, round: Round, candidacy: Candidacy) {
+fn promise(store: &Store, group: LeaderGroup, round: Round, candidacy: Candidacy) {
     if store.registers().promise(group, round, candidacy, Epoch::ANY, callback()).is_ok() {
         store.registers().note_promise(group, round);
     }
@@ -65,7 +66,7 @@ fn lead(store: &Store, request: RegisterRequest) {
     promise(store, group, round, Candidacy::New);
     store.registers().lead(group, round, planned);
     let attempted_after = request.was_attempted.then_some(request.reached);
-    let proposal = Proposal { key: request.key, n: request.n, operation: request.operation, attempted_after };
+    let proposal = LeaderRequest { key: request.key, n: request.n, operation: request.operation, attempted_after };
     let consulted = MajorityRead { round, greatest: None, agree_with: None };
     for consulted in [Some(&consulted), None] {
         drop(store.registers().propose(&proposal, consulted, planned, IoMode::Blocking, || Some(callback())));
@@ -108,7 +109,7 @@ fn drive(key: Key, operation: Operation, origin: Origin, reply: &ReplicaReply) {
                 wake = at;
                 continue;
             }
-            RegisterAction::ReadHere(step) => (step, RegisterEvent::ReadHere(Some(Stored::Missing))),
+            RegisterAction::ReadHere(step) => (step, RegisterEvent::ReadHere(Some(StoredKey::Missing))),
             RegisterAction::Elect { step, .. } => (step, RegisterEvent::Elected(Ok(()))),
             RegisterAction::Send { step, to, .. } => {
                 (step, RegisterEvent::Reply { from: to, result: Ok(reply.clone()) })
@@ -125,8 +126,8 @@ fn drive(key: Key, operation: Operation, origin: Origin, reply: &ReplicaReply) {
     panic!("the request never ends");
 }
 
-fn proposed() -> Proposed {
+fn proposed() -> LeaderResponse {
     let [.., register] = sample_objects();
     let outcome = RegisterOutcome::Written { dot: Round(7).dot(1), sum: None };
-    Proposed { outcome, object: Some(register.encode()), is_decided: false, kept: None, round: Round(7) }
+    LeaderResponse { outcome, object: Some(register.encode()), is_decided: false, kept: None, round: Round(7) }
 }

@@ -5,7 +5,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use rondo_antientropy::answer::{Reply, reply};
 use rondo_antientropy::round::{Action, Event};
-use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, Round};
+use rondo_antientropy::{
+    AntiEntropyOptions, AntiEntropyRequest, AntiEntropyResponse, PairState, RepairRound, ReplicaPair,
+};
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, MemoryEngine};
@@ -22,20 +24,20 @@ const STEPS_MAX: usize = 10_000;
 /// that.
 pub fn repair(bytes: &[u8]) {
     let Some((&turn, message)) = bytes.split_first() else { return };
-    check_recoding(message, |bytes| Some(Question::decode(bytes)?.encode()));
-    check_recoding(message, |bytes| Some(Answer::decode(bytes)?.encode()));
-    if let Some(question) = Question::decode(message)
+    check_recoding(message, |bytes| Some(AntiEntropyRequest::decode(bytes)?.encode()));
+    check_recoding(message, |bytes| Some(AntiEntropyResponse::decode(bytes)?.encode()));
+    if let Some(question) = AntiEntropyRequest::decode(message)
         && let Reply::Answer(answer) = reply(&pair(0), question)
     {
-        assert_eq!(Answer::decode(&answer.encode()), Some(answer));
+        assert_eq!(AntiEntropyResponse::decode(&answer.encode()), Some(answer));
     }
-    if let Some(answer) = Answer::decode(message) {
+    if let Some(answer) = AntiEntropyResponse::decode(message) {
         run(turn.into(), &answer);
     }
 }
 
 /// Two nodes, each of which has a row that the other lacks.
-fn pair(index: usize) -> Pair<'static> {
+fn pair(index: usize) -> ReplicaPair<'static> {
     static NODES: OnceLock<[(Store, View); 2]> = OnceLock::new();
     let nodes = NODES.get_or_init(|| {
         [1, 2].map(|node| {
@@ -48,7 +50,7 @@ fn pair(index: usize) -> Pair<'static> {
     });
     let (store, view) = &nodes[index];
     let peer = nodes[1 - index].1.this();
-    Pair { store, view, peer, n: &|_| n().into(), n_max: n(), replication: 1 }
+    ReplicaPair { store, view, peer, n: &|_| n().into(), n_max: n(), replication: 1 }
 }
 
 fn put(store: &Store, number: u32) {
@@ -63,9 +65,9 @@ fn put(store: &Store, number: u32) {
 }
 
 /// Runs a round in which the other node gives this answer once. The round must end.
-fn run(turn: usize, answer: &Answer) {
+fn run(turn: usize, answer: &AntiEntropyResponse) {
     let (here, there) = (pair(0), pair(1));
-    let mut round = Round::new(&here, PairState::default(), &AntiEntropyOptions::default());
+    let mut round = RepairRound::new(&here, PairState::default(), &AntiEntropyOptions::default());
     let (mut event, mut asked) = (Event::Begin, 0);
     for _ in 0..STEPS_MAX {
         event = match round.step(event, &here) {
@@ -81,18 +83,18 @@ fn run(turn: usize, answer: &Answer) {
     panic!("the round never ends");
 }
 
-fn right_answer(there: &Pair<'_>, question: Question) -> Answer {
+fn right_answer(there: &ReplicaPair<'_>, question: AntiEntropyRequest) -> AntiEntropyResponse {
     match reply(there, question) {
         Reply::Answer(answer) => answer,
-        Reply::Merge(_) => Answer::Merged,
-        Reply::StartExchange => Answer::Starting,
-        Reply::Standing(_) | Reply::CompleteRound(..) | Reply::JoinStable(..) => Answer::Refused,
+        Reply::Merge(_) => AntiEntropyResponse::Merged,
+        Reply::StartExchange => AntiEntropyResponse::Starting,
+        Reply::Standing(_) | Reply::CompleteRound(..) | Reply::JoinStable(..) => AntiEntropyResponse::Refused,
     }
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (here, there) = (pair(0), pair(1));
-    let mut round = Round::new(&here, PairState::default(), &AntiEntropyOptions::default());
+    let mut round = RepairRound::new(&here, PairState::default(), &AntiEntropyOptions::default());
     let (mut event, mut turn, mut seeds) = (Event::Begin, 0, Vec::new());
     loop {
         event = match round.step(event, &here) {

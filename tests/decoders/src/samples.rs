@@ -5,17 +5,17 @@ use rondo_coordinator::evaluators::{Evaluator, Ticket};
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedReplicas, Outcome, QuorumKind, ReadAnswer, Refusal,
-    ReplicaReply, ReplicaRequest, ReplicaValue, Want, WriteAnswer,
+    ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent, WriteAnswer,
 };
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{
-    Change, Condition, Expiration, Group, ListPage, ListRange, Listed, Operation, Selection, Ttl,
+    Change, Condition, Expiration, LeaderGroup, ListPage, ListRange, Listed, Operation, Selection, Ttl,
 };
 use rondo_storage::versions::document::{Action, DocumentError, Edit, JsonPatch, Mismatch};
 use rondo_storage::versions::register::Bounds;
-use rondo_storage::versions::{ActorId, Concurrent, Dot, Metadata, Object, Round};
+use rondo_storage::versions::{ActorId, ConcurrentValues, Dot, Metadata, Object, Round};
 
 use crate::machines::{change, n, own_key, view};
 use crate::objects::sample_objects;
@@ -80,7 +80,7 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
     );
     let guarded = [bounded, json_patch(&write.change)]
         .map(|operation| RegisterMessage::Propose(ForwardedProposal { operation, ..proposal.clone() }));
-    let group = Group { partition: PartitionId(3), n: n() };
+    let group = LeaderGroup { partition: PartitionId(3), n: n() };
     let messages = [
         RegisterMessage::Promise { group, round: Round(7), after_refill: true },
         RegisterMessage::Lease { group, round: Round(7) },
@@ -94,11 +94,11 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
     let requests = [
         ReplicaRequest::Merge { key: key.clone(), object: object.clone(), base: None, durability },
         ReplicaRequest::Merge { key: key.clone(), object: object.clone(), base: Some(7), durability },
-        ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
-        ReplicaRequest::ReadForCondition { key: key.clone(), want: Want::Digest },
+        ReplicaRequest::Read { key: key.clone(), want: ReplyContent::Digest },
+        ReplicaRequest::ReadForCondition { key: key.clone(), want: ReplyContent::Digest },
         ReplicaRequest::MayEvaluate { key: key.clone(), ticket: Ticket(7) },
         ReplicaRequest::Forward(Box::new(write)),
-        ReplicaRequest::List(Box::new(ListQuery { range, rows_max: 10, want: Want::Object })),
+        ReplicaRequest::List(Box::new(ListQuery { range, rows_max: 10, want: ReplyContent::Object })),
         ReplicaRequest::Hint { target, key: key.clone(), object, durability },
         ReplicaRequest::Deliver { key, object: several },
     ];
@@ -150,7 +150,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     ];
     let others = [
         ReplicaReply::Merged,
-        ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1, document: None })),
+        ReplicaReply::MergedConcurrent(Box::new(ConcurrentValues { dots: context, values: 1, document: None })),
         ReplicaReply::Forwarded(Ok(answer.clone())),
         ReplicaReply::ValueAndEvaluators {
             value: ReplicaValue::Digest(7),

@@ -20,7 +20,7 @@ pub mod successors;
 
 use rondo_coordinator::Failure;
 use rondo_storage::Key;
-use rondo_storage::store::{Store, Stored};
+use rondo_storage::store::{Store, StoredKey};
 use rondo_storage::versions::Object;
 
 use crate::exclusions;
@@ -54,7 +54,7 @@ pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
 }
 
 /// Checks what each replica holds of a key at the end of the run. `held` has the replicas' indexes.
-pub fn on_key_at_end(history: &mut History, key: &Key, held: &[(usize, Stored)], at: At) {
+pub fn on_key_at_end(history: &mut History, key: &Key, held: &[(usize, StoredKey)], at: At) {
     let mut merged = Object::default();
     held.iter().filter_map(|(_, stored)| Store::decode(stored)).for_each(|object| merged.merge(object));
     convergence::in_the_end(history, key, held, at);

@@ -35,7 +35,7 @@ use rondo_ring::Random;
 use rondo_server::Readiness;
 use rondo_simulation::{self as simulation, Simulation};
 use rondo_storage::Key;
-use rondo_storage::store::{Store, Stored, WallClock};
+use rondo_storage::store::{Store, StoredKey, WallClock};
 
 use crate::exclusions;
 use crate::history::{History, Violation};
@@ -226,7 +226,7 @@ impl World {
     }
 
     /// What each replica that runs holds of a key.
-    pub(crate) fn held(&self, key: &Key) -> Vec<(usize, Stored)> {
+    pub(crate) fn held(&self, key: &Key) -> Vec<(usize, StoredKey)> {
         let replicas = self.replicas(key).into_iter();
         replicas.filter_map(|node| Some((node, self.nodes[node].process.as_ref()?.store.stored(key)))).collect()
     }
@@ -245,7 +245,7 @@ impl World {
         for key in self.setup.keys() {
             let held = self.held(&key);
             for (_, stored) in &held {
-                if let Stored::Found(envelope) = stored {
+                if let StoredKey::Found(envelope) = stored {
                     self.history.add("bytes stored", key.row().len() + envelope.len());
                 }
             }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::answer::{Reply, reply_installed};
-use rondo_antientropy::transfer::{Action, Event, Exchange, Step, Transfers};
-use rondo_antientropy::{Answer, PairState, Question};
-use rondo_ring::topology::{Change, Facts, Role};
+use rondo_antientropy::transfer::{Action, Event, Exchange, TransferAction, Transfers};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, PairState};
+use rondo_ring::topology::{Change, Role, TopologyFacts};
 use rondo_ring::{
     Epoch, Liveness, NodeId, PartitionCount, PartitionId, Placement, ReplicationFactor, Topology, TopologyMember, View,
 };
@@ -106,12 +106,12 @@ impl Cluster {
     /// The voters decide. Returns whether there was anything to decide.
     pub(crate) fn decide(&mut self, changes: &[Change]) -> bool {
         let copied = |(mover, node): (&Mover, &crate::world::Node)| mover.transfers.copied(&node.store);
-        let facts = Facts {
+        let facts = TopologyFacts {
             changes: changes.to_vec(),
             down: self.down.iter().map(|at| id(*at)).collect(),
             installed: (0..self.movers.len()).map(|at| (id(at), self.installed(at))).collect(),
             complete: self.movers.iter().zip(&self.world.nodes).flat_map(copied).collect(),
-            ..Facts::default()
+            ..TopologyFacts::default()
         };
         let next = self.topology.advance(&facts);
         next.inspect(|next| self.topology = Arc::new(next.clone())).is_some()
@@ -121,20 +121,20 @@ impl Cluster {
     pub(crate) fn install(&mut self, at: usize) {
         while !self.movers[at].transfers.may_install(&self.topology, self.world.n_max) {
             match self.movers[at].transfers.next(self.now).expect("something prevents the installation") {
-                Step::Remove(partition) => self.remove(at, partition),
+                TransferAction::Remove(partition) => self.remove(at, partition),
                 step => self.begin(at, step),
             }
         }
         self.see_topology(at);
     }
 
-    fn begin(&mut self, at: usize, step: Step) {
+    fn begin(&mut self, at: usize, step: TransferAction) {
         match step {
-            Step::Remove(partition) if self.is_removing_later => self.removals.push((at, partition)),
-            Step::Remove(partition) => self.remove(at, partition),
-            Step::Shed(..) => panic!("no node knows of a bucket with a smaller N"),
-            Step::Distrust(_) => panic!("a cluster without regions needs all sources"),
-            Step::Run(exchange) => self.movers[at].running.push((*exchange, Event::Continue)),
+            TransferAction::Remove(partition) if self.is_removing_later => self.removals.push((at, partition)),
+            TransferAction::Remove(partition) => self.remove(at, partition),
+            TransferAction::Shed(..) => panic!("no node knows of a bucket with a smaller N"),
+            TransferAction::Distrust(_) => panic!("a cluster without regions needs all sources"),
+            TransferAction::Run(exchange) => self.movers[at].running.push((*exchange, Event::Continue)),
         }
     }
 
@@ -168,12 +168,16 @@ impl Cluster {
     }
 
     /// Carries out what is due on a node, until everything has ended or waits.
-    pub(crate) fn work(&mut self, at: usize, meanwhile: &mut impl FnMut(&mut Self, &Question) -> Fault) {
+    pub(crate) fn work(&mut self, at: usize, meanwhile: &mut impl FnMut(&mut Self, &AntiEntropyRequest) -> Fault) {
         while self.work_once(at, meanwhile) {}
     }
 
     /// Makes one step with each running exchange. Returns false if all of them wait.
-    pub(crate) fn work_once(&mut self, at: usize, meanwhile: &mut impl FnMut(&mut Self, &Question) -> Fault) -> bool {
+    pub(crate) fn work_once(
+        &mut self,
+        at: usize,
+        meanwhile: &mut impl FnMut(&mut Self, &AntiEntropyRequest) -> Fault,
+    ) -> bool {
         self.update(at);
         while let Some(step) = self.movers[at].transfers.next(self.now) {
             self.begin(at, step);
@@ -199,13 +203,16 @@ impl Cluster {
         &mut self,
         at: usize,
         to: usize,
-        question: Option<Question>,
+        question: Option<AntiEntropyRequest>,
         rows: Vec<(Bytes, Bytes)>,
-        meanwhile: &mut impl FnMut(&mut Self, &Question) -> Fault,
+        meanwhile: &mut impl FnMut(&mut Self, &AntiEntropyRequest) -> Fault,
     ) -> Event {
         let fault = question.as_ref().map_or(Fault::None, |question| meanwhile(self, question));
         if fault == Fault::Refused {
-            return Event::Moved { answer: Some(Answer::Refused), merged: self.world.copy_all(at, &rows).is_some() };
+            return Event::Moved {
+                answer: Some(AntiEntropyResponse::Refused),
+                merged: self.world.copy_all(at, &rows).is_some(),
+            };
         }
         let before = self.world.values;
         let answer = question.filter(|_| fault != Fault::QuestionLost).and_then(|question| self.ask(at, to, &question));
@@ -216,29 +223,31 @@ impl Cluster {
         Event::Moved { answer, merged: fault != Fault::MergeFailed && self.world.copy_all(at, &rows).is_some() }
     }
 
-    fn ask(&mut self, from: usize, to: usize, question: &Question) -> Option<Answer> {
+    fn ask(&mut self, from: usize, to: usize, question: &AntiEntropyRequest) -> Option<AntiEntropyResponse> {
         if self.down.contains(&to) {
             return None;
         }
-        let question = Question::decode(&question.encode())?;
-        if let Question::Keep(rows) = &question {
+        let question = AntiEntropyRequest::decode(&question.encode())?;
+        if let AntiEntropyRequest::Keep(rows) = &question {
             self.world.values += rows.len() as u64;
         }
         let answer = match reply_installed(&self.world.pair(to, from), self.installed(to), question) {
             Reply::Answer(answer) => answer,
-            Reply::Merge(rows) => self.world.merge_all(to, rows).map_or(Answer::Refused, |_| Answer::Merged),
+            Reply::Merge(rows) => {
+                self.world.merge_all(to, rows).map_or(AntiEntropyResponse::Refused, |_| AntiEntropyResponse::Merged)
+            }
             Reply::Standing(_) | Reply::CompleteRound(..) | Reply::JoinStable(..) | Reply::StartExchange => {
                 panic!("a transfer does not ask for it")
             }
         };
-        if let Answer::Rows(page) = &answer {
+        if let AntiEntropyResponse::Rows(page) = &answer {
             self.world.values += page.rows.len() as u64;
         }
-        Answer::decode(&answer.encode())
+        AntiEntropyResponse::decode(&answer.encode())
     }
 
     /// All nodes that are up do what is due, and the voters decide, until nothing is left to do.
-    pub(crate) fn settle(&mut self, mut meanwhile: impl FnMut(&mut Self, &Question) -> Fault) {
+    pub(crate) fn settle(&mut self, mut meanwhile: impl FnMut(&mut Self, &AntiEntropyRequest) -> Fault) {
         for _ in 0..1_000 {
             self.now += Duration::from_secs(10);
             let up: Vec<usize> = (0..self.movers.len()).filter(|at| !self.down.contains(at)).collect();

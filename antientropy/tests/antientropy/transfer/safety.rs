@@ -18,7 +18,7 @@ fn a8_a_source_hands_over_nothing_before_it_has_installed_the_topology() {
     assert!(copied(&cluster).iter().all(|copied| copied.partition != partition));
     let progress = cluster.movers[NEW].transfers.progress(Duration::ZERO).receiving;
     let waiting = progress.iter().find(|progress| progress.partition == partition).unwrap();
-    assert_eq!((waiting.peer, waiting.obstacle), (Some(id(late)), Some(Obstacle::NotInstalled)));
+    assert_eq!((waiting.peer, waiting.obstacle), (Some(id(late)), Some(TransferObstacle::NotInstalled)));
     assert!(cluster.rows_of(NEW, partition).is_empty());
 
     cluster.install(late);
@@ -37,7 +37,7 @@ fn a8_a_source_is_refilled_before_it_hands_over_anything() {
     cluster.world.restore(source, Arc::default());
     cluster.work(NEW, &mut all_well);
     let progress = cluster.movers[NEW].transfers.progress(Duration::ZERO).receiving;
-    assert!(progress.iter().any(|p| p.partition == partition && p.obstacle == Some(Obstacle::Recovering)));
+    assert!(progress.iter().any(|p| p.partition == partition && p.obstacle == Some(TransferObstacle::Recovering)));
     cluster.world.refill(source, |_, _| true);
     cluster.settle(all_well);
     check_each_node_has_what_it_owns(&cluster);
@@ -59,7 +59,7 @@ fn a7_a_restart_of_either_side_half_way_loses_nothing() {
     cluster.restart(NEW);
     let mut sources: BTreeSet<usize> = copies.iter().map(|(_, source)| *source).collect();
     cluster.work(NEW, &mut |cluster, question| {
-        if let (Question::Rows { .. }, Some(source)) = (question, sources.pop_first()) {
+        if let (AntiEntropyRequest::Rows { .. }, Some(source)) = (question, sources.pop_first()) {
             cluster.world.restart(source);
         }
         Fault::None
@@ -111,7 +111,7 @@ fn a7_a_node_does_not_become_a_replica_while_it_removes_the_partition() {
     let holds_up = |cluster: &Cluster| cluster.movers[leaver].transfers.holds_up_installation(partition);
     assert!(!holds_up(&cluster), "the removal may pause for clients");
     assert!(!may_install(&mut cluster) && holds_up(&cluster));
-    while let Some(Step::Remove(other)) = cluster.movers[leaver].transfers.next(Duration::ZERO) {
+    while let Some(TransferAction::Remove(other)) = cluster.movers[leaver].transfers.next(Duration::ZERO) {
         assert_ne!(other, partition, "it is being removed already");
         cluster.remove(leaver, other);
     }
@@ -136,8 +136,8 @@ fn a9_rows_are_removed_only_after_a_replica_has_them() {
     }
     let late = key_in(&cluster, partition);
     cluster.world.put(&[source], &late, Some(b"only the source got it"));
-    let mut no_offers = |_: &mut Cluster, question: &Question| {
-        if matches!(question, Question::Keep(_)) { Fault::QuestionLost } else { Fault::None }
+    let mut no_offers = |_: &mut Cluster, question: &AntiEntropyRequest| {
+        if matches!(question, AntiEntropyRequest::Keep(_)) { Fault::QuestionLost } else { Fault::None }
     };
     while cluster.topology.next().is_some() && !in_phase(&cluster, Phase::New) {
         (0..5).for_each(|at| cluster.install(at));
@@ -150,7 +150,7 @@ fn a9_rows_are_removed_only_after_a_replica_has_them() {
     cluster.world.values = 0;
     let later = keys_in(&cluster, partition).nth(1).unwrap();
     cluster.settle(|cluster, question| {
-        if matches!(question, Question::Keep(_)) && !holds(cluster, source, &later) {
+        if matches!(question, AntiEntropyRequest::Keep(_)) && !holds(cluster, source, &later) {
             cluster.world.put(&[source], &later, Some(b"a hint that arrives during the comparison"));
         }
         Fault::None

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use rondo_antientropy::answer::{Reply, reply};
 use rondo_antientropy::refill::NextStep;
 use rondo_antientropy::round::{Action, Event};
-use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, Refill, Round, RoundOutcome};
+use rondo_antientropy::{
+    AntiEntropyOptions, AntiEntropyRequest, AntiEntropyResponse, PairState, Refill, RepairRound, ReplicaPair,
+    RoundOutcome,
+};
 use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, PartitionId, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
@@ -116,14 +119,14 @@ impl World {
 
     /// Refills a node until it trusts all its partitions. `meanwhile` runs before each question, and returns whether
     /// the question is answered.
-    pub(crate) fn refill(&mut self, at: usize, mut meanwhile: impl FnMut(&mut Self, &Question) -> bool) {
+    pub(crate) fn refill(&mut self, at: usize, mut meanwhile: impl FnMut(&mut Self, &AntiEntropyRequest) -> bool) {
         let mut refill = Refill::new(&self.nodes[at].store, &self.nodes[at].view, self.n_max);
         let mut now = Duration::ZERO;
         for _ in 0..100_000 {
             match refill.next(now) {
                 NextStep::Round(source, partitions) => {
                     let to = source.0 as usize - 1;
-                    let round = Round::refill(&self.pair(at, to), partitions.clone());
+                    let round = RepairRound::refill(&self.pair(at, to), partitions.clone());
                     let outcome = self.run(round, at, to, &mut meanwhile);
                     refill.on_round_ended(source, &partitions, outcome.succeeded.then_some(outcome.sync_status), now);
                 }
@@ -156,7 +159,7 @@ impl World {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
-            beside: None,
+            further_versions: None,
             durability: Durability::Fsync,
         };
         let object = self.nodes[at]
@@ -205,9 +208,9 @@ impl World {
         Some(changed)
     }
 
-    pub(crate) fn pair(&self, at: usize, peer: usize) -> Pair<'_> {
+    pub(crate) fn pair(&self, at: usize, peer: usize) -> ReplicaPair<'_> {
         let Node { store, view, .. } = &self.nodes[at];
-        Pair {
+        ReplicaPair {
             store,
             view,
             peer: NodeId(peer as u128 + 1),
@@ -228,18 +231,18 @@ impl World {
         from: usize,
         to: usize,
         pair_state: PairState,
-        mut meanwhile: impl FnMut(&mut Self, &Question) -> bool,
+        mut meanwhile: impl FnMut(&mut Self, &AntiEntropyRequest) -> bool,
     ) -> RoundOutcome {
-        let round = Round::new(&self.pair(from, to), pair_state, &AntiEntropyOptions::default());
+        let round = RepairRound::new(&self.pair(from, to), pair_state, &AntiEntropyOptions::default());
         self.run(round, from, to, &mut meanwhile)
     }
 
     pub(crate) fn run(
         &mut self,
-        mut round: Round,
+        mut round: RepairRound,
         from: usize,
         to: usize,
-        meanwhile: &mut impl FnMut(&mut Self, &Question) -> bool,
+        meanwhile: &mut impl FnMut(&mut Self, &AntiEntropyRequest) -> bool,
     ) -> RoundOutcome {
         let mut event = Event::Begin;
         for _ in 0..1_000_000 {
@@ -264,27 +267,27 @@ impl World {
     }
 
     /// Sends a question and returns the answer, both in their encoded form.
-    fn ask(&mut self, from: usize, to: usize, question: &Question) -> Option<Answer> {
+    fn ask(&mut self, from: usize, to: usize, question: &AntiEntropyRequest) -> Option<AntiEntropyResponse> {
         let sent = question.encode();
-        let question = Question::decode(&sent)?;
-        if let Question::Merge(rows) = &question {
+        let question = AntiEntropyRequest::decode(&sent)?;
+        if let AntiEntropyRequest::Merge(rows) = &question {
             self.values += rows.len() as u64;
         }
         let answer = match reply(&self.pair(to, from), question) {
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => match self.merge_all(to, rows) {
-                Some(_) => Answer::Merged,
-                None => Answer::Refused,
+                Some(_) => AntiEntropyResponse::Merged,
+                None => AntiEntropyResponse::Refused,
             },
-            Reply::StartExchange => Answer::Starting,
-            Reply::Standing(_) | Reply::CompleteRound(..) | Reply::JoinStable(..) => Answer::Refused,
+            Reply::StartExchange => AntiEntropyResponse::Starting,
+            Reply::Standing(_) | Reply::CompleteRound(..) | Reply::JoinStable(..) => AntiEntropyResponse::Refused,
         };
-        if let Answer::Values { rows, .. } = &answer {
+        if let AntiEntropyResponse::Values { rows, .. } = &answer {
             self.values += rows.len() as u64;
         }
         let received = answer.encode();
         self.wire_bytes += (sent.len() + received.len()) as u64;
-        Answer::decode(&received)
+        AntiEntropyResponse::decode(&received)
     }
 
     /// Makes rounds between all pairs until no pair differs. Returns how often all pairs were compared.

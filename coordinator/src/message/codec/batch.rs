@@ -16,7 +16,7 @@ use crate::wire::{WireError, put_bytes, put_len, take_bytes, take_count, take_u8
 /// The position of the line in its batch follows. It consists of a hash that names the batch, the line's index, and its
 /// *rank*: the number of earlier lines that write the same key.
 const HAS_POSITION: u8 = 1;
-/// Further versions follow (`Change::beside`), which the write stores as siblings of its own version.
+/// Further versions follow (`Change::further_versions`), which the write stores as siblings of its own version.
 const HAS_FURTHER_VERSIONS: u8 = 2;
 /// The line is one of very many in progress, so a replica refuses it as busy rather than hold a large old value.
 const IS_EXTRA: u8 = 4;
@@ -42,7 +42,7 @@ pub(super) fn has_parts(change: &Change) -> bool {
 
 fn flags(change: &Change) -> u8 {
     flag_if(HAS_POSITION, change.attempt.position.is_some())
-        | flag_if(HAS_FURTHER_VERSIONS, change.beside.is_some())
+        | flag_if(HAS_FURTHER_VERSIONS, change.further_versions.is_some())
         | flag_if(IS_EXTRA, change.attempt.is_extra)
         | flag_if(IS_RESTORED, change.metadata.is_restored)
         | flag_if(HAS_INHERITED_REQUESTS, !change.attempt.inherited.is_empty())
@@ -66,7 +66,7 @@ pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
         put_bytes(out, &change.attempt.inherited);
     }
 
-    if let Some(versions) = &change.beside {
+    if let Some(versions) = &change.further_versions {
         put_len(out, versions.len());
         for version in versions {
             put_change(out, version);
@@ -101,7 +101,7 @@ pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change
     if flags & HAS_FURTHER_VERSIONS != 0 {
         let count = take_count(input, "versions of a line", usize::from(Bucket::SIBLINGS_MAX))?;
         let versions = (0..count).map(|_| take_further_version(input)).collect::<Result<_, _>>()?;
-        change.beside = Some(versions);
+        change.further_versions = Some(versions);
     }
 
     Ok(change)

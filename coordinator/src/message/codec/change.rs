@@ -66,9 +66,9 @@ fn second_flags(change: &Change) -> u8 {
         | flag_if(HAS_BATCH_PARTS, batch::has_parts(change))
         | flag_if(HAS_FINGERPRINT, attempt.fingerprint.is_some())
         | flag_if(HAS_CITATIONS, !attempt.citations.is_empty())
-        | flag_if(IS_CLIENT_RETRY, attempt.is_resent)
+        | flag_if(IS_CLIENT_RETRY, attempt.is_client_retry)
         | flag_if(HAS_SERIES, attempt.series.is_some())
-        | flag_if(IS_RETRY, attempt.is_repeated)
+        | flag_if(IS_RETRY, attempt.is_retry)
         | flag_if(HAS_EDIT, change.edit.is_some())
 }
 
@@ -180,10 +180,10 @@ fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_m
         siblings_max,
         durability,
         attempt,
-        // The findings of a coordinator's read are not sent. Further versions (`beside`) come with the batch parts
+        // The findings of a coordinator's read are not sent. Further versions (`further_versions`) come with the batch parts
         // below.
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
     };
 
     if second_flags & HAS_BATCH_PARTS != 0 {

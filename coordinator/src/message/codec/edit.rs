@@ -230,7 +230,7 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
 
 /// Writes only the fields that are set. A first attempt without any takes no space, so earlier releases can read it.
 pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
-    if attempt.is_repeated {
+    if attempt.is_retry {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
     }
 
@@ -255,7 +255,15 @@ pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, Wire
     let series = if has(HAS_SERIES) { Some(take_series(input)?) } else { None };
     let fingerprint = if has(HAS_FINGERPRINT) { Some(take_fingerprint(input)?) } else { None };
 
-    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, fingerprint, ..Attempt::default() })
+    Ok(Attempt {
+        is_retry: is_repeated,
+        is_client_retry: is_resent,
+        since_us,
+        series,
+        citations,
+        fingerprint,
+        ..Attempt::default()
+    })
 }
 
 fn take_series(input: &mut Bytes) -> Result<Series, WireError> {

@@ -14,7 +14,7 @@ use rondo_storage::Key;
 
 use super::{put_value, take_node, take_value, take_want, want_code};
 use crate::evaluators::{EVALUATORS_MAX, Evaluator, Ticket};
-use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, Want};
+use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent};
 use crate::wire::{VERSION, WireError, put_key, put_len, take_count, take_key, take_u8, take_u16, take_u64};
 
 /// The kind of a read for a condition, and of a reply that names evaluators.
@@ -22,7 +22,7 @@ pub(super) const READ: u8 = 20;
 /// The kind of a request for permission, and of its reply.
 pub(super) const MAY_EVALUATE: u8 = 21;
 
-pub(super) fn put_read(out: &mut Vec<u8>, key: &Key, want: Want) {
+pub(super) fn put_read(out: &mut Vec<u8>, key: &Key, want: ReplyContent) {
     out.extend_from_slice(&[VERSION, READ, want_code(want)]);
     put_key(out, key);
 }

@@ -18,11 +18,11 @@ use rondo_ring::{PartitionCount, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Order;
 use rondo_storage::index::{IndexFields, Search};
-use rondo_storage::store::{Departed, IndexState, ListPage, ListRange, Listed, Selection};
+use rondo_storage::store::{DepartedKeys, IndexState, ListPage, ListRange, Listed, Selection};
 use rondo_storage::versions::Object;
 
 use super::flag_if;
-use crate::message::{ListQuery, Want};
+use crate::message::{ListQuery, ReplyContent};
 use crate::wire::{
     OBJECT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_count, take_u8, take_u16, take_u32, take_u64,
 };
@@ -89,7 +89,7 @@ fn search_bytes(search: &Search) -> usize {
 /// Writes a query, including its kind.
 pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     let ListRange { bucket, selection, after, partitions, keys } = &query.range;
-    let is_plain = selection.is_plain() && query.want == Want::Object;
+    let is_plain = selection.is_plain() && query.want == ReplyContent::Object;
 
     match &selection.search {
         Some(search) => {
@@ -124,7 +124,7 @@ pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireE
 
     let selection = Selection { prefix, search, ..Selection::default() };
     let range = ListRange { bucket, selection, after, partitions, keys };
-    let mut query = ListQuery { range, rows_max, want: Want::Object };
+    let mut query = ListQuery { range, rows_max, want: ReplyContent::Object };
 
     if kind != PLAIN_QUERY {
         take_options(input, &mut query)?;
@@ -138,9 +138,9 @@ fn put_options(out: &mut Vec<u8>, query: &ListQuery) {
     let look_back = selection.search.as_ref().and_then(|search| search.look_back);
 
     let want_flag = match query.want {
-        Want::Object => 0,
-        Want::Digest => WANTS_DIGEST,
-        Want::Hinted => WANTS_HINTS,
+        ReplyContent::Object => 0,
+        ReplyContent::Digest => WANTS_DIGEST,
+        ReplyContent::Hinted => WANTS_HINTS,
     };
     let flags = want_flag
         | flag_if(DESCENDING, selection.order == Order::Descending)
@@ -164,9 +164,9 @@ fn take_options(input: &mut Bytes, query: &mut ListQuery) -> Result<(), WireErro
     selection.with_values = flags & WITH_VALUES != 0;
     selection.order = if flags & DESCENDING != 0 { Order::Descending } else { Order::Ascending };
     query.want = match flags & !(DESCENDING | WITH_VALUES | LOOKS_BACK) {
-        0 => Want::Object,
-        WANTS_DIGEST => Want::Digest,
-        WANTS_HINTS => Want::Hinted,
+        0 => ReplyContent::Object,
+        WANTS_DIGEST => ReplyContent::Digest,
+        WANTS_HINTS => ReplyContent::Hinted,
         _ => return Err(WireError::Value("flags of a listing")),
     };
 
@@ -320,10 +320,10 @@ fn take_row(input: &mut Bytes) -> Result<Listed, WireError> {
     Ok(Listed { key, summary, envelope })
 }
 
-fn take_departed(input: &mut Bytes) -> Result<Departed, WireError> {
+fn take_departed(input: &mut Bytes) -> Result<DepartedKeys, WireError> {
     let positions = take_texts(input, ROWS_MAX)?;
     let looked_back = take_duration(input)?;
-    Ok(Departed { positions, looked_back })
+    Ok(DepartedKeys { positions, looked_back })
 }
 
 /// Writes a duration in µs.

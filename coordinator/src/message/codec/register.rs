@@ -6,13 +6,13 @@
 //! Transactions use proposals too. A *prepare* wraps one *line* of the transaction, which is an ordinary write, addition
 //! or check. It usually leaves an *intent* that locks the key, and a *resolve* later commits or removes that intent.
 //!
-//! A `Group` here is the unit of leadership: the registers of one partition that have the same N. `put_x` appends an
+//! A `LeaderGroup` here is the unit of leadership: the registers of one partition that have the same N. `put_x` appends an
 //! `x` to the output, and `take_x` removes one from the front of the input.
 
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
-use rondo_storage::store::{Group, Operation};
-use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, Prepare, Purpose, Serial};
+use rondo_storage::store::{LeaderGroup, Operation};
+use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, IntentSerial, Prepare, PreparePurpose};
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{Generation, Object, Round};
 
@@ -114,7 +114,7 @@ pub(super) fn take_message(input: &mut Bytes) -> Result<RegisterMessage, WireErr
             let after_refill = take_u8(input)? != 0;
             let partition = PartitionId(take_u16(input)?);
             let (n, round) = take_n_and_round(input)?;
-            Ok(RegisterMessage::Promise { group: Group { partition, n }, round, after_refill })
+            Ok(RegisterMessage::Promise { group: LeaderGroup { partition, n }, round, after_refill })
         }
         message_kind::CONSULT => {
             let (n, round) = take_n_and_round(input)?;
@@ -138,7 +138,7 @@ pub(super) fn take_message(input: &mut Bytes) -> Result<RegisterMessage, WireErr
         message_kind::LEASE => {
             let partition = PartitionId(take_u16(input)?);
             let (n, round) = take_n_and_round(input)?;
-            Ok(RegisterMessage::Lease { group: Group { partition, n }, round })
+            Ok(RegisterMessage::Lease { group: LeaderGroup { partition, n }, round })
         }
         message_kind::CONFIRM => {
             let durability = take_durability(input)?;
@@ -272,7 +272,7 @@ mod operation_kind {
 /// What the first byte of a prepare stands for.
 struct PrepareKind {
     code: u8,
-    purpose: Purpose,
+    purpose: PreparePurpose,
     /// Whether the prepare names the transaction's primary intent.
     has_primary: bool,
 }
@@ -280,14 +280,14 @@ struct PrepareKind {
 /// `Lay` evaluates the line and stores (*lays*) its intent. `LayOrRefuse` is its form at cluster version 9. `Trial`
 /// only evaluates the line, and `Recall` only asks whether the transaction has committed.
 const PREPARE_KINDS: [PrepareKind; 8] = [
-    PrepareKind { code: 6, purpose: Purpose::LayOrRefuse, has_primary: false },
-    PrepareKind { code: 7, purpose: Purpose::LayOrRefuse, has_primary: true },
-    PrepareKind { code: 9, purpose: Purpose::Trial, has_primary: false },
-    PrepareKind { code: 10, purpose: Purpose::Recall, has_primary: false },
-    PrepareKind { code: 11, purpose: Purpose::Lay { blocks_reads: false }, has_primary: false },
-    PrepareKind { code: 12, purpose: Purpose::Lay { blocks_reads: false }, has_primary: true },
-    PrepareKind { code: 13, purpose: Purpose::Lay { blocks_reads: true }, has_primary: false },
-    PrepareKind { code: 14, purpose: Purpose::Lay { blocks_reads: true }, has_primary: true },
+    PrepareKind { code: 6, purpose: PreparePurpose::LayOrRefuse, has_primary: false },
+    PrepareKind { code: 7, purpose: PreparePurpose::LayOrRefuse, has_primary: true },
+    PrepareKind { code: 9, purpose: PreparePurpose::Trial, has_primary: false },
+    PrepareKind { code: 10, purpose: PreparePurpose::Recall, has_primary: false },
+    PrepareKind { code: 11, purpose: PreparePurpose::Lay { blocks_reads: false }, has_primary: false },
+    PrepareKind { code: 12, purpose: PreparePurpose::Lay { blocks_reads: false }, has_primary: true },
+    PrepareKind { code: 13, purpose: PreparePurpose::Lay { blocks_reads: true }, has_primary: false },
+    PrepareKind { code: 14, purpose: PreparePurpose::Lay { blocks_reads: true }, has_primary: true },
 ];
 
 fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
@@ -457,7 +457,7 @@ fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
     };
 
     out.push(code);
-    if let Some(Serial { generation, counter }) = serial {
+    if let Some(IntentSerial { generation, counter }) = serial {
         out.extend_from_slice(&generation.0.to_le_bytes());
         out.extend_from_slice(&counter.to_le_bytes());
     }
@@ -477,8 +477,8 @@ fn take_intent_answer(input: &mut Bytes) -> Result<IntentAnswer, WireError> {
 }
 
 /// Takes the number that identifies one intent of a key.
-fn take_serial(input: &mut Bytes) -> Result<Serial, WireError> {
+fn take_serial(input: &mut Bytes) -> Result<IntentSerial, WireError> {
     let generation = Generation(take_u32(input)?);
     let counter = take_u64(input)?;
-    Ok(Serial { generation, counter })
+    Ok(IntentSerial { generation, counter })
 }

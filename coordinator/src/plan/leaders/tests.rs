@@ -10,7 +10,7 @@ use rondo_ring::{
 use super::*;
 use crate::message::{MovedReplicas, ZonedNode};
 
-const QUORUM: Purpose = Purpose::Write(ConsistencyLevel::Quorum);
+const QUORUM: QuorumPurpose = QuorumPurpose::Write(ConsistencyLevel::Quorum);
 
 /// What a node believes of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ fn a_replica_stays_if_either_majority_of_a_move_needs_it() {
     // The partition moves from 0, 1 and 2 to 1, 2 and 3.
     assert_eq!(plan(&[Silent, Well, Well, Well], 1).leaders()[0], NodeId(1));
     let moving = plan(&[Well, Suspect, Well, Down], 1);
-    assert!(moving.needs(NodeId(1), Votes::Majority, &moving.scope.view));
+    assert!(moving.needs(NodeId(1), VotesToLead::Majority, &moving.scope.view));
 }
 
 /// C22
@@ -103,8 +103,9 @@ fn the_replicas_that_are_passed_over_can_be_spared_together() {
             let seen = Vec::from_iter((0..replicas).map(|rank| STATES[number / STATES.len().pow(rank) % STATES.len()]));
             let plan = plan(&seen, receivers);
             let replicas = plan.write_set().map(|replica| replica.node);
-            let avoided =
-                Vec::from_iter(replicas.filter(|node| plan.passes_over(*node, Votes::Majority, &plan.scope.view)));
+            let avoided = Vec::from_iter(
+                replicas.filter(|node| plan.passes_over(*node, VotesToLead::Majority, &plan.scope.view)),
+            );
             assert!(plan.can_spare(&avoided), "{seen:?}");
         }
     }

@@ -27,7 +27,7 @@ use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::forwarder::{Forwarder, Limits};
 use crate::message::{ReplicaError, ReplicaReply};
 use crate::plan::Plan;
-use crate::put::steps::{OpenSteps, Task};
+use crate::put::steps::{OpenSteps, ReplicaTask};
 use crate::timers::Timers;
 
 /// The maximum number of replicas that may have begun one write.
@@ -62,7 +62,7 @@ pub(super) enum ForwardDecision {
     /// Wait for a reply until this time, or until the deadline.
     WakeAt(Now),
     /// Send the write to a node, and then wait as for `WakeAt`.
-    Ask { attempt: Attempt, wake_at: Now },
+    Ask { attempt: ForwardAttempt, wake_at: Now },
     /// Coordinate the write on this node.
     CoordinateHere,
     /// Answer the client.
@@ -71,7 +71,7 @@ pub(super) enum ForwardDecision {
 
 /// A request to one node to coordinate the write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Attempt {
+pub(super) struct ForwardAttempt {
     pub(super) to: NodeId,
     pub(super) limits: Limits,
     /// Whether no node that was asked before can have begun the write.
@@ -407,7 +407,7 @@ impl Forwarding {
         }
 
         let limits = self.nodes.ask(to, &context.plan.scope.view, context.timers, context.now, context.deadline);
-        ForwardDecision::Ask { attempt: Attempt { to, limits, is_first }, wake_at: self.wake_at(context) }
+        ForwardDecision::Ask { attempt: ForwardAttempt { to, limits, is_first }, wake_at: self.wake_at(context) }
     }
 
     /// Takes the next candidate that seems reachable and could succeed. Returns `None` if it is better to wait for a
@@ -420,7 +420,7 @@ impl Forwarding {
         }
 
         // A slow node can still carry out the write, whereas a fallback would fail it.
-        let awaits_probe = candidates.iter().any(|&node| context.steps.awaits(node, Task::Probe));
+        let awaits_probe = candidates.iter().any(|&node| context.steps.awaits(node, ReplicaTask::Probe));
         if !self.nodes.waiting.is_empty() || awaits_probe {
             return None;
         }
@@ -431,7 +431,7 @@ impl Forwarding {
 
     /// Whether the node has answered its probe, or was not probed.
     fn seems_reachable(&self, node: NodeId, context: &ForwardContext<'_>) -> bool {
-        !context.steps.awaits(node, Task::Probe) && !self.unreachable.contains(&node)
+        !context.steps.awaits(node, ReplicaTask::Probe) && !self.unreachable.contains(&node)
     }
 
     /// Whether a coordinator could get W votes. Only a fallback is in doubt, because it counts only other fallbacks.

@@ -12,7 +12,7 @@ use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
 
 use crate::bucket::QuorumKind;
-use crate::plan::Votes;
+use crate::plan::VotesToLead;
 use crate::put::{Origin, Write};
 
 impl Write {
@@ -22,15 +22,15 @@ impl Write {
     }
 
     /// The votes that any coordinator of the write needs. They decide whether a slow replica can be passed over.
-    /// `Votes::Requested` is W of the request, and `Votes::Sloppy` means that fallbacks can vote too.
-    pub(in crate::put) fn votes_of_coordinator(&self) -> Votes {
+    /// `VotesToLead::Requested` is W of the request, and `VotesToLead::Sloppy` means that fallbacks can vote too.
+    pub(in crate::put) fn votes_of_coordinator(&self) -> VotesToLead {
         if self.kind.is_conditional() {
-            return Votes::Majority;
+            return VotesToLead::Majority;
         }
         if !self.fallbacks.available().is_empty() {
-            return Votes::Sloppy;
+            return VotesToLead::Sloppy;
         }
-        if self.request.locality.is_serial { Votes::Majority } else { Votes::Requested }
+        if self.request.locality.is_serial { VotesToLead::Majority } else { VotesToLead::Requested }
     }
 
     /// Whether a client's write goes to another replica although this node is a replica.

@@ -11,9 +11,9 @@
 
 use rondo_ring::NodeId;
 
-use crate::message::{ReplicaRequest, Want};
+use crate::message::{ReplicaRequest, ReplyContent};
 use crate::plan::FALLBACKS_FOR_SILENCE_MAX;
-use crate::put::{Phase, Task, Write};
+use crate::put::{Phase, ReplicaTask, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
@@ -41,8 +41,9 @@ impl Write {
 
         // A replica is asked for the digest of its copy, and a fallback for what it keeps in hints. Only the arrival of
         // the reply matters, not its content.
-        let replicas = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
-        let fallbacks = self.fallbacks.best_first().take(FALLBACKS_FOR_SILENCE_MAX).map(|node| (node, Want::Hinted));
+        let replicas = self.plan.reachable_in_read_set().into_iter().map(|node| (node, ReplyContent::Digest));
+        let fallbacks =
+            self.fallbacks.best_first().take(FALLBACKS_FOR_SILENCE_MAX).map(|node| (node, ReplyContent::Hinted));
 
         for (to, want) in replicas.chain(fallbacks) {
             if to == self.plan.this || forwarding.nodes.asked.contains(&to) {
@@ -50,7 +51,7 @@ impl Write {
             }
 
             // The reply comes back with this step number, by which the write recognises it as that of a probe.
-            let step = self.steps.open(to, Task::Probe);
+            let step = self.steps.open(to, ReplicaTask::Probe);
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
             actions.push(Action::Send { step, to, request, deadline: self.request.deadline });
         }

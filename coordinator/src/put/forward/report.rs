@@ -7,7 +7,7 @@
 use rondo_ring::Epoch;
 
 use crate::answer::{Failure, Outcome, WriteAnswer};
-use crate::forwarder::Setback;
+use crate::forwarder::ForwardingFailure;
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
 
 /// What a node did after it was asked to coordinate the write.
@@ -44,15 +44,15 @@ pub(super) enum DeclineReason {
 }
 
 impl DeclineReason {
-    /// How the node has run out of time. `None` if more time would not have helped. `Setback::Expired` means that the
-    /// request arrived too late, and `Setback::Unfinished` that the node did not get its votes, or that its store was
+    /// How the node has run out of time. `None` if more time would not have helped. `ForwardingFailure::Expired` means that the
+    /// request arrived too late, and `ForwardingFailure::Unfinished` that the node did not get its votes, or that its store was
     /// not ready in time. The caller may then ask the same node again.
-    pub(super) fn setback(&self) -> Option<Setback> {
+    pub(super) fn setback(&self) -> Option<ForwardingFailure> {
         match self {
-            Self::Expired => Some(Setback::Expired),
+            Self::Expired => Some(ForwardingFailure::Expired),
             // Asking again would add to its load.
             Self::Reported(Failure::Busy) => None,
-            Self::Stalled | Self::Reported(_) => Some(Setback::Unfinished),
+            Self::Stalled | Self::Reported(_) => Some(ForwardingFailure::Unfinished),
             Self::NotYetReplica | Self::Unavailable => None,
         }
     }

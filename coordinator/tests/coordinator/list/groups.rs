@@ -75,12 +75,12 @@ fn reply(stream: usize, held: &[Listed], ListQuery { range, want, .. }: &ListQue
     let (rows, untrusted) = (held.iter().rev().filter(is_wanted).cloned(), PartitionSet::empty(range.partitions.of()));
     let page = ListPage { rows: rows.collect(), ..ListPage::empty(untrusted) };
     match want {
-        Want::Digest => ListEvent::Digest { stream, digest: page.digest() },
-        Want::Object | Want::Hinted => ListEvent::Page { stream, page: Some(page.into()) },
+        ReplyContent::Digest => ListEvent::Digest { stream, digest: page.digest() },
+        ReplyContent::Object | ReplyContent::Hinted => ListEvent::Page { stream, page: Some(page.into()) },
     }
 }
 
-fn wants(asked: &[(NodeId, ListQuery)]) -> Vec<Want> {
+fn wants(asked: &[(NodeId, ListQuery)]) -> Vec<ReplyContent> {
     asked.iter().map(|(_, query)| query.want).collect()
 }
 
@@ -111,7 +111,10 @@ fn fallbacks_stand_in_for_all_replicas_but_one() {
             assert_eq!(Vec::from_iter(answer.envelopes.keys()), ["room/0001"]);
         }
         let (answer, asked) = asking(sloppy(), &[absent, replica.clone()], VecDeque::pop_front);
-        assert!(!answer.unwrap().votes.unwrap().sloppy && !wants(&asked).contains(&Want::Hinted), "two owners answer");
+        assert!(
+            !answer.unwrap().votes.unwrap().sloppy && !wants(&asked).contains(&ReplyContent::Hinted),
+            "two owners answer"
+        );
     }
 }
 
@@ -120,7 +123,7 @@ fn the_latest_50_with_their_values_take_a_page_and_a_digest_from_two_of_twelve_n
     let rows = Vec::from_iter((0..60).map(|number| row(number, 1, 10)));
     let (answer, asked) = listed(latest(50), [rows.clone(), rows]);
     assert_eq!((answer.items.len(), answer.envelopes.len(), asked.len()), (50, 50, 2));
-    assert_eq!(wants(&asked), [Want::Object, Want::Digest]);
+    assert_eq!(wants(&asked), [ReplyContent::Object, ReplyContent::Digest]);
     let (view, token) = (view(12, 1, None), Token::of(GROUPED.as_bytes(), b"room/1"));
     for (node, ListQuery { range, rows_max, .. }) in asked {
         assert!(view.replicas(token, ReplicationFactor::new(3).unwrap()).contains(&node));

@@ -6,7 +6,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::index::{Bound, IndexFields, Literal, Range, Search};
 use rondo_storage::store::{
-    BlindPut, BucketRule, BucketRules, Change as Write, Findings, IndexId, IoMode, Rebuild, WallClock,
+    BlindPut, BucketRule, BucketRules, Change as Write, IndexId, IoMode, ReadFindings, Rebuild, WallClock,
 };
 use rondo_storage::versions::Round;
 use rondo_storage::versions::document::{Action, Edit, Fields};
@@ -93,8 +93,8 @@ fn change(conflict: Conflict, json: Option<&Value>, context: Option<CausalContex
         siblings_max: 100,
         edit: (conflict == Conflict::Merge).then(|| Edit::new(action).into()),
         attempt: Default::default(),
-        findings: Findings { learnt: Some(Arc::default()), is_final: true, ..Findings::default() },
-        beside: None,
+        findings: ReadFindings { learnt: Some(Arc::default()), is_final: true, ..ReadFindings::default() },
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }
@@ -276,13 +276,13 @@ fn resized_to_three(first_n: u8) -> Arc<View> {
     loop {
         let copies = |partition| {
             let (since, copies) = (topology.placement(partition, after).since, (1..=3).map(NodeId));
-            copies.map(move |receiver| Copied { receiver, partition, since })
+            copies.map(move |receiver| PartitionCopied { receiver, partition, since })
         };
-        let facts = Facts {
+        let facts = TopologyFacts {
             factors: [(BUCKET.into(), rondo_ring::Replication { before, after })].into(),
             installed: (1..=3).map(|id| (NodeId(id), topology.epoch())).collect(),
             complete: (0..16).map(PartitionId).flat_map(copies).collect(),
-            ..Facts::default()
+            ..TopologyFacts::default()
         };
         let Some(next) = topology.advance(&facts) else { break };
         topology = next;

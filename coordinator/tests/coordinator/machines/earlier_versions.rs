@@ -26,7 +26,7 @@ fn without_receipts_no_attempt_is_marked_as_a_retry() {
     for version in before(ClusterVersion::EXACT_WRITES) {
         let (mut write, _) = put(&at_version(&view, version), 2, client());
         let (second, sent) = forwards(&write.on_event(Event::Wake, ms(400))).pop().unwrap();
-        assert_eq!((second, sent.is_first, sent.change.attempt.is_repeated), (replicas[1], false, false));
+        assert_eq!((second, sent.is_first, sent.change.attempt.is_retry), (replicas[1], false, false));
         let actions = write.on_event(reply(replicas[0], ReplicaReply::Forwarded(Ok(success()))), ms(450));
         assert!(actions.len() == 1 && wakes_at(&actions) == Some(ms(800)), "the second owner may still begin");
         assert_eq!(write_answer(&write.on_event(Event::Wake, ms(800))), Some(Ok(success())));

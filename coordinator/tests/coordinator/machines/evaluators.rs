@@ -1,6 +1,6 @@
 //! Conditional writes that meet another evaluator of their key (C31).
 
-use rondo_coordinator::evaluators::{Evaluation, Evaluator, Permission, Ticket};
+use rondo_coordinator::evaluators::{Evaluation, EvaluationPermission, Evaluator, Ticket};
 use rondo_ring::{ClusterVersion, Measurements};
 
 use super::moving_partition::Move;
@@ -28,7 +28,7 @@ fn asking_one_that_was_idle(view: &Arc<View>, origin: Origin, other: Evaluator) 
     let (mut write, _) = put_if(view, 2, origin, Some(Condition::Absent));
     write.on_event(found(Object::default()), Now::ZERO);
 
-    let ask_first = Permission::AskFirst { ticket: Ticket(1), others: vec![other] };
+    let ask_first = EvaluationPermission::AskFirst { ticket: Ticket(1), others: vec![other] };
     assert_eq!(questions(&write.on_event(Event::Permission(ask_first), Now::ZERO)), [other.node]);
     write
 }
@@ -46,7 +46,7 @@ fn a_write_waits_for_an_evaluator_that_answers_and_then_reads_again() {
 
     let actions = write.on_event(found(Object::default()), ms(1_002));
     assert_eq!(evaluation(&actions).unwrap().asked[..], [replicas[1]]);
-    assert!(change_here(&write.on_event(Event::Permission(Permission::Granted), ms(1_002))).is_some());
+    assert!(change_here(&write.on_event(Event::Permission(EvaluationPermission::Granted), ms(1_002))).is_some());
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn other_evaluators_wait_for_a_majority_even_if_the_client_does_not() {
     let (view, _, replicas) = views(0);
     let (mut write, _) = put_if(&view, 1, client(), Some(Condition::Absent));
     write.on_event(found(Object::default()), ms(1));
-    write.on_event(Event::Permission(Permission::Granted), ms(1));
+    write.on_event(Event::Permission(EvaluationPermission::Granted), ms(1));
     write.on_event(Event::Updated(Ok(updated())), ms(1));
 
     assert!(write_answer(&write.on_event(Event::Durable(Ok(())), ms(2))).unwrap().is_ok());
@@ -122,7 +122,7 @@ fn a_node_that_stops_evaluates_a_condition_only_if_all_others_decline() {
     let (mut write, _) = put_if(&view, 2, client(), Some(Condition::Absent));
     assert!(evaluation(&write.on_event(found(Object::default()), ms(1))).unwrap().can_hand_over);
 
-    let mut actions = write.on_event(Event::Permission(Permission::Stopping), ms(1));
+    let mut actions = write.on_event(Event::Permission(EvaluationPermission::Stopping), ms(1));
     assert!(!write.is_evaluating());
     for &successor in &replicas[1..] {
         assert_eq!(forwards(&actions)[0].0, successor);

@@ -13,7 +13,7 @@ fn begun_read() -> Box<Read> {
     let (view, _, replicas) = views(0);
     let Some(Action::CatchUp(_, mut read)) = extra(&view, QuorumKind::Strict).1.pop() else { panic!() };
     let actions = read.begin(|node| Some(ms(if node == replicas[1] { 1 } else { 50 })), Now::ZERO);
-    assert_eq!(reads(&actions, Want::Digest), [replicas[1]]);
+    assert_eq!(reads(&actions, ReplyContent::Digest), [replicas[1]]);
     read
 }
 
@@ -27,7 +27,7 @@ fn of_size(bytes: usize) -> Object {
 #[test]
 fn a_read_takes_a_small_object_on_which_the_replicas_agree() {
     let (mut read, object) = (begun_read(), of_size(10_000));
-    read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Found(object.encode())), ms(1));
     let actions = read.on_event(value(views(0).2[1], digest(&object)), ms(1));
     assert_eq!(*read_answer(&actions).unwrap().unwrap().object, object);
 }
@@ -35,7 +35,7 @@ fn a_read_takes_a_small_object_on_which_the_replicas_agree() {
 #[test]
 fn a_read_gives_up_a_large_object_at_once() {
     let (mut read, object) = (begun_read(), of_size(20_000));
-    let actions = read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
+    let actions = read.on_event(Event::ReadHere(StoredKey::Found(object.encode())), ms(1));
     assert_eq!(read_answer(&actions).unwrap().unwrap_err(), Failure::Busy);
     assert!(read.on_event(value(views(0).2[1], digest(&object)), ms(1)).is_empty() && read.is_finished());
 }
@@ -43,9 +43,12 @@ fn a_read_gives_up_a_large_object_at_once() {
 #[test]
 fn a_read_fetches_no_object_whose_size_it_does_not_know() {
     let mut read = begun_read();
-    read.on_event(Event::ReadHere(Stored::Missing), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Missing), ms(1));
     let hedged = read.on_event(Event::Wake, ms(300));
-    assert_eq!((reads(&hedged, Want::Digest), reads(&hedged, Want::Object)), (vec![views(0).2[2]], vec![]));
+    assert_eq!(
+        (reads(&hedged, ReplyContent::Digest), reads(&hedged, ReplyContent::Object)),
+        (vec![views(0).2[2]], vec![])
+    );
     let actions = read.on_event(value(views(0).2[1], digest(&of_size(1))), ms(301));
     assert_eq!((read_answer(&actions).unwrap().unwrap_err(), sends(&actions).len()), (Failure::Busy, 0));
 }

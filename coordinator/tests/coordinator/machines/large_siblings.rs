@@ -31,7 +31,7 @@ fn read_within(bytes: usize) -> Read {
 }
 
 fn here(object: &Object) -> Event {
-    Event::ReadHere(Stored::Found(object.encode()))
+    Event::ReadHere(StoredKey::Found(object.encode()))
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rondo_coordinator::HedgeBudget;
-use rondo_coordinator::evaluators::Permission;
+use rondo_coordinator::evaluators::EvaluationPermission;
 use rondo_storage::versions::document::{self, Edit, Fields};
 
 use super::*;
@@ -127,7 +127,7 @@ impl Surroundings {
                 let (at, answer) = self.run(now, actions, &mut |event, now| read.on_event(event, now));
                 return (at, Event::CaughtUp(Box::new(read_answer(&vec![answer]).unwrap())));
             }
-            Action::RequestPermission(..) => return (now, Event::Permission(Permission::Granted)),
+            Action::RequestPermission(..) => return (now, Event::Permission(EvaluationPermission::Granted)),
             Action::MayHedge { .. } => {
                 let may = self.budget.spend();
                 self.hedges += u32::from(may);
@@ -135,7 +135,7 @@ impl Surroundings {
             }
             Action::UpdateHere { .. } => Event::Updated(Err(StoreError::GivenUp)),
             Action::ReadHere { .. } if is_busy => Event::NotReadHere,
-            Action::ReadHere { .. } => Event::ReadHere(Stored::Found(updated().object)),
+            Action::ReadHere { .. } => Event::ReadHere(StoredKey::Found(updated().object)),
             Action::MergeHere { .. } => Event::MergedHere(Ok(())),
             Action::HintHere { .. } => Event::Hinted(Ok(())),
             other => panic!("{other:?} in a strict quorum"),
@@ -158,7 +158,7 @@ fn reply_to(request: &ReplicaRequest, is_busy: bool) -> ReplicaReply {
         }
         _ if is_busy => ReplicaReply::Refused(Refusal::Busy),
         ReplicaRequest::Read { want, .. } => {
-            ReplicaReply::Value(ReplicaValue::of(Stored::Found(updated().object), *want))
+            ReplicaReply::Value(ReplicaValue::of(StoredKey::Found(updated().object), *want))
         }
         _ => ReplicaReply::Merged,
     }

@@ -29,13 +29,13 @@ use bytes::Bytes;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, ForwardedWrite, Now, Origin, Outcome,
     QuorumKind, Read, ReadAnswer, ReadRequest, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue,
-    StepNumber, Want, WriteAnswer, WriteRequest,
+    ReplyContent, StepNumber, WriteAnswer, WriteRequest,
 };
 use rondo_ring::{Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{BlindPut, Change, Condition, StoreError, Stored, Updated};
-use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata, Object, Sibling};
+use rondo_storage::store::{BlindPut, Change, Condition, StoreError, StoredKey, Updated};
+use rondo_storage::versions::{ActorId, CausalContext, ConcurrentValues, Conflict, Dot, Metadata, Object, Sibling};
 
 use crate::clusters::{at_version, bootstrapped, view_of};
 use crate::driven::DrivenWrite;
@@ -145,7 +145,7 @@ fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     };
     let w = ConsistencyLevel::Count(w);
@@ -219,7 +219,10 @@ fn concurrent(write: &mut DrivenWrite, from: NodeId, at: Now) -> Actions {
 fn reports(write: &mut DrivenWrite, from: NodeId, kept: Dot, at: Now) -> Actions {
     let kept = [kept].into_iter().collect();
     write.on_event(
-        reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
+        reply(
+            from,
+            ReplicaReply::MergedConcurrent(Box::new(ConcurrentValues { dots: kept, values: 1, document: None })),
+        ),
         at,
     )
 }
@@ -259,7 +262,7 @@ fn forwards(actions: &Actions) -> Vec<(NodeId, ForwardedWrite)> {
     sends(actions).into_iter().filter_map(forward).collect()
 }
 
-fn reads(actions: &Actions, kind: Want) -> Vec<NodeId> {
+fn reads(actions: &Actions, kind: ReplyContent) -> Vec<NodeId> {
     let read = |(to, request)| matches!(request, ReplicaRequest::Read { want, .. } if want == kind).then_some(to);
     sends(actions).into_iter().filter_map(read).collect()
 }

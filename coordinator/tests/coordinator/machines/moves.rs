@@ -269,7 +269,10 @@ fn a_second_round_follows_too() {
         let kept = Dot { actor: ActorId(if earlier { 0 } else { 9 }), counter: if earlier { 1 } else { 9 } };
         let kept: CausalContext = [kept].into_iter().collect();
         let second = write.on_event(
-            reply(one, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
+            reply(
+                one,
+                ReplicaReply::MergedConcurrent(Box::new(ConcurrentValues { dots: kept, values: 1, document: None })),
+            ),
             ms(2),
         );
         assert_eq!(write_answer(&second), None);
@@ -389,7 +392,7 @@ fn a_read_follows_its_partition() {
                     Action::Send { to, .. } if read.planned() == planned => moving.refuses(to, step, planned),
                     Action::Send { to, request: ReplicaRequest::Read { want, .. }, .. } => {
                         asked.push(to);
-                        value(to, ReplicaValue::of(Stored::Found(object.encode()), want))
+                        value(to, ReplicaValue::of(StoredKey::Found(object.encode()), want))
                     }
                     _ => continue,
                 };
@@ -457,13 +460,13 @@ fn a_sloppy_read_follows_too() {
     };
     let view = moving.view(moving.stays[0], 0);
     let (mut read, _) = Read::start(request, &view, |_| None, &CoordinatorOptions::default(), Now::ZERO);
-    read.on_event(Event::ReadHere(Stored::Missing), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Missing), ms(1));
     let lost = |from| Event::Reply { from, result: Err(ReplicaError::NotSent) };
-    let mut asked =
-        [moving.stays[1], moving.source].map(|replica| reads(&read.on_event(lost(replica), ms(1)), Want::Hinted));
+    let mut asked = [moving.stays[1], moving.source]
+        .map(|replica| reads(&read.on_event(lost(replica), ms(1)), ReplyContent::Hinted));
     let fallback = asked[1].pop().unwrap();
     let refused = read.on_event(moving.refuses(fallback, 1, read.planned()), ms(2));
-    assert_eq!(reads(&refused, Want::Hinted), [fallback]);
+    assert_eq!(reads(&refused, ReplyContent::Hinted), [fallback]);
     let answer = read_answer(&read.on_event(value(fallback, ReplicaValue::Missing), ms(3))).unwrap().unwrap();
     assert_eq!((answer.acks, answer.sloppy), (2, true));
 }

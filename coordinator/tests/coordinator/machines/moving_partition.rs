@@ -2,7 +2,7 @@
 
 use super::*;
 use rondo_coordinator::MovedReplicas;
-use rondo_ring::topology::{Change as Requested, Copied, Facts, Role};
+use rondo_ring::topology::{Change as Requested, PartitionCopied, Role, TopologyFacts};
 use rondo_ring::{Epoch, PartitionId, Topology, TopologyMember};
 
 /// The key's partition moves, because a node joins: one of its three replicas hands it over.
@@ -22,15 +22,19 @@ fn member(id: u128) -> TopologyMember {
 }
 
 /// Facts with which every phase ends.
-fn all_done(topology: &Topology) -> Facts {
+fn all_done(topology: &Topology) -> TopologyFacts {
     let copied = |partition| {
         let since = topology.placement(partition, n()).since;
-        topology.handovers(partition).into_iter().map(move |h| Copied { receiver: h.receiver, partition, since })
+        topology.handovers(partition).into_iter().map(move |h| PartitionCopied {
+            receiver: h.receiver,
+            partition,
+            since,
+        })
     };
-    Facts {
+    TopologyFacts {
         installed: topology.members().iter().map(|m| (m.id, topology.epoch())).collect(),
         complete: (0..topology.current().partitions().get()).map(PartitionId).flat_map(copied).collect(),
-        ..Facts::default()
+        ..TopologyFacts::default()
     }
 }
 
@@ -38,7 +42,7 @@ fn all_done(topology: &Topology) -> Facts {
 pub(crate) fn widening(to: ReplicationFactor) -> Arc<Topology> {
     let members = (1..=to.get().into()).map(member).collect();
     let old = bootstrapped(members, PartitionCount::new(8).unwrap(), n());
-    Arc::new(old.advance(&Facts { changes: vec![Requested::Replicas(to)], ..all_done(&old) }).unwrap())
+    Arc::new(old.advance(&TopologyFacts { changes: vec![Requested::Replicas(to)], ..all_done(&old) }).unwrap())
 }
 
 impl Move {
@@ -49,7 +53,7 @@ impl Move {
     /// Returns `None` if the join does not move the key's partition.
     fn after_join_to(members: u128) -> Option<Self> {
         let old = bootstrapped((1..=members).map(member).collect(), PartitionCount::new(8).unwrap(), n());
-        let mut join = Facts { changes: vec![Requested::Join(member(members + 1))], ..all_done(&old) };
+        let mut join = TopologyFacts { changes: vec![Requested::Join(member(members + 1))], ..all_done(&old) };
         join.installed.insert(NodeId(members + 1), old.epoch());
         let filling = old.advance(&join).unwrap();
         let filled = filling.advance(&all_done(&filling)).unwrap();

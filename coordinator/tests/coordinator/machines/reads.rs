@@ -10,9 +10,12 @@ fn equal_digests_are_votes() {
     let object = written(&Object::default(), 1, 1);
     let (mut read, actions) = get(&view, 2, None);
     assert!(actions.iter().any(|a| matches!(a, Action::ReadHere { .. })));
-    assert_eq!((reads(&actions, Want::Digest), reads(&actions, Want::Object)), (vec![replicas[1]], vec![]));
+    assert_eq!(
+        (reads(&actions, ReplyContent::Digest), reads(&actions, ReplyContent::Object)),
+        (vec![replicas[1]], vec![])
+    );
     assert_eq!(read_answer(&read.on_event(value(replicas[1], digest(&object)), ms(1))), None);
-    let actions = read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(2));
+    let actions = read.on_event(Event::ReadHere(StoredKey::Found(object.encode())), ms(2));
     assert_eq!(read_answer(&actions), Some(Ok(ReadAnswer { store: Some(ms(2)), ..voted(object, 2, 3) })));
     assert!(read.is_finished());
 }
@@ -24,8 +27,11 @@ fn a_read_that_expects_differences_takes_one_round_trip() {
     let newer = written(&older, 1, 2);
     let (mut read, mut actions) = get(&view, 2, None);
     Read::expect_differences(&mut actions);
-    assert_eq!((reads(&actions, Want::Digest), reads(&actions, Want::Object)), (vec![], vec![replicas[1]]));
-    read.on_event(Event::ReadHere(Stored::Found(older.encode())), ms(1));
+    assert_eq!(
+        (reads(&actions, ReplyContent::Digest), reads(&actions, ReplyContent::Object)),
+        (vec![], vec![replicas[1]])
+    );
+    read.on_event(Event::ReadHere(StoredKey::Found(older.encode())), ms(1));
     let actions = read.on_event(value(replicas[1], ReplicaValue::Object(newer.encode())), ms(2));
     assert_eq!(*read_answer(&actions).unwrap().unwrap().object, newer);
     assert!(actions.iter().any(|a| matches!(a, Action::MergeHere { .. })));
@@ -37,9 +43,9 @@ fn differences_are_fetched_merged_answered_and_repaired() {
     let (view, _, replicas) = views(0);
     let (left, right) = (written(&Object::default(), 1, 1), written(&Object::default(), 2, 1));
     let (mut read, _) = get(&view, 2, None);
-    read.on_event(Event::ReadHere(Stored::Found(left.encode())), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Found(left.encode())), ms(1));
     let actions = read.on_event(value(replicas[1], digest(&right)), ms(2));
-    assert_eq!((read_answer(&actions), reads(&actions, Want::Object)), (None, vec![replicas[1]]));
+    assert_eq!((read_answer(&actions), reads(&actions, ReplyContent::Object)), (None, vec![replicas[1]]));
     let actions = read.on_event(value(replicas[1], ReplicaValue::Object(right.encode())), ms(3));
     let mut both = left;
     both.merge(right);
@@ -59,7 +65,7 @@ fn a_value_is_no_reply_to_a_repair() {
     let (view, _, replicas) = views(0);
     let object = written(&Object::default(), 1, 1);
     let (mut read, _) = get(&view, 2, None);
-    read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Found(object.encode())), ms(1));
     let actions = read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     assert_eq!(merges(&actions), vec![(replicas[1], object)]);
     let actions = read.on_event(value(replicas[1], ReplicaValue::Missing), ms(3));
@@ -72,8 +78,8 @@ fn unknown_is_no_vote_and_is_repaired() {
     let (view, _, replicas) = views(0);
     let object = written(&Object::default(), 1, 1);
     let (mut read, _) = get(&view, 2, None);
-    let actions = read.on_event(Event::ReadHere(Stored::Unknown(None)), ms(1));
-    assert_eq!(reads(&actions, Want::Object), vec![replicas[2]]);
+    let actions = read.on_event(Event::ReadHere(StoredKey::Unknown(None)), ms(1));
+    assert_eq!(reads(&actions, ReplyContent::Object), vec![replicas[2]]);
     read.on_event(value(replicas[2], ReplicaValue::Object(object.encode())), ms(2));
     let actions = read.on_event(value(replicas[1], digest(&object)), ms(3));
     assert_eq!(read_answer(&actions).unwrap().unwrap().acks, 2);
@@ -87,8 +93,8 @@ fn what_is_not_trusted_is_repaired_from_and_not_answered() {
     let (view, _, replicas) = views(0);
     let old = written(&Object::default(), 1, 1);
     let (mut read, _) = get(&view, 1, None);
-    let actions = read.on_event(Event::ReadHere(Stored::Unknown(Some(old.encode()))), ms(1));
-    assert_eq!(reads(&actions, Want::Object), vec![replicas[1]]);
+    let actions = read.on_event(Event::ReadHere(StoredKey::Unknown(Some(old.encode()))), ms(1));
+    assert_eq!(reads(&actions, ReplyContent::Object), vec![replicas[1]]);
     let actions = read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     let answer = ReadAnswer { store: Some(ms(1)), ..voted(Object::default(), 1, 3) };
     assert_eq!(read_answer(&actions), Some(Ok(answer)));
@@ -101,7 +107,7 @@ fn what_is_not_trusted_reaches_no_context() {
     let (view, _, replicas) = views(0);
     let seen = written(&Object::default(), 1, 1);
     let (mut read, _) = get(&view, 1, Some(seen.context.clone()));
-    read.on_event(Event::ReadHere(Stored::Unknown(Some(seen.encode()))), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Unknown(Some(seen.encode()))), ms(1));
     read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     let actions = read.on_event(value(replicas[2], ReplicaValue::Missing), ms(3));
     assert_eq!(read_answer(&actions), Some(Err(Failure::ContextNotReached)));
@@ -119,12 +125,12 @@ fn a_digest_vouches_for_what_is_not_trusted() {
     let object = written(&Object::default(), 1, 1);
     for digest_first in [true, false] {
         let (mut read, _) = get(&view, 2, None);
-        let here = Event::ReadHere(Stored::Unknown(Some(object.encode())));
+        let here = Event::ReadHere(StoredKey::Unknown(Some(object.encode())));
         let there = value(replicas[1], digest(&object));
         let (first, then) = if digest_first { (there, here) } else { (here, there) };
         read.on_event(first, ms(1));
         let asked = read.on_event(then, ms(2));
-        assert!(!reads(&asked, Want::Object).contains(&replicas[1]), "{asked:?}");
+        assert!(!reads(&asked, ReplyContent::Object).contains(&replicas[1]), "{asked:?}");
         let actions = read.on_event(value(replicas[2], ReplicaValue::Object(object.encode())), ms(3));
         assert_eq!(read_answer(&actions).unwrap().unwrap().object.as_ref(), &object);
     }
@@ -134,11 +140,14 @@ fn a_digest_vouches_for_what_is_not_trusted() {
 fn a_silent_replica_is_hedged_and_a_quorum_out_of_reach_is_said_at_once() {
     let (_, view, replicas) = views(0);
     let (mut read, actions) = get(&view, 2, None);
-    assert_eq!((reads(&actions, Want::Object), reads(&actions, Want::Digest)), (vec![replicas[0]], vec![replicas[1]]));
+    assert_eq!(
+        (reads(&actions, ReplyContent::Object), reads(&actions, ReplyContent::Digest)),
+        (vec![replicas[0]], vec![replicas[1]])
+    );
     assert_eq!(late(&read.on_event(Event::Wake, ms(99))), None);
     let actions = read.on_event(Event::Wake, ms(100));
     assert_eq!((late(&actions), sends(&actions).len()), (Some(replicas[0]), 0));
-    assert_eq!(reads(&read.on_event(Event::MayHedge(true), ms(100)), Want::Object), vec![replicas[2]]);
+    assert_eq!(reads(&read.on_event(Event::MayHedge(true), ms(100)), ReplyContent::Object), vec![replicas[2]]);
     assert_eq!(late(&read.on_event(Event::Wake, ms(200))), None, "at most N owners are asked");
     read.on_event(Event::Reply { from: replicas[1], result: Err(ReplicaError::Lost) }, ms(201));
     let actions = read.on_event(reply(replicas[2], ReplicaReply::Refused(Refusal::Storage)), ms(202));
@@ -152,7 +161,10 @@ fn a_replica_is_late_when_the_other_would_have_answered() {
     let (view, _, replicas) = views(0);
     for (times, patience) in [([Some(20), Some(30)], 20), ([Some(80), Some(7)], 7), ([Some(80), None], 80)] {
         let (mut read, actions) = get_knowing(&view, times, Now::ZERO);
-        assert_eq!((reads(&actions, Want::Digest), wakes_at(&actions)), (vec![replicas[1]], Some(ms(patience))));
+        assert_eq!(
+            (reads(&actions, ReplyContent::Digest), wakes_at(&actions)),
+            (vec![replicas[1]], Some(ms(patience)))
+        );
         assert_eq!(late(&read.on_event(Event::Wake, ms(patience - 1))), None);
         assert_eq!(late(&read.on_event(Event::Wake, ms(patience))), Some(replicas[1]));
         // After a refusal the read asks for permission again, but only once the maximum delay has passed.
@@ -171,8 +183,8 @@ fn a_replica_asked_later_is_hedged_too() {
     let (view, _, replicas) = views(0);
     let (mut read, actions) = get(&view, 1, None);
     assert_eq!(wakes_at(&actions), Some(DEADLINE), "only this node is asked");
-    let actions = read.on_event(Event::ReadHere(Stored::Unknown(None)), ms(1));
-    assert_eq!((reads(&actions, Want::Object), wakes_at(&actions)), (vec![replicas[1]], Some(ms(101))));
+    let actions = read.on_event(Event::ReadHere(StoredKey::Unknown(None)), ms(1));
+    assert_eq!((reads(&actions, ReplyContent::Object), wakes_at(&actions)), (vec![replicas[1]], Some(ms(101))));
     assert_eq!(late(&read.on_event(Event::Wake, ms(101))), Some(replicas[1]));
 }
 
@@ -180,7 +192,7 @@ fn a_replica_asked_later_is_hedged_too() {
 #[test]
 fn slow_replicas_are_asked_last() {
     let (view, _, replicas) = views(0);
-    let asked = |times, now| reads(&get_knowing(&view, times, now).1, Want::Digest);
+    let asked = |times, now| reads(&get_knowing(&view, times, now).1, ReplyContent::Digest);
     let usual = Duration::from_micros(1);
     assert_eq!(asked([Some(80), Some(1)], usual), [replicas[2]]);
     assert_eq!(
@@ -193,7 +205,7 @@ fn slow_replicas_are_asked_last() {
     assert_eq!(asked([Some(1), Some(80)], usual), [replicas[1]]);
     let (down, _, replicas) = views(1);
     assert_eq!(
-        reads(&get_knowing(&down, [Some(80), Some(1)], usual).1, Want::Digest),
+        reads(&get_knowing(&down, [Some(80), Some(1)], usual).1, ReplyContent::Digest),
         [replicas[1]],
         "a slow owner comes before one that is down"
     );
@@ -220,8 +232,8 @@ fn at_least_asks_everybody_before_it_gives_up() {
     let newer = written(&older, 1, 2);
     for reached in [true, false] {
         let (mut read, _) = get(&view, 1, Some(newer.context.clone()));
-        let actions = read.on_event(Event::ReadHere(Stored::Found(older.encode())), ms(1));
-        assert_eq!((read_answer(&actions), reads(&actions, Want::Object).len()), (None, 2));
+        let actions = read.on_event(Event::ReadHere(StoredKey::Found(older.encode())), ms(1));
+        assert_eq!((read_answer(&actions), reads(&actions, ReplyContent::Object).len()), (None, 2));
         read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
         let last = if reached { &newer } else { &older };
         let actions = read.on_event(value(replicas[2], ReplicaValue::Object(last.encode())), ms(3));
@@ -240,7 +252,7 @@ fn at_least_does_not_wait_for_replicas_that_are_away() {
     for away in [Liveness::Suspect, Liveness::Down] {
         let (view, replicas) = view_with_last(away);
         let (mut read, _) = get(&view, 1, Some(newer.context.clone()));
-        read.on_event(Event::ReadHere(Stored::Found(older.encode())), ms(1));
+        read.on_event(Event::ReadHere(StoredKey::Found(older.encode())), ms(1));
         assert_eq!(
             read_answer(&read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2))),
             None,
@@ -256,7 +268,7 @@ fn at_least_does_not_wait_for_replicas_that_are_away() {
     }
     let (view, replicas) = view_with_last(Liveness::Up);
     let (mut read, _) = get(&view, 1, Some(newer.context.clone()));
-    read.on_event(Event::ReadHere(Stored::Found(older.encode())), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Found(older.encode())), ms(1));
     read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     assert_eq!(read_answer(&read.on_event(Event::Wake, ms(4_999))), None);
     assert_eq!(read_answer(&read.on_event(Event::Wake, DEADLINE)), not_reached, "with R votes this is not a timeout");
@@ -266,7 +278,7 @@ fn at_least_does_not_wait_for_replicas_that_are_away() {
 fn a_key_that_never_was_is_an_answer() {
     let (view, _, replicas) = views(0);
     let (mut read, _) = get(&view, 2, None);
-    read.on_event(Event::ReadHere(Stored::Missing), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Missing), ms(1));
     let actions = read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     assert_eq!(read_answer(&actions), Some(Ok(ReadAnswer { store: Some(ms(1)), ..voted(Object::default(), 2, 3) })));
     assert!(read.is_finished());

@@ -1,12 +1,12 @@
 //! A leader that hears from only some of the replicas.
 
-use rondo_coordinator::pace::Measure;
+use rondo_coordinator::pace::ReplicaTimings;
 use rondo_coordinator::register::{
     Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterMessage, RegisterReply,
 };
 use rondo_coordinator::{Register, RegisterRequest};
 use rondo_ring::Measurements;
-use rondo_storage::store::{Group, Operation, Proposed, RegisterOutcome};
+use rondo_storage::store::{LeaderGroup, LeaderResponse, Operation, RegisterOutcome};
 use rondo_storage::versions::Round;
 
 use super::moving_partition::{Move, widening};
@@ -33,7 +33,7 @@ pub(super) fn leased_read() -> RegisterRequest {
 fn an_outvoted_leader_does_not_wait_for_a_silent_replica() {
     let (view, _, replicas) = views(0);
     let (cut, _) = view_with_last(Liveness::Suspect);
-    let proposed = Proposed {
+    let proposed = LeaderResponse {
         outcome: RegisterOutcome::Read,
         object: Some(updated().object),
         is_decided: false,
@@ -64,7 +64,7 @@ fn an_outvoted_candidate_does_not_wait_for_a_silent_replica() {
     let (view, _, replicas) = views(0);
     let (cut, _) = view_with_last(Liveness::Suspect);
     let (mut election, _) =
-        Election::start(Group { partition: view.partition_of(key().token()), n: n() }, Round(1), &view);
+        Election::start(LeaderGroup { partition: view.partition_of(key().token()), n: n() }, Round(1), &view);
     election.on_event(ElectionEvent::Promised(Ok(())));
     assert!(
         election.on_event(ElectionEvent::Late(cut.clone())).is_empty(),
@@ -272,7 +272,8 @@ fn a_refusal_needs_a_majority_but_sends_the_value_only_to_a_replica_that_lacks_i
     let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
     let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
     let (object, kept) = (Some(updated().object), Some(Round(1).dot(7)));
-    let refused = Proposed { outcome: RegisterOutcome::NotANumber, object, is_decided: false, kept, round: Round(1) };
+    let refused =
+        LeaderResponse { outcome: RegisterOutcome::NotANumber, object, is_decided: false, kept, round: Round(1) };
     let mut on = |event| register.on_event(step, event, &view, ms(0));
     on(RegisterEvent::Durable(true));
     let actions = on(RegisterEvent::Proposed(Ok(refused)));
@@ -306,7 +307,7 @@ fn leader_is_replaced_at(pace_ms: u64, down: usize, silent_from: Now) -> Now {
         now = at;
         let probe = |_: &Key, leader, others: &[NodeId]| assert!(leader == replicas[0] && !others.contains(&leader));
         let view = view_at(now);
-        register.compare(Measure { view: &view, probe: &probe, pace_of: &|_| ms(pace_ms) }, now);
+        register.compare(ReplicaTimings { view: &view, probe: &probe, pace_of: &|_| ms(pace_ms) }, now);
         actions = register.on_wake(&view, now);
     }
     now
@@ -336,7 +337,7 @@ fn a_leader_whose_election_has_taken_too_long_is_asked_again_only_if_no_other_is
         let (_, view, _) = views(down);
         let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
         let [.., RegisterAction::Send { step, to: from, .. }] = actions[..] else { panic!("{actions:?}") };
-        register.compare(Measure { view: &view, probe: &|_, _, _| {}, pace_of: &|_| ms(pace) }, ms(200));
+        register.compare(ReplicaTimings { view: &view, probe: &|_, _, _| {}, pace_of: &|_| ms(pace) }, ms(200));
         let failure = Failure::Unavailable { required: 2, acked: 0, n: 3, outcome: Outcome::NotApplied };
         let result = Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure))));
         let actions = register.on_event(step, RegisterEvent::Reply { from, result }, &view, ms(399));

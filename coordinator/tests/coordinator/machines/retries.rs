@@ -25,7 +25,7 @@ fn asked_first(mut actions: Actions, read_p95: [Option<u64>; 2]) -> Vec<NodeId> 
     let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
     let others = views(0).2.split_off(1);
     let known = |node| others.iter().position(|&other| other == node).and_then(|place| read_p95[place]).map(ms);
-    reads(&read.begin(known, Now::ZERO), Want::Digest)
+    reads(&read.begin(known, Now::ZERO), ReplyContent::Digest)
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn each_of_three_nodes_reads_the_next_one_for_all_keys() {
             (request.key, request.change.metadata.write_id) = (Key::new("fruit", &name.to_string()).unwrap(), 1 << 63);
             let Some(Action::CatchUp(_, mut read)) = DrivenWrite::start(request, &view).1.pop() else { panic!() };
             let actions = read.begin(|node| Some(ms(node.0 as u64 / 2)), Now::ZERO);
-            assert_eq!(reads(&actions, Want::Digest), [NodeId(next)]);
+            assert_eq!(reads(&actions, ReplyContent::Digest), [NodeId(next)]);
         }
     }
 }
@@ -58,7 +58,7 @@ fn each_of_three_nodes_reads_the_next_one_for_all_keys() {
 fn a_read_asks_all_replicas_if_it_is_brief_or_follows_a_setback() {
     let sloppy = keyed(2, QuorumKind::Sloppy).1;
     let mut request = write_request(2, QuorumKind::Strict, client());
-    (request.change.metadata.write_id, request.change.attempt.is_repeated) = (1 << 63, true);
+    (request.change.metadata.write_id, request.change.attempt.is_retry) = (1 << 63, true);
     let repeated = DrivenWrite::start(request, &views(0).0).1;
     let behind = Event::Updated(Err(StoreError::Behind(CausalContext::default())));
     let for_store = put(&views(0).0, 2, client()).0.on_event(behind, ms(1));
@@ -116,7 +116,7 @@ fn a_slow_read_does_not_fail_a_forwarded_write() {
 fn after_two_attempts_only_a_marked_one_is_a_success() {
     let (_, view, replicas) = views(0);
     let (mut write, actions) = put(&view, 2, client());
-    let asked = |actions: &Actions| forwards(actions).pop().map(|(to, sent)| (to, sent.change.attempt.is_repeated));
+    let asked = |actions: &Actions| forwards(actions).pop().map(|(to, sent)| (to, sent.change.attempt.is_retry));
     assert_eq!(asked(&actions), Some((replicas[0], false)));
     assert_eq!(asked(&write.on_event(Event::Wake, ms(400))), Some((replicas[1], true)));
     let answer = success();
@@ -134,7 +134,7 @@ fn a_forwarded_write_may_begin_late_only_if_a_receipt_would_stop_it() {
         let origin = Origin::Peer { exclusive_until: ms(400), begin_until: ms(400) };
         let mut request = write_request(2, QuorumKind::Strict, origin);
         let change = &mut request.change;
-        (change.metadata.write_id, change.condition, change.attempt.is_repeated) = (1 << 63, condition, is_repeated);
+        (change.metadata.write_id, change.condition, change.attempt.is_retry) = (1 << 63, condition, is_repeated);
         let (mut write, _) = DrivenWrite::start(request, &views(0).0);
         let actions = write.on_read(found(Object::default()), ms(500));
         let limit = |a: &Action| if let Action::UpdateHere { begin_until, .. } = a { Some(*begin_until) } else { None };

@@ -133,7 +133,8 @@ fn after_a_failed_second_round_it_gets_the_last_version() {
     let mut writing = Writing::begin(2);
     writing.on_event(Event::Durable(Ok(())));
     let kept: CausalContext = [Dot { actor: ActorId(9), counter: 9 }].into_iter().collect();
-    let concurrent = ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }));
+    let concurrent =
+        ReplicaReply::MergedConcurrent(Box::new(ConcurrentValues { dots: kept, values: 1, document: None }));
     writing.on_event(reply(writing.replicas[0], concurrent));
     let second = Updated { object: written(&Object::default(), 1, 2).encode(), ..updated() };
     writing.on_event(Event::Updated(Ok(second)));
@@ -198,7 +199,7 @@ fn a_read_waits_for_the_busy_replica_that_has_what_the_client_has_seen() {
     read.on_event(value(replicas[0], ReplicaValue::Missing), ms(1));
     read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     assert_eq!(read_answer(&read.on_event(busy(replicas[2]), ms(3))), None);
-    assert_eq!(reads(&read.on_event(Event::Wake, ms(103)), Want::Object), [replicas[2]]);
+    assert_eq!(reads(&read.on_event(Event::Wake, ms(103)), ReplyContent::Object), [replicas[2]]);
     let actions = read.on_event(value(replicas[2], ReplicaValue::Object(object.encode())), ms(104));
     assert_eq!(read_answer(&actions).unwrap().unwrap().object, Box::new(object));
 }

@@ -8,10 +8,10 @@ use super::*;
 fn with_one_copy() -> (SettledRead, Object, Vec<NodeId>) {
     let ((view, _, replicas), object) = (views(0), written(&Object::default(), 1, 1));
     let (mut read, _) = SettledRead::of(get(&view, 2, None), Now::ZERO);
-    read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Found(object.encode())), ms(1));
     let actions = read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
     assert_eq!((read_answer(&actions), merges(&actions)), (None, vec![(replicas[1], object.clone())]));
-    assert_eq!(reads(&actions, Want::Digest), [replicas[2]]);
+    assert_eq!(reads(&actions, ReplyContent::Digest), [replicas[2]]);
     (read, object, replicas)
 }
 
@@ -19,7 +19,7 @@ fn with_one_copy() -> (SettledRead, Object, Vec<NodeId>) {
 fn equal_replicas_cost_nothing_more() {
     let ((view, _, replicas), object) = (views(0), written(&Object::default(), 1, 1));
     let (mut read, _) = SettledRead::of(get(&view, 2, None), Now::ZERO);
-    read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
+    read.on_event(Event::ReadHere(StoredKey::Found(object.encode())), ms(1));
     let actions = read.on_event(value(replicas[1], digest(&object)), ms(2));
     assert_eq!((*read_answer(&actions).unwrap().unwrap().object, actions.len()), (object, 1));
 }

@@ -37,7 +37,7 @@ fn a_replica_that_needed_more_time_is_asked_again() {
         let (mut write, _) = put(&measured(other.this(), &[]), 2, client());
         let actions = write.on_event(reply(replicas[0], late), ms(70));
         assert_eq!(asked(&actions), Some((replicas[0], 400)));
-        assert_eq!(forwards(&actions)[0].1.change.attempt.is_repeated, is_repeated);
+        assert_eq!(forwards(&actions)[0].1.change.attempt.is_retry, is_repeated);
     }
 }
 
@@ -50,7 +50,7 @@ fn a_write_whose_slow_quorum_left_no_time_for_the_second_round_is_retried() {
 
     let without_second_round = ReplicaReply::Forwarded(unavailable(2, Outcome::Unknown).unwrap());
     let (to, retry) = forwards(&write.on_event(reply(replicas[0], without_second_round), ms(600))).remove(0);
-    assert!(to == replicas[0] && retry.change.attempt.is_repeated);
+    assert!(to == replicas[0] && retry.change.attempt.is_retry);
 }
 
 #[test]

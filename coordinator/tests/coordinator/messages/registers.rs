@@ -1,12 +1,14 @@
 //! Arbitrary messages about registers and transactions. The strategies are boxed, because their trees would overflow the stack.
 
 use rondo_storage::versions::Generation;
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Lock, Prepare, Purpose, Role, Serial, Step};
+use rondo_storage::versions::intent::{
+    Action, IntentAnswer, IntentId, IntentSerial, IntentStep, Lock, Prepare, PreparePurpose, Role,
+};
 
 use super::*;
 
-fn serial() -> impl Strategy<Value = Serial> {
-    any::<(u32, u64)>().prop_map(|(generation, counter)| Serial { generation: Generation(generation), counter })
+fn serial() -> impl Strategy<Value = IntentSerial> {
+    any::<(u32, u64)>().prop_map(|(generation, counter)| IntentSerial { generation: Generation(generation), counter })
 }
 
 fn intent_id() -> impl Strategy<Value = IntentId> {
@@ -16,8 +18,8 @@ fn intent_id() -> impl Strategy<Value = IntentId> {
 fn operation() -> impl Strategy<Value = Operation> {
     let others = proptest::sample::select(vec![Action::Abort, Action::Apply, Action::Remove, Action::Recall]);
     let purpose = prop_oneof![
-        any::<bool>().prop_map(|blocks_reads| Purpose::Lay { blocks_reads }),
-        proptest::sample::select(vec![Purpose::LayOrRefuse, Purpose::Trial, Purpose::Recall])
+        any::<bool>().prop_map(|blocks_reads| PreparePurpose::Lay { blocks_reads }),
+        proptest::sample::select(vec![PreparePurpose::LayOrRefuse, PreparePurpose::Trial, PreparePurpose::Recall])
     ];
     let action = prop_oneof![vec(intent_id(), 0..3).prop_map(Action::Commit), others];
     prop_oneof![
@@ -26,15 +28,12 @@ fn operation() -> impl Strategy<Value = Operation> {
         line(),
         (line(), any::<u64>(), proptest::option::of(intent_id()), purpose).prop_map(
             |(line, attempt, primary, purpose)| {
-                let primary = primary.filter(|_| !matches!(purpose, Purpose::Trial | Purpose::Recall));
+                let primary = primary.filter(|_| !matches!(purpose, PreparePurpose::Trial | PreparePurpose::Recall));
                 Operation::Prepare(Box::new(Prepare { line, attempt, primary, purpose }))
             }
         ),
-        (serial(), any::<u64>(), action).prop_map(|(serial, request, action)| Operation::Resolve(Box::new(Step {
-            serial,
-            request,
-            action
-        }))),
+        (serial(), any::<u64>(), action)
+            .prop_map(|(serial, request, action)| Operation::Resolve(Box::new(IntentStep { serial, request, action }))),
     ]
     .boxed()
 }
@@ -58,7 +57,11 @@ pub(super) fn register_message() -> impl Strategy<Value = RegisterMessage> {
     let proposal = (key(), factor(), operation(), any::<(u64, bool, Option<u64>)>(), any::<(u32, u32)>());
     prop_oneof![
         (any::<u16>(), factor(), round(), any::<bool>()).prop_map(|(partition, n, round, after_refill)| {
-            RegisterMessage::Promise { group: Group { partition: PartitionId(partition), n }, round, after_refill }
+            RegisterMessage::Promise {
+                group: LeaderGroup { partition: PartitionId(partition), n },
+                round,
+                after_refill,
+            }
         }),
         (key(), factor(), round(), proptest::option::of(any::<u64>()))
             .prop_map(|(key, n, round, digest)| RegisterMessage::Consult { key, n, round, digest }),
@@ -67,7 +70,7 @@ pub(super) fn register_message() -> impl Strategy<Value = RegisterMessage> {
         }),
         (key(), bytes(300)).prop_map(|(key, object)| RegisterMessage::Learn { key, object }),
         (any::<u16>(), factor(), round()).prop_map(|(partition, n, round)| RegisterMessage::Lease {
-            group: Group { partition: PartitionId(partition), n },
+            group: LeaderGroup { partition: PartitionId(partition), n },
             round
         }),
         (key(), factor(), round(), any::<u32>(), durability()).prop_map(|(key, n, round, sequence, durability)| {

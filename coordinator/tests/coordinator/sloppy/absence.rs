@@ -194,7 +194,7 @@ fn the_next_one_is_asked_where_one_refuses() {
     let answer = world.put(replicas[0], 3, SLOPPY, "red").unwrap();
     assert_eq!((answer.acks, answer.sloppy), (3, true));
     assert_eq!(world.targets(fallbacks[1]), [replicas[1]]);
-    assert!(matches!(world.store(fallbacks[0]).hints().stored(&key()).stored, Stored::Missing));
+    assert!(matches!(world.store(fallbacks[0]).hints().stored(&key()).stored, StoredKey::Missing));
 }
 
 /// A silent replica is not waited for until the deadline. After a while its fallback is asked, and one of the two counts.

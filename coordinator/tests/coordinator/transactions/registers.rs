@@ -3,13 +3,13 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use rondo_coordinator::transaction::{Call, Reply};
+use rondo_coordinator::transaction::{RegisterCall, Reply};
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, WriteAnswer};
 use rondo_storage::Key;
 use rondo_storage::store::{Change, Operation, RegisterOutcome, StableContext};
 use rondo_storage::versions::register::Bounds;
-use rondo_storage::versions::row::register::{Verdict, evaluate};
-use rondo_storage::versions::row::{Facts, Node, Refusal};
+use rondo_storage::versions::row::register::{RegisterVerdict, evaluate};
+use rondo_storage::versions::row::{LazyFacts, Refusal, WriteFacts};
 use rondo_storage::versions::{ActorId, Dot, Object, PastWrite, Round};
 
 use super::history::Values;
@@ -55,7 +55,7 @@ impl Registers {
         registers
     }
 
-    pub(super) fn carry_out(&mut self, call: &Call) -> Reply {
+    pub(super) fn carry_out(&mut self, call: &RegisterCall) -> Reply {
         let key = KEYS.iter().position(|key| *key == call.key).unwrap();
         self.decide(key, &call.operation, call.was_attempted.then_some(0))
     }
@@ -83,7 +83,7 @@ impl Registers {
     fn decide(&mut self, key: usize, operation: &Operation, attempted_after: Option<u64>) -> Reply {
         let (row, actor) = (&mut self.rows[key], ActorId(1));
         let (now_us, stable) = (self.now_us, &self.stable);
-        let facts = Facts {
+        let facts = WriteFacts {
             now_us,
             actor,
             knows_after: 0,
@@ -95,8 +95,8 @@ impl Registers {
             node: &Leader { has_reaped: self.has_reaped },
         };
         let outcome = match evaluate(row, operation, attempted_after, &facts) {
-            Ok(Verdict::Keep(kept)) => kept.outcome,
-            Ok(Verdict::Write(next)) => {
+            Ok(RegisterVerdict::Keep(kept)) => kept.outcome,
+            Ok(RegisterVerdict::Write(next)) => {
                 self.sequence += 1;
                 let (before, outcome) = (row.appearance(), next.write(row, Round(1).dot(self.sequence)));
                 let is_news = row.appearance() != before;
@@ -154,7 +154,7 @@ struct Leader {
     has_reaped: bool,
 }
 
-impl Node for Leader {
+impl LazyFacts for Leader {
     fn next_counter(&self, _: u64, _: u64) -> Option<u64> {
         None
     }

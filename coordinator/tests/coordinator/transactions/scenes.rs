@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rondo_coordinator::transaction::{
-    AbortPolicy, Call, Cause, Line, Obstacles, Progress, Reply, Resolution, Terms, Transaction, TransactionAnswer,
-    TransactionRequest, TransactionResult, TransactionStep, VALIDATIONS_MAX, Waiter,
+    AbortPolicy, Cause, IntentWaiter, Line, Obstacles, Progress, RegisterCall, Reply, Resolution, Transaction,
+    TransactionAnswer, TransactionOptions, TransactionRequest, TransactionResult, TransactionStep, VALIDATIONS_MAX,
 };
 use rondo_coordinator::{Failure, Outcome};
 use rondo_ring::ClusterVersion;
@@ -26,7 +26,7 @@ fn present(key: usize) -> (usize, Operation) {
     (key, Operation::check(Some(Condition::Present)))
 }
 
-fn start_with(id: u64, lines: &[(usize, Operation)], attempt: Attempt, terms: Terms) -> Running {
+fn start_with(id: u64, lines: &[(usize, Operation)], attempt: Attempt, terms: TransactionOptions) -> Running {
     let line = |(key, operation): &(usize, Operation)| Line { key: KEYS[*key].clone(), operation: operation.clone() };
     let (lines, deadline) = (lines.iter().map(line).collect(), Duration::from_secs(1));
     let request = TransactionRequest { lines, id: NonZeroU64::new(write_id(id)).unwrap(), attempt, deadline };
@@ -39,7 +39,7 @@ fn start(id: u64, lines: &[(usize, Operation)]) -> Running {
 }
 
 fn start_marked(id: u64, lines: &[(usize, Operation)]) -> Running {
-    let marked = Attempt { is_repeated: true, since_us: BEGINNING_US, asked_us: BEGINNING_US, ..Attempt::default() };
+    let marked = Attempt { is_retry: true, since_us: BEGINNING_US, asked_us: BEGINNING_US, ..Attempt::default() };
     start_with(id, lines, marked, terms(ClusterVersion::HIGHEST))
 }
 
@@ -74,11 +74,11 @@ impl Running {
 /// Adds 1 with a single request, unless the key is locked.
 fn raise(registers: &mut Registers, key: usize) {
     let operation = addition(1, write_id(10_000 + u64::from(registers.sequence)));
-    drop(registers.carry_out(&Call { operation, ..Call::read(&KEYS[key]) }));
+    drop(registers.carry_out(&RegisterCall { operation, ..RegisterCall::read(&KEYS[key]) }));
 }
 
 fn read(registers: &mut Registers, key: usize) -> Reply {
-    registers.carry_out(&Call::read(&KEYS[key]))
+    registers.carry_out(&RegisterCall::read(&KEYS[key]))
 }
 
 fn must_wait(obstacles: &mut Obstacles, reply: &Reply, now_us: u64) -> bool {
@@ -155,7 +155,7 @@ fn a_read_waits_for_a_transaction_that_has_judged_a_value_before_it_expired() {
         [EXPIRES_US - 1, EXPIRES_US].map(|now_us| must_wait(&mut Obstacles::default(), &reply, now_us))
     };
     // A node that does not know the time has the leader judge the check, under an intent.
-    let terms = Terms { knows_time: false, ..terms(ClusterVersion::HIGHEST) };
+    let terms = TransactionOptions { knows_time: false, ..terms(ClusterVersion::HIGHEST) };
     let mut check = start_with(1, &[present(A)], Attempt::default(), terms);
     check.step(&mut registers);
     assert_eq!(waits(&mut registers), [false, false]);
@@ -205,9 +205,9 @@ fn a_wide_transaction_that_meets_two_locked_keys_aborts_a_narrow_one() {
     wide.step(&mut registers);
     for key in [B, C] {
         let lock = registers.rows[key].intent().unwrap().lock.clone();
-        let mut waiter = Waiter::new(Duration::from_secs(1), wide.1.calls[0].precedence);
-        let manner = waiter.meet(&KEYS[key], &lock, START.now, BEGINNING_US).unwrap();
-        let (mut resolution, mut progress) = Resolution::start(&KEYS[key], &lock, manner);
+        let mut waiter = IntentWaiter::new(Duration::from_secs(1), wide.1.calls[0].precedence);
+        let abort_policy = waiter.meet(&KEYS[key], &lock, START.now, BEGINNING_US).unwrap();
+        let (mut resolution, mut progress) = Resolution::start(&KEYS[key], &lock, abort_policy);
         while let Progress::Ask(calls) = progress {
             progress = resolution.on_replies(&Vec::from_iter(calls.iter().map(|call| registers.carry_out(call))));
         }
@@ -220,7 +220,7 @@ fn a_wide_transaction_that_meets_two_locked_keys_aborts_a_narrow_one() {
 #[test]
 fn a_read_locks_nothing_if_its_keys_stand_still_in_a_later_round() {
     let mut registers = Registers::new([Some(1); 3]);
-    let terms = Terms { validations_max: VALIDATIONS_MAX, ..terms(ClusterVersion::HIGHEST) };
+    let terms = TransactionOptions { validations_max: VALIDATIONS_MAX, ..terms(ClusterVersion::HIGHEST) };
     let mut read = start_with(1, &[A, B].map(|key| (key, Operation::Read)), Attempt::default(), terms);
     for _round in 1..VALIDATIONS_MAX {
         read.step(&mut registers);

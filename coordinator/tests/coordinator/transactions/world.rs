@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rondo_coordinator::transaction::{
-    AbortPolicy, Call, Cause, Line, Moment, Obstacle, Obstacles, Progress, Reply, Resolution, Terms, Transaction,
-    TransactionAnswer, TransactionRequest, TransactionResult, TransactionStep,
+    AbortPolicy, BlockingIntent, Cause, ClockReading, Line, Obstacles, Progress, RegisterCall, Reply, Resolution,
+    Transaction, TransactionAnswer, TransactionOptions, TransactionRequest, TransactionResult, TransactionStep,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer};
 use rondo_ring::ClusterVersion;
@@ -21,11 +21,11 @@ use super::registers::{BEGINNING_US, KEYS, Registers, addition, change, number};
 const MOVES_MAX: usize = 2_000;
 const AGE: Duration = Duration::from_secs(600);
 
-pub(super) const START: Moment = Moment { now: Duration::ZERO, wall_us: BEGINNING_US };
+pub(super) const START: ClockReading = ClockReading { now: Duration::ZERO, wall_us: BEGINNING_US };
 
 /// One change of a key leads to locks. Otherwise the few writes of a run would not suffice for that.
-pub(super) fn terms(cluster_version: ClusterVersion) -> Terms {
-    Terms { cluster_version, checks_at_once: KEYS.len(), validations_max: 1, knows_time: true }
+pub(super) fn terms(cluster_version: ClusterVersion) -> TransactionOptions {
+    TransactionOptions { cluster_version, checks_at_once: KEYS.len(), validations_max: 1, knows_time: true }
 }
 
 /// The write id of a request with this `Idempotency-Key`.
@@ -58,7 +58,7 @@ impl Move {
 /// One call of a turn, with the loop that resolves intents.
 #[derive(Clone)]
 struct Task {
-    call: Rc<Call>,
+    call: Rc<RegisterCall>,
     obstacles: Obstacles,
     resolving: Option<Resolving>,
     /// The number of the latest version when it last met an intent.
@@ -74,7 +74,7 @@ struct Resolving {
     met: Reply,
     may_pass: bool,
     resolution: Resolution,
-    calls: Vec<Call>,
+    calls: Vec<RegisterCall>,
     replies: Vec<Reply>,
 }
 
@@ -95,12 +95,12 @@ pub(super) struct World {
     clients: Vec<Client>,
     /// The client that has moved last. By default it goes on.
     current: usize,
-    late: Option<Rc<Call>>,
+    late: Option<Rc<RegisterCall>>,
     moves: Vec<Move>,
 }
 
 impl Task {
-    fn new(call: Call) -> Self {
+    fn new(call: RegisterCall) -> Self {
         Self {
             call: Rc::new(call),
             obstacles: Obstacles::default(),
@@ -111,7 +111,7 @@ impl Task {
         }
     }
 
-    fn next_call(&self) -> &Call {
+    fn next_call(&self) -> &RegisterCall {
         self.resolving.as_ref().map_or(&*self.call, |it| &it.calls[it.replies.len()])
     }
 
@@ -119,7 +119,7 @@ impl Task {
         let (met, may_pass, resolution, progress) = match self.resolving.take() {
             None => {
                 let obstacle = self.obstacles.find(&reply, || 0).filter(|_| !self.call.is_held);
-                let Some(Obstacle { lock, may_pass }) = obstacle else {
+                let Some(BlockingIntent { lock, may_pass }) = obstacle else {
                     self.reply = Some(reply);
                     return;
                 };
@@ -155,7 +155,7 @@ impl Task {
 }
 
 impl Client {
-    fn new(place: usize, request: &Request, terms: Terms) -> Self {
+    fn new(place: usize, request: &Request, terms: TransactionOptions) -> Self {
         let (id, is_repeated) = (write_id(request.id), request.is_repeated);
         let line = |&(key, op): &(usize, Op)| {
             let operation = match op {
@@ -169,9 +169,10 @@ impl Client {
         let mut lines = Vec::from_iter(request.lines.iter().map(line));
         let (machine, calls) = if matches!(request.lines[..], [(_, Op::Add(_))]) {
             let Line { key, operation } = lines.remove(0);
-            (None, vec![Call { operation, ..Call::read(&key) }])
+            (None, vec![RegisterCall { operation, ..RegisterCall::read(&key) }])
         } else {
-            let attempt = Attempt { is_repeated, since_us: BEGINNING_US, asked_us: BEGINNING_US, ..Attempt::default() };
+            let attempt =
+                Attempt { is_retry: is_repeated, since_us: BEGINNING_US, asked_us: BEGINNING_US, ..Attempt::default() };
             let asked = TransactionRequest { lines, id: NonZeroU64::new(id).unwrap(), attempt, deadline: AGE * 1_000 };
             let (machine, turn) = Transaction::start(asked, terms, (place as u64) << 32, START);
             (Some(Rc::new(machine)), turn.calls)
@@ -181,7 +182,7 @@ impl Client {
     }
 
     /// Goes on if all tasks have their replies. Returns what the client is told.
-    fn advance(&mut self, moment: Moment, sequence: u32) -> Option<Told> {
+    fn advance(&mut self, moment: ClockReading, sequence: u32) -> Option<Told> {
         if self.tasks.iter().any(|task| task.reply.is_none()) {
             return None;
         }
@@ -194,7 +195,7 @@ impl Client {
         };
         let TransactionStep { answer, calls, pause } = Rc::make_mut(machine).on_replies(replies, moment);
         // A reader that polls a locked key would get the same reply until a key changes.
-        let polls = |call: &Call| !pause.is_zero() && matches!(call.operation, Operation::Prepare(_));
+        let polls = |call: &RegisterCall| !pause.is_zero() && matches!(call.operation, Operation::Prepare(_));
         let task = |call| Task { waits_at: polls(&call).then_some(sequence), ..Task::new(call) };
         self.tasks = calls.into_iter().map(task).collect();
         answer.map(told)
@@ -222,7 +223,7 @@ fn told(result: TransactionResult) -> Told {
 
 impl World {
     /// See [`Registers::busy`].
-    pub(super) fn new(first: Values, requests: &[Request], busy: Option<usize>, terms: Terms) -> Self {
+    pub(super) fn new(first: Values, requests: &[Request], busy: Option<usize>, terms: TransactionOptions) -> Self {
         let clients = requests.iter().enumerate().map(|(place, request)| Client::new(place, request, terms)).collect();
         let mut registers = Registers::new(first);
         registers.busy = busy;
@@ -284,7 +285,7 @@ impl World {
         client.began.get_or_insert(step);
         client.tasks[task].on_reply(reply, self.registers.sequence);
         let wall_us = self.registers.now_us;
-        let moment = Moment { now: Duration::from_micros(wall_us - BEGINNING_US), wall_us };
+        let moment = ClockReading { now: Duration::from_micros(wall_us - BEGINNING_US), wall_us };
         let Some(told) = client.advance(moment, self.registers.sequence) else { return Ok(()) };
         let (is_done, id) = (matches!(told, Told::Done(_)), write_id(client.request.id));
         assert!(client.told.replace((step, told)).is_none(), "a client gets one answer");

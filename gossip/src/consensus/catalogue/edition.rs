@@ -1,10 +1,10 @@
 //! The data of the catalogue: a map from names to values, which the voters decide one [`Edition`] at a time.
 //!
 //! An edition contains only the recent changes, so that a decision costs the same with few entries and with many. The
-//! other entries are in a [`Base`], a snapshot of an earlier edition that many editions share. When the recent changes
+//! other entries are in a [`FullEdition`], a snapshot of an earlier edition that many editions share. When the recent changes
 //! have grown too large, the next edition takes its predecessor as a new base.
 //!
-//! A [`Table`] reads an edition together with its base, and a [`Draft`] builds the next edition.
+//! A [`Table`] reads an edition together with its base, and a [`DraftEdition`] builds the next edition.
 //!
 //! An edition's *epoch* is its version number, and its `Position` is its place in the chain of decisions. A *recovery*
 //! continues that chain after a majority of the voters is lost for good. Before a cluster has a catalogue, each member
@@ -79,7 +79,7 @@ pub struct Edition {
 
 /// All entries of one edition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Base {
+pub struct FullEdition {
     /// The position of that edition.
     pub(super) of: Position,
     pub(super) entries: BTreeMap<String, String>,
@@ -89,7 +89,7 @@ pub struct Base {
 #[derive(Clone, Copy, Debug)]
 pub struct Table<'a> {
     edition: &'a Edition,
-    base: &'a Base,
+    base: &'a FullEdition,
 }
 
 /// What became of a proposal.
@@ -123,12 +123,12 @@ impl Edition {
     }
 
     /// Whether `base` is this edition's base.
-    pub fn rests_on(&self, base: &Base) -> bool {
+    pub fn rests_on(&self, base: &FullEdition) -> bool {
         self.base == base.of
     }
 
     /// The entries. The edition must [rest on](Self::rests_on) the base.
-    pub fn table<'a>(&'a self, base: &'a Base) -> Table<'a> {
+    pub fn table<'a>(&'a self, base: &'a FullEdition) -> Table<'a> {
         Table { edition: self, base }
     }
 
@@ -203,13 +203,13 @@ impl Decided for Edition {
     }
 }
 
-impl Default for Base {
+impl Default for FullEdition {
     fn default() -> Self {
         Self { of: Position::NONE, entries: BTreeMap::new() }
     }
 }
 
-impl Base {
+impl FullEdition {
     /// The page of entries that begins after this name.
     pub(super) fn page(&self, after: &str) -> Page<(String, String)> {
         let rest = self.entries.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
@@ -220,9 +220,9 @@ impl Base {
 
 impl Table<'_> {
     /// Copies the entries into a base for later editions.
-    pub(super) fn to_base(self) -> Base {
+    pub(super) fn to_base(self) -> FullEdition {
         let entries = self.values().map(|(name, value)| (name.into(), value.into())).collect();
-        Base { of: self.edition.position(), entries }
+        FullEdition { of: self.edition.position(), entries }
     }
 }
 
@@ -266,9 +266,9 @@ impl Entries for Table<'_> {
 /// A table, overlaid with *amendments*: changes that are in force on this node although they are not decided. A node
 /// uses them to keep what voters with old disks have forgotten (G25). `None` removes an entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Amended<'a>(pub Table<'a>, pub &'a BTreeMap<String, Option<String>>);
+pub struct AmendedTable<'a>(pub Table<'a>, pub &'a BTreeMap<String, Option<String>>);
 
-impl Entries for Amended<'_> {
+impl Entries for AmendedTable<'_> {
     fn value(&self, name: &str) -> Option<&str> {
         let Self(table, amendments) = self;
         match amendments.get(name) {
@@ -294,7 +294,7 @@ impl Entries for Amended<'_> {
 }
 
 /// The successor of an edition, while edits are applied to it.
-pub(super) struct Draft<'a> {
+pub(super) struct DraftEdition<'a> {
     before: Table<'a>,
     pub(super) edition: Edition,
     /// The estimated size of the edition's recent changes.
@@ -303,7 +303,7 @@ pub(super) struct Draft<'a> {
     count: usize,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> DraftEdition<'a> {
     /// Begins a successor with the same entries as `before`. `proposal` is the random id of the proposal.
     pub(super) fn new(before: Table<'a>, topology: &Topology, proposal: u64) -> Self {
         let mut edition = before.edition.clone();
@@ -349,7 +349,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-impl Entries for Draft<'_> {
+impl Entries for DraftEdition<'_> {
     fn value(&self, name: &str) -> Option<&str> {
         match self.edition.recent.get(name) {
             Some(changed) => changed.as_deref(),

@@ -10,15 +10,15 @@
 //!
 //! `decisions` runs Paxos for the catalogue. A *ballot* is a Paxos proposal number: a round and the proposing node. The
 //! *known* edition is the latest that this node has learnt. A member has an edition *in force* once it has stored it
-//! and uses its entries. `Situation` is this node's current view of the members.
+//! and uses its entries. `ClusterSituation` is this node's current view of the members.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use rondo_ring::{Epoch, NodeId};
 
-use super::edition::{Draft, ProposalFate};
-use super::{Catalogue, Edition, Entries, REPEAT_AFTER, Request, Situation, Writes};
+use super::edition::{DraftEdition, ProposalFate};
+use super::{Catalogue, CatalogueRequest, ClusterSituation, Edition, Entries, REPEAT_AFTER, Writes};
 use crate::consensus::decisions::{self, Ballot, Decided, Outcome};
 
 /// Maximum number of edits that wait to be proposed.
@@ -132,11 +132,11 @@ impl PendingEdits {
     }
 
     /// Takes a Paxos request that this node sends, to notice when its edits are offered to a voter.
-    pub(super) fn note_sent(&mut self, request: &decisions::Request<Edition>) {
+    pub(super) fn note_sent(&mut self, request: &decisions::DecisionRequest<Edition>) {
         let Some(proposal) = &mut self.proposal else { return };
 
         // The request may instead carry another node's edition, which Paxos has made this node adopt.
-        if let decisions::Request::Accept { value, .. } = request
+        if let decisions::DecisionRequest::Accept { value, .. } = request
             && value.fate_of(proposal.id, proposal.after) == ProposalFate::Chosen
         {
             proposal.is_offered = true;
@@ -174,7 +174,7 @@ impl PendingEdits {
 
 impl DecidedEdits {
     /// Whether the clients should get their results now.
-    fn have_waited_enough(&self, this: NodeId, situation: &Situation<'_>, now: Duration) -> bool {
+    fn have_waited_enough(&self, this: NodeId, situation: &ClusterSituation<'_>, now: Duration) -> bool {
         let waited = now - self.decided_at;
         if waited >= SPREADING_MAX {
             return true;
@@ -213,7 +213,7 @@ impl Catalogue {
     }
 
     /// Takes the outcome of the last proposal, and finishes the edits that have spread or timed out.
-    pub(super) fn advance_edits(&mut self, situation: &Situation<'_>, now: Duration) {
+    pub(super) fn advance_edits(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         let timeout = if self.has_live_majority(situation) { DECISION_MAX } else { HOPELESS_MAX };
 
         if let Some(proposal) = &self.edits.proposal
@@ -241,7 +241,7 @@ impl Catalogue {
     /// Whether edits can be proposed. They cannot until the catalogue has imported the members' registries, nor while
     /// it needs a recovery. A recovery continues the chain of decisions after a majority of the voters is lost for
     /// good.
-    fn takes_edits(&self, situation: &Situation<'_>) -> bool {
+    fn takes_edits(&self, situation: &ClusterSituation<'_>) -> bool {
         self.known().is_complete() && !self.needs_recovery(situation)
     }
 
@@ -268,7 +268,7 @@ impl Catalogue {
     /// Proposes as many waiting edits as fit into one edition.
     ///
     /// An edit that writes nothing is proposed too, because the entries that it has read may be outdated.
-    pub(super) fn propose_edits(&mut self, situation: &Situation<'_>, now: Duration) {
+    pub(super) fn propose_edits(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         if self.is_turn_of_others(now) || self.edits.are_proposed() || !self.takes_edits(situation) {
             return;
         }
@@ -280,7 +280,7 @@ impl Catalogue {
 
         let id = self.random.bits();
         let known = self.decisions.known();
-        let mut draft = Draft::new(known.table(&self.base), situation.topology, id);
+        let mut draft = DraftEdition::new(known.table(&self.base), situation.topology, id);
 
         let mut edits = Vec::new();
         while draft.has_room()
@@ -297,13 +297,13 @@ impl Catalogue {
     }
 
     /// Sends the known edition to the members that have not confirmed this node's latest decided edits.
-    pub(super) fn spread_edition(&mut self, situation: &Situation<'_>, now: Duration) {
+    pub(super) fn spread_edition(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         let Some(latest) = self.edits.spreading.last() else { return };
         if now < self.edits.next_spread {
             return;
         }
 
-        let learn = Request::Decision(decisions::Request::Learn(self.known().clone()));
+        let learn = CatalogueRequest::Decision(decisions::DecisionRequest::Learn(self.known().clone()));
         for member in situation.members().difference(&latest.confirmed) {
             // Right after a decision, the chain has already queued the same request for the voters.
             let request = (*member, learn.clone());

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rondo_ring::NodeId;
 
-use super::{Base, Catalogue, Edition, Page, Request};
+use super::{Catalogue, CatalogueRequest, Edition, FullEdition, Page};
 use crate::consensus::decisions::{self, Decided};
 
 /// A fetch ends if a page takes this long. A new one begins with the next node that reports a later edition.
@@ -36,9 +36,9 @@ impl Fetch {
     }
 
     /// The request for the next page.
-    fn request(&self) -> Request {
+    fn request(&self) -> CatalogueRequest {
         let last_name = self.entries.keys().next_back().cloned();
-        Request::Base { of: self.edition.base, after: last_name.unwrap_or_default() }
+        CatalogueRequest::Base { of: self.edition.base, after: last_name.unwrap_or_default() }
     }
 }
 
@@ -76,7 +76,7 @@ impl Catalogue {
     }
 
     /// Takes a page of the base. `page` is `None` if the sender has another base by now, which ends the fetch.
-    pub(super) fn on_page(&mut self, request: &Request, page: Option<Page<(String, String)>>, now: Duration) {
+    pub(super) fn on_page(&mut self, request: &CatalogueRequest, page: Option<Page<(String, String)>>, now: Duration) {
         let Some(mut fetch) = self.fetch.take_if(|fetch| fetch.request() == *request) else { return };
         let from = fetch.from;
 
@@ -91,8 +91,8 @@ impl Catalogue {
                 return;
             }
 
-            self.base = Arc::new(Base { of: fetch.edition.base, entries: fetch.entries });
-            self.decisions.handle(decisions::Request::Learn(fetch.edition));
+            self.base = Arc::new(FullEdition { of: fetch.edition.base, entries: fetch.entries });
+            self.decisions.handle(decisions::DecisionRequest::Learn(fetch.edition));
         }
 
         // More editions may have been decided in the meantime.

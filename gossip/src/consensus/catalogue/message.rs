@@ -14,11 +14,11 @@ use crate::records::registry::Entry;
 /// A page ends once it has this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// A request of one member to another. The response is the variant of [`Answer`] with the same name.
+/// A request of one member to another. The response is the variant of [`CatalogueResponse`] with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum CatalogueRequest {
     /// A request about the decision on an edition.
-    Decision(decisions::Request<Edition>),
+    Decision(decisions::DecisionRequest<Edition>),
     /// Asks for a page of a base.
     Base {
         /// The edition whose entries the base has.
@@ -36,12 +36,12 @@ pub enum Request {
     LacksVotes(Position),
 }
 
-/// The response to a [`Request`].
+/// The response to a [`CatalogueRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum CatalogueResponse {
     /// The response about a decision. A node that is told of an edition whose base it lacks abstains: it learns the
     /// edition only once it has fetched that base.
-    Decision(decisions::Answer<Edition>),
+    Decision(decisions::DecisionResponse<Edition>),
     /// Names and values. `None` if the sender has another base.
     Base(Option<Page<(String, String)>>),
     /// Entries of the sender's registry.

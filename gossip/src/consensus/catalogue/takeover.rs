@@ -5,7 +5,7 @@
 //! merges them, and proposes the result in one or more editions. The catalogue replaces the registries only once it has
 //! the entries of every member (G24).
 //!
-//! An *edition* is one decided version of the catalogue, and a `Draft` is the next edition while it is being built. A
+//! An *edition* is one decided version of the catalogue, and a `DraftEdition` is the next edition while it is being built. A
 //! registry `Entry` has a name, a version that is based on its writer's clock, and a value. The value is `None` if the
 //! entry was deleted, as when a token is revoked.
 
@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondo_ring::NodeId;
 use rondo_simulation::mutant;
 
-use super::edition::Draft;
-use super::{Entries, Page, Request, Writes};
+use super::edition::DraftEdition;
+use super::{CatalogueRequest, Entries, Page, Writes};
 use crate::records::registry::{Entry, EntryVersion, Registry};
 
 /// The download and merge of all members' registries.
@@ -45,25 +45,25 @@ impl Takeover {
     }
 
     /// The request for a member's next page. `None` once the member has sent all.
-    fn next_request(&self, member: NodeId) -> Option<Request> {
+    fn next_request(&self, member: NodeId) -> Option<CatalogueRequest> {
         let after = match self.progress.get(&member) {
             None => String::new(),
             Some(DownloadProgress::UpTo(name)) => name.clone(),
             Some(DownloadProgress::Complete) => return None,
         };
-        Some(Request::Registry { after })
+        Some(CatalogueRequest::Registry { after })
     }
 
     /// The requests for the next page of each member that has more.
-    pub(super) fn requests(&self, members: BTreeSet<NodeId>) -> Vec<(NodeId, Request)> {
+    pub(super) fn requests(&self, members: BTreeSet<NodeId>) -> Vec<(NodeId, CatalogueRequest)> {
         members.into_iter().filter_map(|member| Some((member, self.next_request(member)?))).collect()
     }
 
     /// Merges the page that begins after the name `after`, and returns the request for the next one.
-    pub(super) fn on_page(&mut self, from: NodeId, after: &str, page: Page<Entry>) -> Option<Request> {
+    pub(super) fn on_page(&mut self, from: NodeId, after: &str, page: Page<Entry>) -> Option<CatalogueRequest> {
         // Requests are repeated, so a page can arrive more than once.
         let expected = self.next_request(from)?;
-        if expected != (Request::Registry { after: after.into() }) {
+        if expected != (CatalogueRequest::Registry { after: after.into() }) {
             return None;
         }
 
@@ -109,7 +109,7 @@ impl Takeover {
 
     /// Writes as many of the merged entries that the draft lacks as fit. If all of them fit, the edition is marked
     /// *complete*, which ends the import. Otherwise a later edition takes the rest.
-    pub(super) fn fill(&self, draft: &mut Draft<'_>) {
+    pub(super) fn fill(&self, draft: &mut DraftEdition<'_>) {
         let differing = self.merged.values().filter(|entry| draft.value(&entry.name) != entry.value.as_deref());
         let mut writes: Writes = differing.map(|entry| (entry.name.clone(), entry.value.clone())).collect();
         if mutant("takes over no registry") {

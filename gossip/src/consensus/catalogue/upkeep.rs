@@ -1,7 +1,7 @@
 //! The requests and proposals that the catalogue needs although no client has asked for them. They run on every tick.
 //!
 //! The catalogue is a chain of *editions*. Each edition names the voters that decide its successor by Paxos. `known()`
-//! is the latest edition that this node has, and `state()` holds its votes on the next. A `Situation` is the caller's
+//! is the latest edition that this node has, and `state()` holds its votes on the next. A `ClusterSituation` is the caller's
 //! view of the cluster: the topology, the members that are down, and whether this node serves requests yet.
 //!
 //! A node proposes a new edition in these cases:
@@ -22,8 +22,8 @@ use std::time::Duration;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId};
 
-use super::edition::Draft;
-use super::{Catalogue, Request, Situation};
+use super::edition::DraftEdition;
+use super::{Catalogue, CatalogueRequest, ClusterSituation};
 use crate::consensus::decisions::{Decided, Position, driver, is_majority};
 
 /// Interval at which a node repeats the requests in this module.
@@ -63,7 +63,7 @@ struct LostVotes {
 
 impl Catalogue {
     /// Sends the periodic requests, and proposes an edition or a recovery if one is needed.
-    pub(super) fn run_upkeep(&mut self, situation: &Situation<'_>, now: Duration) {
+    pub(super) fn run_upkeep(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         self.note_gone_voters(situation);
 
         let is_driver =
@@ -105,7 +105,7 @@ impl Catalogue {
             || (is_driver && self.known().lags_behind(situation.topology));
         if is_due && self.has_live_majority(situation) {
             let id = self.random.bits();
-            let mut draft = Draft::new(self.table(), situation.topology, id);
+            let mut draft = DraftEdition::new(self.table(), situation.topology, id);
             if has_all_registries {
                 self.takeover.fill(&mut draft);
             }
@@ -121,7 +121,7 @@ impl Catalogue {
     }
 
     /// Starts or stops the timer that measures how long this node has been waiting for a decision.
-    fn update_awaited_decision(&mut self, situation: &Situation<'_>, now: Duration) {
+    fn update_awaited_decision(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         let is_waiting = self.state().accepted.is_some() || !self.decisions.votes();
         if !situation.is_serving || !is_waiting {
             self.upkeep.awaited = None;
@@ -140,19 +140,19 @@ impl Catalogue {
     }
 
     /// Whether a majority of the catalogue's voters is not down.
-    pub(super) fn has_live_majority(&self, situation: &Situation<'_>) -> bool {
+    pub(super) fn has_live_majority(&self, situation: &ClusterSituation<'_>) -> bool {
         let voters = self.known().voters();
         let live = voters.iter().copied().filter(|voter| !situation.down.contains(voter)).collect();
         is_majority(&live, voters)
     }
 
     /// Whether the chain can continue only through a recovery.
-    pub(super) fn needs_recovery(&self, situation: &Situation<'_>) -> bool {
+    pub(super) fn needs_recovery(&self, situation: &ClusterSituation<'_>) -> bool {
         self.are_voters_given_up(situation) || self.has_lost_most_votes()
     }
 
     /// Whether an operator has given up the catalogue's voters, by recovering the topology or by removing most of them.
-    fn are_voters_given_up(&self, situation: &Situation<'_>) -> bool {
+    fn are_voters_given_up(&self, situation: &ClusterSituation<'_>) -> bool {
         // An edition records the epoch of the topology from which it took its voters. An epoch includes the number of
         // recoveries so far.
         let followed = self.known().topology;
@@ -201,7 +201,7 @@ impl Catalogue {
     }
 
     /// Works out which of the catalogue's voters are no longer members.
-    fn note_gone_voters(&mut self, situation: &Situation<'_>) {
+    fn note_gone_voters(&mut self, situation: &ClusterSituation<'_>) {
         // If this node's topology is older than the edition's, a voter that is missing from it may be a new member.
         if self.known().is_ahead_of(situation.topology) {
             self.upkeep.gone.clear();
@@ -213,18 +213,18 @@ impl Catalogue {
     }
 
     /// If this node has lacked votes for long enough, reports that to the node that would [recover](Self::recover).
-    fn report_lost_votes(&mut self, situation: &Situation<'_>, now: Duration) {
+    fn report_lost_votes(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         if !self.state().lacks_votes || !self.has_awaited_decision_for(LOST_VOTES_AFTER, now) {
             return;
         }
 
         if let Some(&first_voter) = situation.topology.voters().first() {
-            self.requests.push((first_voter, Request::LacksVotes(self.known().position())));
+            self.requests.push((first_voter, CatalogueRequest::LacksVotes(self.known().position())));
         }
     }
 
     /// Proposes a recovery, which continues from the latest edition that any member knows (G16).
-    fn recover(&mut self, situation: &Situation<'_>, now: Duration) {
+    fn recover(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         // All members must be up to agree, so it costs nothing to leave recoveries to one node. Then no two compete.
         let members = situation.members();
         let is_first_voter = situation.topology.voters().first() == Some(&self.this);
@@ -233,7 +233,7 @@ impl Catalogue {
         }
 
         let id = self.random.bits();
-        let mut edition = Draft::new(self.table(), situation.topology, id).edition;
+        let mut edition = DraftEdition::new(self.table(), situation.topology, id).edition;
 
         // The recovery's count is one higher than that of the last recovery that this node has agreed to.
         let Ok(count) = u16::try_from(self.state().recovery.count.saturating_add(1)) else { return };

@@ -20,7 +20,7 @@ use rondo_ring::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use super::Decided;
-use super::message::{Answer, Ballot, Request};
+use super::message::{Ballot, DecisionRequest, DecisionResponse};
 use super::position::{Conflict, Position, RecoveryId, learn};
 
 /// The part of the state that must be durable.
@@ -99,13 +99,13 @@ impl<T: Decided> Acceptor<T> {
     }
 
     /// Responds to a request.
-    pub(super) fn handle(&mut self, request: Request<T>) -> Answer<T> {
+    pub(super) fn handle(&mut self, request: DecisionRequest<T>) -> DecisionResponse<T> {
         match request {
-            Request::Ask => self.known_response(),
-            Request::Learn(value) => self.on_learn(value),
-            Request::Prepare { after, ballot } => self.on_prepare(after, ballot),
-            Request::Accept { after, ballot, value } => self.on_accept(after, ballot, value),
-            Request::Recover { after, recovery } => self.on_recover(after, recovery),
+            DecisionRequest::Ask => self.known_response(),
+            DecisionRequest::Learn(value) => self.on_learn(value),
+            DecisionRequest::Prepare { after, ballot } => self.on_prepare(after, ballot),
+            DecisionRequest::Accept { after, ballot, value } => self.on_accept(after, ballot, value),
+            DecisionRequest::Recover { after, recovery } => self.on_recover(after, recovery),
         }
     }
 
@@ -137,33 +137,33 @@ impl<T: Decided> Acceptor<T> {
         Ok(())
     }
 
-    fn known_response(&self) -> Answer<T> {
-        Answer::Known(self.state.known.clone())
+    fn known_response(&self) -> DecisionResponse<T> {
+        DecisionResponse::Known(self.state.known.clone())
     }
 
-    fn on_learn(&mut self, value: T) -> Answer<T> {
+    fn on_learn(&mut self, value: T) -> DecisionResponse<T> {
         let position = value.position();
         match self.learn(value) {
-            Ok(()) if self.state.known.position() == position => Answer::Learnt,
+            Ok(()) if self.state.known.position() == position => DecisionResponse::Learnt,
             // This node knows a later value than the sender.
             Ok(()) => self.known_response(),
-            Err(conflict) => Answer::Conflict(conflict),
+            Err(conflict) => DecisionResponse::Conflict(conflict),
         }
     }
 
     /// The response that says why this node cannot vote on the successor of the value at `after`. `None` if it can.
-    fn objection(&self, after: Position) -> Option<Answer<T>> {
+    fn objection(&self, after: Position) -> Option<DecisionResponse<T>> {
         match self.state.known.position().compare(after) {
-            Err(conflict) => Some(Answer::Conflict(conflict)),
+            Err(conflict) => Some(DecisionResponse::Conflict(conflict)),
             Ok(Ordering::Greater) => Some(self.known_response()),
-            Ok(Ordering::Less) => Some(Answer::Behind),
-            Ok(Ordering::Equal) if !self.votes() => Some(Answer::Abstained),
+            Ok(Ordering::Less) => Some(DecisionResponse::Behind),
+            Ok(Ordering::Equal) if !self.votes() => Some(DecisionResponse::Abstained),
             Ok(Ordering::Equal) => None,
         }
     }
 
     /// Phase 1 of Paxos: promises to ignore lower ballots.
-    fn on_prepare(&mut self, after: Position, ballot: Ballot) -> Answer<T> {
+    fn on_prepare(&mut self, after: Position, ballot: Ballot) -> DecisionResponse<T> {
         if let Some(objection) = self.objection(after) {
             return objection;
         }
@@ -171,32 +171,32 @@ impl<T: Decided> Acceptor<T> {
         // Each ballot is promised only once. So at most one process gets a majority for it, even if a proposer restarts
         // and uses the same ballot again.
         if ballot <= self.state.promised {
-            return Answer::Outbid(self.state.promised);
+            return DecisionResponse::Outbid(self.state.promised);
         }
 
         self.state.promised = ballot;
-        Answer::Promised(self.state.accepted.clone())
+        DecisionResponse::Promised(self.state.accepted.clone())
     }
 
     /// Phase 2 of Paxos: accepts a value.
-    fn on_accept(&mut self, after: Position, ballot: Ballot, value: T) -> Answer<T> {
+    fn on_accept(&mut self, after: Position, ballot: Ballot, value: T) -> DecisionResponse<T> {
         if let Some(objection) = self.objection(after) {
             return objection;
         }
         if ballot < self.state.promised {
-            return Answer::Outbid(self.state.promised);
+            return DecisionResponse::Outbid(self.state.promised);
         }
 
         self.state.promised = ballot;
         self.state.accepted = Some((ballot, value));
-        Answer::Accepted
+        DecisionResponse::Accepted
     }
 
     /// Agrees to a recovery that was computed from the value at `after`. It takes effect when its value arrives.
     ///
     /// A node agrees even if its disk lacks votes. The recovery's value does not exist yet, so the node cannot have
     /// voted on its successor.
-    fn on_recover(&mut self, after: Position, recovery: RecoveryId) -> Answer<T> {
+    fn on_recover(&mut self, after: Position, recovery: RecoveryId) -> DecisionResponse<T> {
         // The recovery must start from the latest value that any survivor knows.
         let known = self.state.known.position();
         if known.compare(after) == Ok(Ordering::Greater) {
@@ -208,11 +208,11 @@ impl<T: Decided> Acceptor<T> {
         if recovery != agreed && recovery.count <= agreed.count {
             let ours = Position { recovery: agreed, ..known };
             let theirs = Position { recovery, ..after };
-            return Answer::Conflict(Conflict(ours, theirs));
+            return DecisionResponse::Conflict(Conflict(ours, theirs));
         }
 
         self.state.recovery = recovery;
         self.note_without_successor(Position { recovery, ..after });
-        Answer::Accepted
+        DecisionResponse::Accepted
     }
 }

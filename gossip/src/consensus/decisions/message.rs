@@ -27,7 +27,7 @@ impl Default for Ballot {
 
 /// A request of one node to another. `after` is the position of the value whose successor is being decided.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request<T> {
+pub enum DecisionRequest<T> {
     /// Asks for the latest value that the receiver knows. The response is `Known`.
     Ask,
     /// Tells the receiver a decided value. The response is `Learnt`, or `Known` with a later value.
@@ -57,9 +57,9 @@ pub enum Request<T> {
     },
 }
 
-/// The response to a [`Request`]. It is sent only after the state behind it is durable.
+/// The response to a [`DecisionRequest`]. It is sent only after the state behind it is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer<T> {
+pub enum DecisionResponse<T> {
     /// The latest value that the sender knows. It is later than the one that the request was about.
     Known(T),
     /// The sender knows the value that it was told.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rondo_ring::{NodeId, Random};
 use rondo_simulation::mutant;
 
-use super::message::{Answer, Ballot, Request};
+use super::message::{Ballot, DecisionRequest, DecisionResponse};
 use super::position::Position;
 use super::{Decided, Outcome};
 
@@ -46,7 +46,7 @@ pub(super) struct Proposer<T> {
     found_no_successor: bool,
     /// Voters that did not have `known`, and were sent it. They get the current request again once they have learnt it.
     catching_up: BTreeSet<NodeId>,
-    requests: Vec<(NodeId, Request<T>)>,
+    requests: Vec<(NodeId, DecisionRequest<T>)>,
     random: Random,
 }
 
@@ -113,7 +113,7 @@ impl<T: Decided> Proposer<T> {
     }
 
     /// Takes the requests to send.
-    pub(super) fn take_requests(&mut self) -> Vec<(NodeId, Request<T>)> {
+    pub(super) fn take_requests(&mut self) -> Vec<(NodeId, DecisionRequest<T>)> {
         std::mem::take(&mut self.requests)
     }
 
@@ -136,27 +136,31 @@ impl<T: Decided> Proposer<T> {
     pub(super) fn reply(
         &mut self,
         from: NodeId,
-        request: &Request<T>,
-        response: Answer<T>,
+        request: &DecisionRequest<T>,
+        response: DecisionResponse<T>,
         now: Duration,
     ) -> Option<T> {
         match (request, response) {
             // The voter does not have `known` yet, and cannot vote on its successor until it does.
-            (_, Answer::Behind) => {
+            (_, DecisionResponse::Behind) => {
                 self.catching_up.insert(from);
-                self.requests.push((from, Request::Learn(self.known.clone())));
+                self.requests.push((from, DecisionRequest::Learn(self.known.clone())));
                 None
             }
-            (Request::Learn(_), Answer::Learnt) => {
+            (DecisionRequest::Learn(_), DecisionResponse::Learnt) => {
                 if self.catching_up.remove(&from) {
                     self.send([from]);
                 }
                 None
             }
-            (Request::Recover { recovery, .. }, Answer::Accepted) if *recovery == self.value.recovery_id() => {
+            (DecisionRequest::Recover { recovery, .. }, DecisionResponse::Accepted)
+                if *recovery == self.value.recovery_id() =>
+            {
                 self.on_agreed(from)
             }
-            (Request::Prepare { ballot, .. } | Request::Accept { ballot, .. }, vote) if *ballot == self.ballot => {
+            (DecisionRequest::Prepare { ballot, .. } | DecisionRequest::Accept { ballot, .. }, vote)
+                if *ballot == self.ballot =>
+            {
                 self.on_vote(from, vote, now)
             }
             _ => None,
@@ -164,11 +168,11 @@ impl<T: Decided> Proposer<T> {
     }
 
     /// Takes a vote in the current ballot. Returns the value once it is decided.
-    fn on_vote(&mut self, from: NodeId, vote: Answer<T>, now: Duration) -> Option<T> {
+    fn on_vote(&mut self, from: NodeId, vote: DecisionResponse<T>, now: Duration) -> Option<T> {
         match vote {
-            Answer::Promised(accepted) => self.on_promised(from, accepted, now),
-            Answer::Accepted => return self.on_accepted(from),
-            Answer::Outbid(other) => self.on_outbid(other, now),
+            DecisionResponse::Promised(accepted) => self.on_promised(from, accepted, now),
+            DecisionResponse::Accepted => return self.on_accepted(from),
+            DecisionResponse::Outbid(other) => self.on_outbid(other, now),
             _ => {}
         }
         None
@@ -199,9 +203,9 @@ impl<T: Decided> Proposer<T> {
         let after = self.after();
         let request = match &self.phase {
             Phase::Pause => return,
-            Phase::Prepare { .. } => Request::Prepare { after, ballot: self.ballot },
-            Phase::Accept { value, .. } => Request::Accept { after, ballot: self.ballot, value: value.clone() },
-            Phase::Recover { .. } => Request::Recover { after, recovery: self.value.recovery_id() },
+            Phase::Prepare { .. } => DecisionRequest::Prepare { after, ballot: self.ballot },
+            Phase::Accept { value, .. } => DecisionRequest::Accept { after, ballot: self.ballot, value: value.clone() },
+            Phase::Recover { .. } => DecisionRequest::Recover { after, recovery: self.value.recovery_id() },
         };
 
         self.requests.extend(to.into_iter().map(|node| (node, request.clone())));

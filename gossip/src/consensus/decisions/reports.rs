@@ -17,8 +17,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rondo_ring::topology::{Change, ChangeRefused, Copied, Facts, TopologyMember};
-use rondo_ring::{ClusterVersion, Epoch, NodeId, Places, Topology};
+use rondo_ring::topology::{Change, ChangeRefused, PartitionCopied, TopologyFacts, TopologyMember};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, ReplicaSlots, Topology};
 use serde::{Deserialize, Serialize};
 
 use super::is_majority;
@@ -67,7 +67,7 @@ pub struct Report {
     /// The epoch of the topology that the member has installed.
     pub installed: Epoch,
     /// The partitions that the member has copied completely.
-    pub complete: Vec<Copied>,
+    pub complete: Vec<PartitionCopied>,
     /// The changes that were requested at this member, and that its topology does not reflect yet.
     pub requested: Vec<RequestedChange>,
     /// Whether the member does not vote, because its disk may lack votes (G14).
@@ -172,7 +172,7 @@ struct ObservedMembership {
     /// The epoch of the last topology that was observed.
     epoch: Epoch,
     members: Vec<TopologyMember>,
-    places: Places,
+    places: ReplicaSlots,
     version: ClusterVersion,
     /// The epoch of the last topology that may have changed the members, the replica slots or the cluster version.
     unchanged_since: Epoch,
@@ -221,7 +221,7 @@ impl Reports {
         &mut self,
         topology: &Topology,
         installed: Epoch,
-        complete: Vec<Copied>,
+        complete: Vec<PartitionCopied>,
         now: Duration,
     ) -> (Report, Vec<RequestedChange>) {
         // A node that asked to join may not support a new cluster version (G18). If it does, it asks again.
@@ -291,7 +291,7 @@ impl Reports {
     }
 
     /// Summarises the reports as the facts from which this node, as the driver, computes the next topology.
-    pub fn facts(&mut self, topology: &Topology, down: BTreeSet<NodeId>, now: Duration) -> Facts {
+    pub fn facts(&mut self, topology: &Topology, down: BTreeSet<NodeId>, now: Duration) -> TopologyFacts {
         self.received.retain(|node, _| topology.member(*node).is_some());
         self.abstains_since.retain(|node, _| topology.member(*node).is_some());
 
@@ -304,7 +304,7 @@ impl Reports {
 
         let requested_by = name_requesters(&requested);
         let changes = requested.into_iter().map(|requested| requested.change).collect();
-        let mut facts = Facts { changes, requested_by, down, ..Facts::default() };
+        let mut facts = TopologyFacts { changes, requested_by, down, ..TopologyFacts::default() };
 
         for (&node, ReceivedReport { report, .. }) in &self.received {
             facts.installed.insert(node, report.installed);

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_ring::topology::{Facts, Role};
+use rondo_ring::topology::{Role, TopologyFacts};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 
 use super::position::RecoveryId;
@@ -57,7 +57,7 @@ impl Decisions<Topology> {
 
     /// Proposes the next topology if this node is the [driver](Self::driver) and the members' reports, summarised in
     /// `facts`, call for one. Must be called often.
-    pub fn drive(&mut self, facts: &Facts) {
+    pub fn drive(&mut self, facts: &TopologyFacts) {
         if self.driver(&facts.down) != Some(self.this) || self.is_proposing() {
             return;
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_gossip::decisions::{AcceptorState, Conflict, Decided, Decisions, Outcome, Request};
+use rondo_gossip::decisions::{AcceptorState, Conflict, Decided, DecisionRequest, Decisions, Outcome};
 use rondo_ring::NodeId;
 
 /// The nodes that are there. Messages to others are lost.
@@ -51,7 +51,7 @@ impl<T: Decided> Cluster<T> {
         }
     }
 
-    fn deliver(&mut self, from: NodeId, to: NodeId, request: &Request<T>) {
+    fn deliver(&mut self, from: NodeId, to: NodeId, request: &DecisionRequest<T>) {
         let Some(receiver) = self.nodes.get_mut(&to) else { return };
         let answer = receiver.handle(request.clone());
         let taken = self.nodes.get_mut(&from).unwrap().reply(to, request, answer, self.now);

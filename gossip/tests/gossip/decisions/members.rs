@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rondo_gossip::decisions::{Decided, Decisions, Position, RecoverRefused, RecoveryId};
-use rondo_ring::topology::{Change, ChangeRefused, Facts, Recovery, Role};
+use rondo_ring::topology::{Change, ChangeRefused, Recovery, Role, TopologyFacts};
 use rondo_ring::{Epoch, NodeId, PartitionCount, ReplicationFactor, Topology, TopologyMember};
 
 use crate::decisions::cluster::Cluster;
@@ -28,8 +28,8 @@ fn bootstrapped(members: u128) -> Topology {
     Topology::bootstrap((1..=members).map(member).collect(), PartitionCount::new(16).unwrap(), n(3)).unwrap()
 }
 
-fn change(change: Change) -> Facts {
-    Facts { changes: vec![change], ..Facts::default() }
+fn change(change: Change) -> TopologyFacts {
+    TopologyFacts { changes: vec![change], ..TopologyFacts::default() }
 }
 
 /// Recovers the cluster at `node` without these members, which are down.
@@ -67,7 +67,7 @@ fn the_driver_widens_the_table_while_nothing_moves() {
     cluster.node(1).drive(&facts);
     assert!(!cluster.node(1).is_proposing(), "nothing is left to decide");
 
-    let down = Facts { down: nodes([1]), ..change(Change::Replicas(n(6))) };
+    let down = TopologyFacts { down: nodes([1]), ..change(Change::Replicas(n(6))) };
     cluster.node(2).drive(&down);
     assert!(cluster.node(2).is_proposing(), "the next voter takes over");
 }
@@ -126,7 +126,7 @@ fn a_recovery_can_be_repeated_after_one_that_had_no_effect() {
 fn a_recovery_that_cannot_succeed_holds_up_no_other_decision() {
     let mut cluster = Cluster::new(&bootstrapped(5), [1, 2, 3]);
     let (now, down) = (cluster.now, nodes([4, 5]));
-    cluster.node(1).drive(&Facts { down: down.clone(), ..change(Change::Remove(NodeId(4))) });
+    cluster.node(1).drive(&TopologyFacts { down: down.clone(), ..change(Change::Remove(NodeId(4))) });
     let refused = cluster.node(1).recover_without(&nodes([5]), &down, 77, "ada", now);
     assert_eq!(refused, Err(RecoverRefused::Unconfirmed(nodes([4]))));
     cluster.run();

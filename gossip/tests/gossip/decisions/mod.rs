@@ -13,7 +13,7 @@ mod world;
 
 use std::time::Duration;
 
-use rondo_gossip::decisions::{Answer, Ballot, Decided, Outcome, Request, driver};
+use rondo_gossip::decisions::{Ballot, Decided, DecisionRequest, DecisionResponse, Outcome, driver};
 use rondo_ring::NodeId;
 
 use crate::decisions::topology::{Topology, all_nodes};
@@ -115,9 +115,9 @@ fn broken_rules_are_found() {
 fn messages_come_back() {
     let value = Topology::bootstrapped(vec![NodeId(1), NodeId(u128::MAX)]);
     let (after, ballot) = (value.position(), Ballot { round: 7, node: NodeId(1) });
-    let request = Request::Accept { after, ballot, value: value.clone() };
+    let request = DecisionRequest::Accept { after, ballot, value: value.clone() };
     assert_eq!(postcard::from_bytes(&postcard::to_vec(&request).unwrap()), Ok(request));
-    let answer = Answer::Promised(Some((ballot, value)));
+    let answer = DecisionResponse::Promised(Some((ballot, value)));
     assert_eq!(postcard::from_bytes(&postcard::to_vec(&answer).unwrap()), Ok(answer));
 }
 

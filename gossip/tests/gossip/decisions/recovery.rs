@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_gossip::decisions::{Answer, Decided, Decisions, Outcome, RecoveryId, Request};
+use rondo_gossip::decisions::{Decided, DecisionRequest, DecisionResponse, Decisions, Outcome, RecoveryId};
 use rondo_ring::NodeId;
 
 use crate::decisions::cluster::Cluster;
@@ -123,7 +123,10 @@ fn a_ballot_ends_when_its_proposer_agrees_to_a_recovery() {
     let known = cluster.known(1).clone();
     cluster.node(1).propose(known.successor(known.voters.clone(), 1));
     let recovery = RecoveryId { count: 1, random: 77 };
-    assert_eq!(cluster.node(1).handle(Request::Recover { after: known.position(), recovery }), Answer::Accepted);
+    assert_eq!(
+        cluster.node(1).handle(DecisionRequest::Recover { after: known.position(), recovery }),
+        DecisionResponse::Accepted
+    );
     cluster.run();
     assert_eq!(cluster.outcome(1), Outcome::NoMajority, "the recovery would replace this decision");
     assert!(cluster.decides(1), "a recovery that was abandoned stops nothing");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_gossip::decisions::{Report, Reports, RequestedChange};
-use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
+use rondo_ring::topology::{Change, ChangeRefused, Role, TopologyFacts};
 use rondo_ring::{Epoch, NodeId, PartitionCount, ReplicationFactor, Topology, TopologyMember};
 
 fn member(id: u128) -> TopologyMember {
@@ -32,7 +32,7 @@ fn at(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds)
 }
 
-fn facts(reports: &mut Reports, topology: &Topology, seconds: f64) -> Facts {
+fn facts(reports: &mut Reports, topology: &Topology, seconds: f64) -> TopologyFacts {
     reports.facts(topology, BTreeSet::new(), at(seconds))
 }
 
@@ -109,7 +109,9 @@ fn a_report_says_what_is_still_open() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
     reports.request(weight(1, 2), at(0.0));
     reports.request(weight(2, 2), at(30.0));
-    let changed = topology.advance(&Facts { changes: vec![Change::Weight(NodeId(1), 2)], ..Facts::default() }).unwrap();
+    let changed = topology
+        .advance(&TopologyFacts { changes: vec![Change::Weight(NodeId(1), 2)], ..TopologyFacts::default() })
+        .unwrap();
     let open = |reports: &mut Reports, topology, seconds| reports.report(topology, Epoch(1), Vec::new(), at(seconds));
     assert_eq!(open(&mut reports, &topology, 30.0).0.requested, [weight(1, 2), weight(2, 2)]);
     assert_eq!(open(&mut reports, &changed, 31.0).0.requested, [weight(2, 2)]);
@@ -149,7 +151,8 @@ fn old_requests_to_join_that_arrive_at_once_do_not_count() {
 fn a_driver_that_has_missed_topologies_waits_for_new_reports() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
     facts(&mut reports, &topology, 0.0);
-    let changing = |weight| Facts { changes: vec![Change::Weight(NodeId(1), weight)], ..Facts::default() };
+    let changing =
+        |weight| TopologyFacts { changes: vec![Change::Weight(NodeId(1), weight)], ..TopologyFacts::default() };
     let later = topology.advance(&changing(2)).unwrap().advance(&changing(1)).unwrap();
     assert_eq!(later.members(), topology.members());
     for (seconds, installed, due) in [(20.0, &topology, 0), (24.0, &later, 1)] {

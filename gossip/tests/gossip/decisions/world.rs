@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_gossip::decisions::{AcceptorState, Answer, Decided, Decisions, Outcome, Request};
+use rondo_gossip::decisions::{AcceptorState, Decided, DecisionRequest, DecisionResponse, Decisions, Outcome};
 use rondo_ring::{NodeId, Random};
 
 use crate::decisions::ledger::Ledger;
@@ -47,7 +47,7 @@ struct Process {
 }
 
 enum Event {
-    Request { from: Process, to: NodeId, request: Request<Topology> },
+    Request { from: Process, to: NodeId, request: DecisionRequest<Topology> },
     Written { by: Process, state: Box<AcceptorState<Topology>>, reply: Option<Reply> },
     Reply { from: NodeId, reply: Reply },
 }
@@ -55,8 +55,8 @@ enum Event {
 #[derive(Clone)]
 struct Reply {
     to: Process,
-    request: Request<Topology>,
-    answer: Answer<Topology>,
+    request: DecisionRequest<Topology>,
+    answer: DecisionResponse<Topology>,
 }
 
 struct Node {
@@ -277,7 +277,7 @@ impl World {
 
     fn on_reply(&mut self, from: NodeId, reply: Reply) {
         let Reply { to: Process { node, .. }, request, mut answer } = reply;
-        if let (Answer::Promised(accepted), Some(Mutant::IgnoredAcceptance)) = (&mut answer, self.mutant) {
+        if let (DecisionResponse::Promised(accepted), Some(Mutant::IgnoredAcceptance)) = (&mut answer, self.mutant) {
             *accepted = None;
         }
         let (now, mutant) = (self.now, self.mutant);

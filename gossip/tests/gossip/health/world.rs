@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_gossip::health::limits::{ALERT_INTERVAL, Limits};
-use rondo_gossip::health::{Action, DiskSample, Echo, Monitor, PeerSample, ProbeResult, Sample, Verdict, Work};
+use rondo_gossip::health::{Action, DiskSample, Echo, Monitor, PeerSample, ProbeResult, Sample, Verdict, WorkKind};
 use rondo_ring::{ClusterVersion, NodeId};
 
 pub(super) const THIS: NodeId = NodeId(0);
@@ -120,8 +120,8 @@ impl World {
             Action::Probe(probe) if self.peers[&probe.node].answers => {
                 let peer = self.peers[&probe.node];
                 let (took, is_full) = match probe.work {
-                    Work::Answer => (ms(1), None),
-                    Work::Sync => (peer.sync_time, Some(peer.is_full)),
+                    WorkKind::Answer => (ms(1), None),
+                    WorkKind::Sync => (peer.sync_time, Some(peer.is_full)),
                 };
                 self.answers.push((probe.sent_at + took, ProbeResult { probe, took: Some(took), is_full }));
             }

@@ -83,7 +83,7 @@ struct Pace {
 
 /// What the backlog needs to know of a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Work {
+pub(crate) struct RequestWork {
     /// The size of its values, if that is known.
     pub(crate) bytes: usize,
     pub(crate) now: Now,
@@ -92,7 +92,7 @@ pub(crate) struct Work {
 
 /// How a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum RequestOutcome {
     /// The replicas have done its work, even if they rejected it because of what the key holds, as for a failed
     /// condition.
     Completed,
@@ -137,7 +137,7 @@ impl Backlog {
     }
 
     /// Admits a request unless it would probably fail. An access token may always have one request in flight.
-    pub(super) fn admit(self: &Arc<Self>, work: Work, client: &Client) -> Option<Admitted> {
+    pub(super) fn admit(self: &Arc<Self>, work: RequestWork, client: &Client) -> Option<Admitted> {
         let mut state = self.0.lock();
 
         if !state.is_short() && !client.has_one_request() {
@@ -171,7 +171,7 @@ impl BacklogState {
     }
 
     /// Whether the node, at its present pace, would need too long for the requests that are queued ahead of this one.
-    fn would_miss_deadline(&self, work: Work) -> bool {
+    fn would_miss_deadline(&self, work: RequestWork) -> bool {
         // The minimum leaves out the overtaken requests: no more is queued than was admitted since the last fast one.
         let queued_bytes = self.bytes_in_flight.min(self.bytes_since_fast);
         if queued_bytes < BYTES_MIN {
@@ -191,7 +191,7 @@ impl BacklogState {
     }
 
     /// Whether this is a large write, and the queued values have already reached their limit.
-    fn would_fill_queues(&self, work: Work) -> bool {
+    fn would_fill_queues(&self, work: RequestWork) -> bool {
         // Small writes take little room. Admitting them also reveals whether the large writes are merely stuck: in
         // that case the small writes overtake them.
         if work.bytes as u64 <= REQUEST_BYTES {
@@ -205,7 +205,7 @@ impl BacklogState {
     }
 
     /// Keeps `slowest` from expiring while the node has to refuse requests.
-    fn note_refusal(&mut self, work: Work) {
+    fn note_refusal(&mut self, work: RequestWork) {
         // A client with a short timeout may be refused all day. Its refusals do not show that the node is still too
         // slow for other clients.
         if !comes_close(work.timeout(), self.slowest) {
@@ -231,13 +231,13 @@ fn comes_close(time: Duration, to: Duration) -> bool {
     time >= to.mul_f64(CLOSE_SHARE)
 }
 
-impl Work {
+impl RequestWork {
     fn timeout(self) -> Duration {
         self.deadline.saturating_sub(self.now)
     }
 }
 
-impl Ending {
+impl RequestOutcome {
     pub(super) fn of<T>(result: &Result<T, Failure>) -> Self {
         match result {
             Ok(_)
@@ -256,10 +256,10 @@ impl Ending {
 
 impl Admitted {
     /// Measures the node's pace with this request.
-    pub(super) fn end(self, ending: Ending, now: Now) {
+    pub(super) fn end(self, ending: RequestOutcome, now: Now) {
         let mut state = self.backlog.0.lock();
         let took = now.saturating_sub(self.admitted_at);
-        let is_completed = ending == Ending::Completed;
+        let is_completed = ending == RequestOutcome::Completed;
 
         if is_completed {
             state.bytes_completed += self.bytes;

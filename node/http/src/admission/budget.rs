@@ -1,4 +1,4 @@
-//! How request handlers reserve memory from the node's [`Budget`].
+//! How request handlers reserve memory from the node's [`MemoryBudget`].
 //!
 //! The budget is a number of bytes that requests share, and a [`Reservation`] is one request's part of it. A request
 //! waits for the memory of one operation, so that it always makes progress. It runs further operations at the same time
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
-use rondo_server::{Budget, Reservation};
+use rondo_server::{MemoryBudget, Reservation};
 use rondo_storage::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -47,7 +47,7 @@ impl HttpState {
 
         // The wait leaves half of the timeout for the write itself.
         let memory = self.reservation(client);
-        match reserve(&memory, Budget::WRITE_COPIES * stored_bytes, timeout / 2).await {
+        match reserve(&memory, MemoryBudget::WRITE_COPIES * stored_bytes, timeout / 2).await {
             Ok(()) => Ok(Some(memory)),
             Err(refused) => Err(refused.outcome(Outcome::NotApplied)),
         }

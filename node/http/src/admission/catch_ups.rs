@@ -4,14 +4,14 @@
 //! nothing but its place in the queue. A turn ends when others are waiting, so that a slow client that is far behind
 //! does not keep them out.
 //!
-//! After catching up, a watcher remembers which events it has sent ([`Sent`]), so that it does not send them twice.
+//! After catching up, a watcher remembers which events it has sent ([`SentEvents`]), so that it does not send them twice.
 //! That memory has its own limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use rondo_server::{CATCH_UP_BYTES, Sent};
+use rondo_server::{CATCH_UP_BYTES, SentEvents};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -63,7 +63,7 @@ impl CatchUps {
     }
 
     /// Cuts down what a watcher remembers until there is room for it. Its client may get the forgotten events twice.
-    pub(crate) fn make_room(&self, sent: &mut Sent) -> OwnedSemaphorePermit {
+    pub(crate) fn make_room(&self, sent: &mut SentEvents) -> OwnedSemaphorePermit {
         loop {
             let bytes = sent.bytes().try_into().unwrap_or(u32::MAX);
             match self.remembered.clone().try_acquire_many_owned(bytes) {

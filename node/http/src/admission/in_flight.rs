@@ -1,7 +1,7 @@
 //! Fixed limits on the requests and bytes in flight, which protect the node's memory.
 //!
 //! Admission control takes a part of a limit for a request ([`Limits::take`]), and the part is returned when its
-//! [`Held`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has one.
+//! [`HeldShare`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has one.
 //! In the code, a client's `sender` is the state that the node keeps for its access token, and an `InFlight` is one set
 //! of these counters.
 //!
@@ -41,7 +41,7 @@ const SHARE_FACTOR: u64 = 3;
 
 /// A quantity that has a limit.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Limited {
+pub(super) enum LimitedResource {
     Requests,
     Listings,
     UploadBytes,
@@ -62,10 +62,10 @@ struct Limit {
 
 /// A part of a limit, which is held until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct HeldShare {
     node: Arc<Limits>,
     client: Client,
-    what: Limited,
+    what: LimitedResource,
     amount: u64,
 }
 
@@ -75,8 +75,13 @@ impl Limits {
     }
 
     /// Takes `amount` of a limit, or returns a 429.
-    pub(super) fn take(self: &Arc<Self>, what: Limited, amount: usize, client: &Client) -> Result<Held, Problem> {
-        let mut held = Held { node: self.clone(), client: client.clone(), what, amount: 0 };
+    pub(super) fn take(
+        self: &Arc<Self>,
+        what: LimitedResource,
+        amount: usize,
+        client: &Client,
+    ) -> Result<HeldShare, Problem> {
+        let mut held = HeldShare { node: self.clone(), client: client.clone(), what, amount: 0 };
         held.grow_to(amount)?;
         Ok(held)
     }
@@ -115,7 +120,7 @@ impl Limits {
     }
 }
 
-impl Limited {
+impl LimitedResource {
     fn counter(self, of: &InFlight) -> &AtomicU64 {
         match self {
             Self::Requests => &of.requests,
@@ -155,7 +160,7 @@ impl Limited {
     }
 }
 
-impl Held {
+impl HeldShare {
     /// Raises what is held to `amount` in total. Returns a 429 if the node, or the access token's share, has no room.
     /// A request that is the only one to use a limit is admitted whatever its size.
     pub(super) fn grow_to(&mut self, amount: usize) -> Result<(), Problem> {
@@ -197,7 +202,7 @@ fn refusal(reason: Reason, detail: String) -> Problem {
     Problem::new(Kind::Refused(reason), detail + "; the request was not started")
 }
 
-impl Drop for Held {
+impl Drop for HeldShare {
     fn drop(&mut self) {
         self.what.counter(&self.node.in_flight).fetch_sub(self.amount, Ordering::Relaxed);
         if let Some(sender) = self.client.sender() {
@@ -217,11 +222,11 @@ mod tests {
         let limits = Limits::new(2, 3);
         let mut held = Vec::new();
         for (what, max, reason) in [
-            (Limited::Requests, 2, Reason::Requests),
-            (Limited::Listings, LISTINGS_MAX, Reason::Listings),
-            (Limited::ResponseBytes, 3, Reason::ResponseBytes),
-            (Limited::QueuedBytes, 1, Reason::QueuedTransactions),
-            (Limited::UploadBytes, 3, Reason::UploadBytes),
+            (LimitedResource::Requests, 2, Reason::Requests),
+            (LimitedResource::Listings, LISTINGS_MAX, Reason::Listings),
+            (LimitedResource::ResponseBytes, 3, Reason::ResponseBytes),
+            (LimitedResource::QueuedBytes, 1, Reason::QueuedTransactions),
+            (LimitedResource::UploadBytes, 3, Reason::UploadBytes),
         ] {
             held.extend((0..max).map(|_| limits.take(what, 1, ANY).unwrap()));
             assert_eq!(limits.take(what, 1, ANY).unwrap_err().kind(), Kind::Refused(reason));
@@ -236,7 +241,7 @@ mod tests {
         let (limits, now) = (Limits::new(1, 256 << 20), Now::ZERO);
         let admitted_after = |bytes| {
             (0..500).for_each(|_| limits.note_read(bytes, ANY, now));
-            let read = |_| limits.take(Limited::ReadBytes, limits.expected_read(ANY, now), ANY).ok();
+            let read = |_| limits.take(LimitedResource::ReadBytes, limits.expected_read(ANY, now), ANY).ok();
             (0..10_000).map_while(read).collect::<Vec<_>>().len() as u64
         };
         assert_eq!([256 << 10, 8 << 20, LARGE_BYTES - 1].map(admitted_after), [256, READS_MIN, 10_000]);
@@ -245,7 +250,7 @@ mod tests {
     #[test]
     fn bytes_are_counted_once_and_given_back() {
         let limits = Limits::new(1, 10);
-        let upload = |bytes| limits.take(Limited::UploadBytes, bytes, ANY);
+        let upload = |bytes| limits.take(LimitedResource::UploadBytes, bytes, ANY);
         let in_flight = || limits.in_flight.upload_bytes.load(Ordering::Relaxed);
         let mut first = upload(4).unwrap();
         first.grow_to(6).unwrap();

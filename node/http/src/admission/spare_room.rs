@@ -30,7 +30,7 @@ pub(crate) struct SpareRoom {
 }
 
 /// The room of one line, which returns to the pool when this is dropped.
-pub(crate) type Room = OwnedSemaphorePermit;
+pub(crate) type LineRoom = OwnedSemaphorePermit;
 
 impl SpareRoom {
     pub(crate) fn new(Settings { limits, engine, .. }: &Settings) -> Self {
@@ -41,7 +41,7 @@ impl SpareRoom {
         Self { free: Arc::new(Semaphore::new(bytes as usize)), bytes }
     }
 
-    fn take(&self, text_bytes: usize) -> Option<Room> {
+    fn take(&self, text_bytes: usize) -> Option<LineRoom> {
         let bytes = u32::try_from(LINE_BYTES + text_bytes as u64).ok()?;
         self.free.clone().try_acquire_many_owned(bytes).ok()
     }
@@ -54,7 +54,7 @@ impl SpareRoom {
 
 impl HttpState {
     /// Takes room for an extra line of this size, if there is any.
-    pub(crate) fn spare_room(&self, text_bytes: usize) -> Option<Room> {
+    pub(crate) fn spare_room(&self, text_bytes: usize) -> Option<LineRoom> {
         // `writes` is the *backlog*: the writes that this node is coordinating. If there are many, they already share
         // their disk syncs, so extra lines would gain nothing.
         if !self.shared.writes.is_short() {

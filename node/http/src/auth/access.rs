@@ -1,10 +1,10 @@
 //! Authenticates a request by its access token, and decides what its client may do and see.
 //!
-//! Each route states what it needs as a [`Need`], and the router calls [`check`] before the handler. A valid token
-//! yields a [`Sender`], whose *grant* lists its scopes (such as `read` or `admin`) and the buckets that they apply to.
+//! Each route states what it needs as a [`RequiredAccess`], and the router calls [`check`] before the handler. A valid token
+//! yields a [`RequestSender`], whose *grant* lists its scopes (such as `read` or `admin`) and the buckets that they apply to.
 //! Handlers ask the resulting [`Client`] what their responses may reveal. `docs/guides/access.md` lists the scopes.
 //!
-//! A `Sender` is the state that the node keeps for one access token, and a `Problem` is an error response.
+//! A `RequestSender` is the state that the node keeps for one access token, and a `Problem` is an error response.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue};
-use rondo_server::{Audience, Readiness, Scope, Sender, TokenRefused};
+use rondo_server::{Audience, Readiness, RequestSender, Scope, TokenRefused};
 
 use crate::admission::Class;
 use crate::auth::audit::AuditedRequest;
 use crate::mistake::Mistakes;
 use crate::problem::{Kind, Problem};
 use crate::request::restoring::Restoring;
-use crate::routes::route::Found;
+use crate::routes::route::RouteMatch;
 use crate::routes::table::Handler;
 use crate::state::HttpState;
 
 /// What the access token of a request must allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum RequiredAccess {
     /// No token: for health checks, and for pages that say nothing about the cluster.
     Nothing,
     /// Any token will do. The handler may look at it more closely.
@@ -46,7 +46,7 @@ pub(crate) enum Need {
 /// The client of a request. It has no sender if the request needs no access token, and is then allowed everything.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
-    sender: Option<Arc<Sender>>,
+    sender: Option<Arc<RequestSender>>,
     /// Whether the request has `Rondo-Restoring: true`, which lets it through to a bucket whose data is lost.
     is_restoring: bool,
     /// The likely mistakes in the head of its request. A bucket may refuse a request for them, so each line of a batch
@@ -66,7 +66,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn sender(&self) -> Option<&Sender> {
+    pub(crate) fn sender(&self) -> Option<&RequestSender> {
         self.sender.as_deref()
     }
 
@@ -133,7 +133,7 @@ impl Audience for Client {
 
 /// Checks the access token of a request, and notes its sender for [`Client::of`]. `found` is the route that the request
 /// matches. The request also counts against the token's rate limit, so the error can be a 429.
-pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Result<Client, Problem> {
+pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: RouteMatch) -> Result<Client, Problem> {
     let need = found.need();
     if !needs_token(state, need) {
         return Ok(Client::ANYONE);
@@ -162,23 +162,23 @@ pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Resul
     Ok(client)
 }
 
-fn needs_token(state: &HttpState, need: Need) -> bool {
+fn needs_token(state: &HttpState, need: RequiredAccess) -> bool {
     if !state.service().access().requires_tokens() {
         return false;
     }
 
     match need {
-        Need::Nothing => false,
-        Need::Metrics => !state.shared.public_metrics,
-        Need::Token | Need::Bucket(_) | Need::Cluster | Need::Backups => true,
+        RequiredAccess::Nothing => false,
+        RequiredAccess::Metrics => !state.shared.public_metrics,
+        RequiredAccess::Token | RequiredAccess::Bucket(_) | RequiredAccess::Cluster | RequiredAccess::Backups => true,
     }
 }
 
 /// Returns a 403 unless the sender has the scopes that the route needs.
-fn check_scopes(sender: &Sender, need: Need, found: Found, parts: &Parts) -> Result<(), Problem> {
+fn check_scopes(sender: &RequestSender, need: RequiredAccess, found: RouteMatch, parts: &Parts) -> Result<(), Problem> {
     match need {
-        Need::Nothing | Need::Token | Need::Metrics => Ok(()),
-        Need::Bucket(scopes) => {
+        RequiredAccess::Nothing | RequiredAccess::Token | RequiredAccess::Metrics => Ok(()),
+        RequiredAccess::Bucket(scopes) => {
             // The handler refuses a name that no bucket can have.
             let Some(bucket) = found.bucket(parts.uri.path()) else { return Ok(()) };
             for scope in scopes {
@@ -186,10 +186,10 @@ fn check_scopes(sender: &Sender, need: Need, found: Found, parts: &Parts) -> Res
             }
             Ok(())
         }
-        Need::Backups if sender.grant.allows_backups() => Ok(()),
-        Need::Backups => Err(forbidden(sender, Scope::Backup, "all buckets (*)")),
-        Need::Cluster if sender.grant.allows(Scope::Admin, None) => Ok(()),
-        Need::Cluster => Err(forbidden(sender, Scope::Admin, "all buckets (*)")),
+        RequiredAccess::Backups if sender.grant.allows_backups() => Ok(()),
+        RequiredAccess::Backups => Err(forbidden(sender, Scope::Backup, "all buckets (*)")),
+        RequiredAccess::Cluster if sender.grant.allows(Scope::Admin, None) => Ok(()),
+        RequiredAccess::Cluster => Err(forbidden(sender, Scope::Admin, "all buckets (*)")),
     }
 }
 
@@ -199,7 +199,7 @@ pub(crate) fn may_see_details(state: &HttpState, headers: &HeaderMap) -> bool {
 }
 
 /// Requires a scope for a bucket.
-pub(crate) fn require(sender: &Sender, scope: Scope, bucket: &str) -> Result<(), Problem> {
+pub(crate) fn require(sender: &RequestSender, scope: Scope, bucket: &str) -> Result<(), Problem> {
     if sender.grant.allows(scope, Some(bucket)) {
         return Ok(());
     }
@@ -207,7 +207,7 @@ pub(crate) fn require(sender: &Sender, scope: Scope, bucket: &str) -> Result<(),
 }
 
 /// Looks up the access token of a request. Returns a 401 if it is missing or not valid.
-fn authenticate(state: &HttpState, headers: &HeaderMap) -> Result<Arc<Sender>, Problem> {
+fn authenticate(state: &HttpState, headers: &HeaderMap) -> Result<Arc<RequestSender>, Problem> {
     let token = token(headers)?;
     state.service().access().sender(&token).map_err(invalid_token)
 }
@@ -257,7 +257,7 @@ fn unauthorized(why: &str) -> Problem {
     Problem::new(Kind::Unauthorized, why).header(WWW_AUTHENTICATE, schemes)
 }
 
-fn limited_to_single_keys(sender: &Sender) -> Problem {
+fn limited_to_single_keys(sender: &RequestSender) -> Problem {
     let name = &sender.name;
     let detail =
         format!("the access token {name} is limited to single keys: it cannot list, query, watch or bulk-delete");
@@ -265,7 +265,7 @@ fn limited_to_single_keys(sender: &Sender) -> Problem {
 }
 
 /// The 403 for a missing scope. `of` describes the buckets for which it is needed.
-fn forbidden(sender: &Sender, scope: Scope, of: &str) -> Problem {
+fn forbidden(sender: &RequestSender, scope: Scope, of: &str) -> Problem {
     let name = &sender.name;
     let scope = scope.name();
     let detail = format!("the access token {name} needs the scope {scope} for {of}");

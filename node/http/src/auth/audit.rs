@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http::{Extensions, Request};
 use rondo_api::json::Json;
-use rondo_server::{AuditEntry, AuditFileKind, Scope, Sender, Service};
+use rondo_server::{AuditEntry, AuditFileKind, RequestSender, Scope, Service};
 
 /// Maximum size of a noted body, in characters. It has names and numbers, but no values.
 const BODY_CHARS_MAX: usize = 2_000;
@@ -49,7 +49,7 @@ pub(crate) struct AuditedRequest {
     client: IpAddr,
     action: String,
     kind: Audit,
-    sender: OnceLock<Arc<Sender>>,
+    sender: OnceLock<Arc<RequestSender>>,
     body: OnceLock<String>,
 }
 
@@ -78,7 +78,7 @@ impl AuditedRequest {
     }
 
     /// The sender, if the request had a valid access token.
-    pub(crate) fn sender(&self) -> Option<&Sender> {
+    pub(crate) fn sender(&self) -> Option<&RequestSender> {
         self.sender.get().map(|sender| &**sender)
     }
 
@@ -95,7 +95,7 @@ impl AuditedRequest {
         }
     }
 
-    pub(crate) fn set_sender(&self, sender: Arc<Sender>) {
+    pub(crate) fn set_sender(&self, sender: Arc<RequestSender>) {
         // The token of a request is checked only once, so the sender cannot have been set before.
         let _ = self.sender.set(sender);
     }

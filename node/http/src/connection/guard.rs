@@ -1,4 +1,4 @@
-//! Wraps the socket of an HTTP/1 connection, so that every byte that hyper reads or writes passes through a [`Guard`].
+//! Wraps the socket of an HTTP/1 connection, so that every byte that hyper reads or writes passes through a [`GuardedSocket`].
 //!
 //! The guard has three jobs:
 //! - It enforces the timeouts for a request's head (its request line and headers), for an idle connection, and for a
@@ -57,7 +57,7 @@ impl Drop for ActiveRequest {
 }
 
 /// A client socket with timeouts and checked request heads.
-pub(crate) struct Guard<S> {
+pub(crate) struct GuardedSocket<S> {
     stream: S,
     limits: Arc<HttpLimits>,
     activity: ActivityFlag,
@@ -92,7 +92,7 @@ enum GuardState {
     Lingering { bytes_left: usize, until: Instant },
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
     pub(crate) fn new(
         stream: S,
         limits: Arc<HttpLimits>,
@@ -256,7 +256,7 @@ fn aborted() -> Poll<io::Result<()>> {
     Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for GuardedSocket<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.state {
             GuardState::Open => self.poll_open(cx, buf),
@@ -265,7 +265,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.poll_written(cx, wrote)
@@ -302,13 +302,16 @@ mod tests {
     const SHORT_MS: u64 = 30;
     const LONG: Duration = Duration::from_secs(20);
 
-    fn guarded(limits: HttpLimits, busy: ActivityFlag) -> (DuplexStream, Guard<DuplexStream>) {
+    fn guarded(limits: HttpLimits, busy: ActivityFlag) -> (DuplexStream, GuardedSocket<DuplexStream>) {
         let (client, server) = duplex(4 << 10);
         let (permit, _) = ConnectionLimit::new(1).take([127, 0, 0, 1].into()).unwrap();
-        (client, Guard::new(server, Arc::new(limits), busy, permit, |why| Bytes::from(format!("refused: {why:?}"))))
+        (
+            client,
+            GuardedSocket::new(server, Arc::new(limits), busy, permit, |why| Bytes::from(format!("refused: {why:?}"))),
+        )
     }
 
-    async fn read_error(guard: &mut Guard<DuplexStream>) -> io::ErrorKind {
+    async fn read_error(guard: &mut GuardedSocket<DuplexStream>) -> io::ErrorKind {
         let mut buffer = [0; 1_024];
         let read = async {
             loop {

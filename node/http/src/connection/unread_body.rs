@@ -6,7 +6,7 @@
 //!
 //! 1. Before the handler runs, [`wrap_body`] makes a [`RequestBody`] for the handler and an [`UnreadBody`] to keep.
 //! 2. When the handler drops its `RequestBody`, what is left goes into a slot that the two share.
-//! 3. [`UnreadBody::rest`] takes it from there, and [`Rest::finish_request`] discards it or closes the connection.
+//! 3. [`UnreadBody::rest`] takes it from there, and [`BodyRemainder::finish_request`] discards it or closes the connection.
 //!
 //! `RequestBody` also checks the body against any digests (checksums) that the client has sent in headers.
 
@@ -140,22 +140,22 @@ impl Drop for RequestBody {
 
 impl UnreadBody {
     /// Returns what is left, after the [`RequestBody`] was dropped.
-    pub(crate) fn rest(self) -> Option<Rest> {
+    pub(crate) fn rest(self) -> Option<BodyRemainder> {
         let ReturnedBody { body, was_read } = std::mem::take(&mut *self.slot.lock());
         let body = body.filter(|body| !body.is_end_stream())?;
         let is_sent = was_read || !self.waits_for_continue;
-        Some(Rest { body, is_sent })
+        Some(BodyRemainder { body, is_sent })
     }
 }
 
 /// The part of a body that no handler has read.
-pub(crate) struct Rest {
+pub(crate) struct BodyRemainder {
     body: Incoming,
     /// False if the client still waits for `100 Continue`.
     is_sent: bool,
 }
 
-impl Rest {
+impl BodyRemainder {
     /// Prepares the connection for the next request, or adds `Connection: close` to the response.
     pub(crate) async fn finish_request<B>(self, response: &mut Response<B>) {
         let Self { mut body, is_sent } = self;

@@ -7,7 +7,7 @@
 //! working. An alias is therefore translated only if the handler would accept the result. Otherwise it is a
 //! [`Mistake`]: the client gets a warning, and only a strict bucket refuses the request.
 //!
-//! `Meaning` says what kind of alias a header is. Only `Prefixed` (`X-Rondo-…`), `Quorum` (a name for R or W) and
+//! `HeaderMeaning` says what kind of alias a header is. Only `Prefixed` (`X-Rondo-…`), `Quorum` (a name for R or W) and
 //! `Level` (a consistency level) can be translated. The others are never obeyed: `Standard` (`X-If-Match`), `Similar`
 //! (a name that only resembles an option, such as `Max-Age`), and S3's `S3Metadata` and `CopySource`.
 
@@ -23,10 +23,10 @@ use crate::request::metadata::metadata;
 use crate::request::params::{NO_TTL, RondoHeaders, title};
 use crate::request::path;
 use crate::request::query::Query;
-use crate::routes::route::{Found, Route};
+use crate::routes::route::{Route, RouteMatch};
 use crate::routes::table::Handler;
 use crate::state::HttpState;
-use names::Meaning;
+use names::HeaderMeaning;
 
 /// Length of a cluster id in hex digits. Gateways may route by a name in `X-Rondo-Cluster`.
 const CLUSTER_ID_DIGITS: usize = 32;
@@ -41,14 +41,14 @@ struct Translation<'a> {
     state: &'a HttpState,
     parts: &'a Parts,
     /// The result of looking the request up in the route table. It also finds the bucket and the key in the path.
-    found: Found,
+    found: RouteMatch,
     route: &'static Route,
     /// The canonical headers for the aliases that have been translated so far.
     added: HeaderMap,
 }
 
 /// Adds the `Rondo-…` header for each alias that can be obeyed, and notes a mistake for each other one.
-pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: Found) {
+pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: RouteMatch) {
     let Ok(route) = found.route(parts.uri.path()) else { return };
     let aliases = aliases_by_precedence(parts);
 
@@ -72,11 +72,11 @@ pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: Found) {
 }
 
 /// The aliases in a request that have a value. If two stand for the same option, the one that wins comes first.
-fn aliases_by_precedence(parts: &Parts) -> Vec<(Meaning<'_>, &HeaderName, &HeaderValue)> {
+fn aliases_by_precedence(parts: &Parts) -> Vec<(HeaderMeaning<'_>, &HeaderName, &HeaderValue)> {
     let mut aliases = Vec::new();
     for (name, value) in &parts.headers {
         if !value.is_empty()
-            && let Some(meaning) = Meaning::of(name, &parts.method)
+            && let Some(meaning) = HeaderMeaning::of(name, &parts.method)
         {
             aliases.push((meaning, name, value));
         }
@@ -86,22 +86,22 @@ fn aliases_by_precedence(parts: &Parts) -> Vec<(Meaning<'_>, &HeaderName, &Heade
     aliases
 }
 
-fn ignored_header(meaning: Meaning<'_>, name: &HeaderName, advice: Advice) -> Mistake {
+fn ignored_header(meaning: HeaderMeaning<'_>, name: &HeaderName, advice: Advice) -> Mistake {
     let name = title(name).chars().take(NAME_BYTES_MAX).collect();
     match meaning {
-        Meaning::S3Metadata(_) | Meaning::CopySource => Mistake::IgnoredS3Header { name, advice },
+        HeaderMeaning::S3Metadata(_) | HeaderMeaning::CopySource => Mistake::IgnoredS3Header { name, advice },
         _ => Mistake::IgnoredHeader { name, advice },
     }
 }
 
 impl Translation<'_> {
     /// Translates one alias, or skips it if that cannot mislead the client. Fails if the alias cannot be obeyed.
-    fn add(&mut self, meaning: Meaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
+    fn add(&mut self, meaning: HeaderMeaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
         // These aliases have no `Rondo-…` header to be translated to.
         match meaning {
-            Meaning::Standard(name) if self.parts.headers.contains_key(name) => return Ok(()),
-            Meaning::Standard(_) => return Err("omit the X- prefix".into()),
-            Meaning::CopySource => {
+            HeaderMeaning::Standard(name) if self.parts.headers.contains_key(name) => return Ok(()),
+            HeaderMeaning::Standard(_) => return Err("omit the X- prefix".into()),
+            HeaderMeaning::CopySource => {
                 return Err("Rondo stores the body of the request, so read the source and send its value".into());
             }
             _ => {}
@@ -114,7 +114,7 @@ impl Translation<'_> {
         }
 
         self.check_route(option)?;
-        if let Meaning::Similar(_) | Meaning::S3Metadata(_) = meaning {
+        if let HeaderMeaning::Similar(_) | HeaderMeaning::S3Metadata(_) = meaning {
             return Err(format!("send {} instead", title(&canonical)));
         }
 
@@ -133,13 +133,13 @@ impl Translation<'_> {
 
     /// Whether the request also sets the option in a way that takes precedence: by its canonical header, by a query
     /// parameter, or by `X-Rondo-…`.
-    fn is_overridden(&self, meaning: Meaning<'_>, canonical: &HeaderName) -> bool {
+    fn is_overridden(&self, meaning: HeaderMeaning<'_>, canonical: &HeaderName) -> bool {
         let query = self.parts.uri.query().unwrap_or_default();
         let mut parameters = query.split('&').filter_map(|pair| pair.split_once('='));
         let has_parameter = parameters.any(|(name, _)| name == meaning.option());
 
         // `X-Rondo-…` must not override itself.
-        let is_prefixed = matches!(meaning, Meaning::Prefixed(_));
+        let is_prefixed = matches!(meaning, HeaderMeaning::Prefixed(_));
         let has_prefixed = !is_prefixed && self.has_header(&format!("x-{canonical}"));
 
         self.has_header(canonical.as_str()) || has_parameter || has_prefixed

@@ -13,7 +13,7 @@ use rondo_storage::store::Condition;
 use crate::problem::Problem;
 use crate::request::params::RequestKind;
 use crate::routes::kv::get;
-use crate::routes::kv::majority::Need;
+use crate::routes::kv::majority::MajorityReason;
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -41,7 +41,7 @@ pub(crate) async fn condition(
         Err(failure) => {
             let problem = failed(state, failure, request, RequestKind::Write);
             // If no majority could be reached, the error says that it is the condition that needs one.
-            return Err(Need::Condition.explain(state, request, problem));
+            return Err(MajorityReason::Condition.explain(state, request, problem));
         }
     };
 

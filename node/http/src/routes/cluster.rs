@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use rondo_api::Cluster;
 use rondo_ring::NodeId;
-use rondo_server::health::Findings;
+use rondo_server::health::OwnFindings;
 
 use crate::auth::access::Client;
 use crate::problem::Problem;
@@ -42,7 +42,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// result names only what the client may know.
 pub(crate) fn cluster_status(
     state: &HttpState,
-    findings: BTreeMap<NodeId, Findings>,
+    findings: BTreeMap<NodeId, OwnFindings>,
     client: &Client,
 ) -> Result<Cluster, Problem> {
     state.service().observer().cluster(findings, client).ok_or_else(|| state.not_ready())

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use serde_json::json;
 use serde_yaml_ng::{Mapping, Value};
 
-use crate::auth::access::Need;
+use crate::auth::access::RequiredAccess;
 use crate::problem::Kind;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
@@ -199,7 +199,7 @@ fn complete_responses(route: &Route, mut operation: Value, errors: &Value) -> Va
 /// The names of the errors that follow from a route's row in the table, and from whether it takes a body.
 fn implied_errors(route: &Route, operation: &Value) -> Vec<&'static str> {
     let mut names = vec!["BadRequest", "TooLong", "HeadTooLarge"];
-    if route.need != Need::Nothing {
+    if route.need != RequiredAccess::Nothing {
         names.extend(["Unauthorized", "Forbidden", "Busy"]);
     }
     if route.needs_cluster() {

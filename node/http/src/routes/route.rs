@@ -1,15 +1,15 @@
 //! The types of the route [`table`](super::table), and the lookup of a request in it.
 //!
 //! The table is a list of [`Path`]s, each with one [`Route`] for every method that it supports. The router calls
-//! [`Found::of`] once for each request. That lookup never fails, because a request without a route must still be
-//! authorised and counted. Its 404 or 405 comes later, from [`Found::route`].
+//! [`RouteMatch::of`] once for each request. That lookup never fails, because a request without a route must still be
+//! authorised and counted. Its 404 or 405 comes later, from [`RouteMatch::route`].
 
 use bytes::Bytes;
 use http::Method;
 use http_body_util::{Either, Full};
 
 use crate::admission::Class;
-use crate::auth::access::Need;
+use crate::auth::access::RequiredAccess;
 use crate::auth::audit::Audit;
 use crate::problem::{Kind, Problem};
 use crate::request::guesses::{self, POST_ADVICE};
@@ -28,7 +28,7 @@ pub(crate) struct Route {
     pub(crate) method: &'static str,
     pub(crate) handler: Handler,
     /// What the client's access token must allow.
-    pub(crate) need: Need,
+    pub(crate) need: RequiredAccess,
     /// Whether and how the request is recorded in the audit log.
     pub(crate) audit: Audit,
     /// The label under which the request is counted.
@@ -43,7 +43,7 @@ impl Route {
     /// waiting.
     pub(crate) fn needs_cluster(&self) -> bool {
         let is_log = matches!(self.handler, Handler::readLog | Handler::setLogLevel);
-        let is_probe_or_page = matches!(self.need, Need::Nothing | Need::Metrics);
+        let is_probe_or_page = matches!(self.need, RequiredAccess::Nothing | RequiredAccess::Metrics);
         !is_log && !is_probe_or_page
     }
 
@@ -155,14 +155,14 @@ fn after_first_segment(path: &str) -> &str {
 
 /// The result of looking up a request in the table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found {
+pub(crate) struct RouteMatch {
     /// `None` if no path matches.
     path: Option<&'static Path>,
     /// `None` if no path matches, or if the path does not support the method.
     route: Option<&'static Route>,
 }
 
-impl Found {
+impl RouteMatch {
     pub(crate) fn of(method: &Method, path: &str) -> Self {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         let path = PATHS.iter().find(|known| known.matches(path));
@@ -186,7 +186,7 @@ impl Found {
 
     /// The bucket in the path, if the route has one and its name is valid.
     pub(crate) fn bucket(self, path: &str) -> Option<String> {
-        let Need::Bucket(_) = self.need() else { return None };
+        let RequiredAccess::Bucket(_) = self.need() else { return None };
         let first_segment = self.rest(path).split('/').next()?;
         path::bucket(first_segment).ok()
     }
@@ -196,7 +196,7 @@ impl Found {
     }
 
     /// What the client's access token must allow.
-    pub(crate) fn need(self) -> Need {
+    pub(crate) fn need(self) -> RequiredAccess {
         if let Some(route) = self.route {
             return route.need;
         }
@@ -208,7 +208,7 @@ impl Found {
         }
 
         // Only a client with a token learns that there is no such path.
-        Need::Token
+        RequiredAccess::Token
     }
 
     pub(crate) fn needs_cluster(self) -> bool {
@@ -258,35 +258,41 @@ mod tests {
     use super::*;
     use rondo_server::Scope::{Admin, Read, Write};
 
-    fn found(request: &str) -> Found {
+    fn found(request: &str) -> RouteMatch {
         let (method, path) = request.split_once(' ').unwrap();
-        Found::of(&method.parse().unwrap(), path)
+        RouteMatch::of(&method.parse().unwrap(), path)
     }
 
     #[test]
     fn no_path_hides_a_later_one() {
         for path in PATHS {
-            assert_eq!(Found::of(&Method::GET, path.template).path.unwrap().template, path.template);
+            assert_eq!(RouteMatch::of(&Method::GET, path.template).path.unwrap().template, path.template);
         }
     }
 
     #[test]
     fn every_request_needs_what_it_does() {
         for (need, requests) in [
-            (Need::Bucket(&[Read]), "GET /v1/kv/b/k, HEAD /v1/kv/b, GET /v1/terraform/b/s, GET /v1/watch/b"),
-            (Need::Bucket(&[Read]), "GET /v1/buckets/b, GET /v1/buckets/b/indexes, GET /v1/buckets/b/indexes/i"),
-            (Need::Bucket(&[Admin]), "PUT /v1/buckets/b/indexes/i, DELETE /v1/buckets/b/indexes/i"),
-            (Need::Token, "GET /v1/buckets/b/other, GET /v1/buckets/b/other/i"),
-            (Need::Bucket(&[Write]), "PUT /v1/kv/b/k, DELETE /v1/kv/b/k, DELETE /v1/kv/b, POST /v1/kv/b"),
-            (Need::Bucket(&[Write]), "DELETE /v1/terraform/b/s, LOCK /v1/terraform/b/s"),
-            (Need::Bucket(&[Read, Write]), "POST /v1/kv/b/k, PATCH /v1/kv/b/k"),
-            (Need::Bucket(&[Admin]), "HEAD /v1/local/b/k, GET /v1/replicas/b/k, PUT /v1/buckets/b"),
-            (Need::Cluster, "GET /v1/tokens, DELETE /v1/tokens/a, POST /v1/admin/leave, GET /v1/admin/log"),
-            (Need::Backups, "POST /v1/admin/backup/7, GET /v1/admin/backups, GET /v1/admin/backup/definitions"),
-            (Need::Token, "GET /v1/nodes, GET /v1/admin/backup, GET /v1/cluster, GET /v1/later"),
-            (Need::Bucket(&[Write]), "PUT /v1/kv/b"),
-            (Need::Bucket(&[Admin]), "POST /v1/buckets/b"),
-            (Need::Nothing, "GET /readyz, POST /readyz, GET /ui/app.js"),
+            (RequiredAccess::Bucket(&[Read]), "GET /v1/kv/b/k, HEAD /v1/kv/b, GET /v1/terraform/b/s, GET /v1/watch/b"),
+            (
+                RequiredAccess::Bucket(&[Read]),
+                "GET /v1/buckets/b, GET /v1/buckets/b/indexes, GET /v1/buckets/b/indexes/i",
+            ),
+            (RequiredAccess::Bucket(&[Admin]), "PUT /v1/buckets/b/indexes/i, DELETE /v1/buckets/b/indexes/i"),
+            (RequiredAccess::Token, "GET /v1/buckets/b/other, GET /v1/buckets/b/other/i"),
+            (RequiredAccess::Bucket(&[Write]), "PUT /v1/kv/b/k, DELETE /v1/kv/b/k, DELETE /v1/kv/b, POST /v1/kv/b"),
+            (RequiredAccess::Bucket(&[Write]), "DELETE /v1/terraform/b/s, LOCK /v1/terraform/b/s"),
+            (RequiredAccess::Bucket(&[Read, Write]), "POST /v1/kv/b/k, PATCH /v1/kv/b/k"),
+            (RequiredAccess::Bucket(&[Admin]), "HEAD /v1/local/b/k, GET /v1/replicas/b/k, PUT /v1/buckets/b"),
+            (RequiredAccess::Cluster, "GET /v1/tokens, DELETE /v1/tokens/a, POST /v1/admin/leave, GET /v1/admin/log"),
+            (
+                RequiredAccess::Backups,
+                "POST /v1/admin/backup/7, GET /v1/admin/backups, GET /v1/admin/backup/definitions",
+            ),
+            (RequiredAccess::Token, "GET /v1/nodes, GET /v1/admin/backup, GET /v1/cluster, GET /v1/later"),
+            (RequiredAccess::Bucket(&[Write]), "PUT /v1/kv/b"),
+            (RequiredAccess::Bucket(&[Admin]), "POST /v1/buckets/b"),
+            (RequiredAccess::Nothing, "GET /readyz, POST /readyz, GET /ui/app.js"),
         ] {
             requests.split(", ").for_each(|request| assert_eq!(found(request).need(), need, "{request}"));
         }

@@ -7,7 +7,7 @@
 //! | method | The HTTP method. `GET` also serves `HEAD`. |
 //! | operation | The `operationId` in the OpenAPI document, which also names the variant of [`Handler`]. |
 //! | handler | The function that serves the request. |
-//! | scope | What the client's access token must allow: a [`Need`]. |
+//! | scope | What the client's access token must allow: a [`RequiredAccess`]. |
 //! | audit | Whether and how the request is recorded in the audit log: an [`Audit`]. |
 //! | metric | The label under which the request is counted: an [`Operation`]. |
 //! | class | The admission limit that the request counts towards: a [`Class`]. |
@@ -29,7 +29,7 @@ use http::Response;
 use rondo_server::Scope::{Admin, Read, Write};
 
 use crate::admission::Class;
-use crate::auth::access::Need;
+use crate::auth::access::RequiredAccess;
 use crate::auth::audit::Audit;
 use crate::problem::Problem;
 use crate::router::Body;

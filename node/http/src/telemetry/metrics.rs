@@ -229,10 +229,10 @@ impl HttpCounters {
     }
 
     /// Counts an open connection until the result is dropped.
-    pub(crate) fn connected(self: &Arc<Self>) -> Connected {
+    pub(crate) fn connected(self: &Arc<Self>) -> OpenConnection {
         self.connections.fetch_add(1, Ordering::Relaxed);
         self.connections_total.fetch_add(1, Ordering::Relaxed);
-        Connected(self.clone())
+        OpenConnection(self.clone())
     }
 
     /// Counts a connection that was refused because the node is at its connection limit.
@@ -262,9 +262,9 @@ impl HttpCounters {
 }
 
 /// Keeps a connection counted as open until it is dropped.
-pub(crate) struct Connected(Arc<HttpCounters>);
+pub(crate) struct OpenConnection(Arc<HttpCounters>);
 
-impl Drop for Connected {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -2,8 +2,8 @@
 //! has been measured of each peer. A node has one [`Network`], which both the sending and the accepting side use.
 //!
 //! Two ideas recur here:
-//! - A node's *pace* is how long it has recently taken to respond to a read (`Work::Answer`) or to sync a write
-//!   (`Work::Sync`). If all nodes are slow, a slow response from one peer is *excused*: it is no sign of a failure.
+//! - A node's *pace* is how long it has recently taken to respond to a read (`WorkKind::Answer`) or to sync a write
+//!   (`WorkKind::Sync`). If all nodes are slow, a slow response from one peer is *excused*: it is no sign of a failure.
 //! - Messages carry a [`DiskReport`], which says how far the sender's disk has got, and what the sender remembers of
 //!   the receiver's disk. From it a node learns that its own disk has lost writes.
 
@@ -15,20 +15,20 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use rondo_coordinator::Now;
-use rondo_coordinator::pace::Awaited;
-use rondo_gossip::health::{Work, pace};
+use rondo_coordinator::pace::AwaitedReply;
+use rondo_gossip::health::{WorkKind, pace};
 use rondo_ring::NodeId;
 use rondo_storage::store::{DiskReport, Store};
 use tokio::sync::watch;
 
 use crate::address::AddressBook;
 use crate::batch::DiskState;
-use crate::further_connections::Allowance;
+use crate::further_connections::ConnectionAllowance;
 use crate::identity::Identity;
 use crate::options::PeerOptions;
 use crate::refusal::{Cause, RefusalLog};
 use crate::resolver::Resolver;
-use crate::stats::{Evidence, Health, PeerStats};
+use crate::stats::{LivenessEvidence, PeerStats, PeerStatsTable};
 use crate::times::own::OwnTimes;
 use crate::traffic_class::TrafficClass;
 
@@ -40,7 +40,7 @@ pub struct Network {
     own_ip: ArcSwapOption<IpAddr>,
     pub(super) options: PeerOptions,
     /// The statistics of each peer.
-    pub(super) health: Health,
+    pub(super) health: PeerStatsTable,
     own_times: Arc<OwnTimes>,
     /// When a peer last asked this node to *step down*: to let other replicas lead registers for a while.
     pub(crate) asked_to_step_down_at: Mutex<Option<Now>>,
@@ -56,7 +56,7 @@ pub struct Network {
     /// Tells the workers that nodes were forgotten.
     pub(super) forgotten: watch::Sender<()>,
     /// Limits the temporary connections that queues open beyond their regular ones, over the whole node.
-    pub(crate) further_connections: Allowance,
+    pub(crate) further_connections: ConnectionAllowance,
 }
 
 impl Network {
@@ -67,7 +67,7 @@ impl Network {
         options: PeerOptions,
         origin: Instant,
     ) -> Arc<Self> {
-        let health = Health::new(origin);
+        let health = PeerStatsTable::new(origin);
         let refusals = RefusalLog::default();
         let resolver = Resolver::new(origin);
 
@@ -86,7 +86,7 @@ impl Network {
             origin,
             store: OnceLock::new(),
             forgotten: watch::Sender::new(()),
-            further_connections: Allowance::default(),
+            further_connections: ConnectionAllowance::default(),
         })
     }
 
@@ -177,13 +177,13 @@ impl Network {
     }
 
     /// Statistics of each peer.
-    pub fn health(&self) -> &Health {
+    pub fn health(&self) -> &PeerStatsTable {
         &self.health
     }
 
     /// The signs that a peer is failing. There are none for a peer that was never contacted. Costs under a microsecond.
-    pub fn evidence(&self, node: NodeId) -> Evidence {
-        let Some(peer) = self.health.get(node) else { return Evidence::default() };
+    pub fn evidence(&self, node: NodeId) -> LivenessEvidence {
+        let Some(peer) = self.health.get(node) else { return LivenessEvidence::default() };
 
         let farthest = || self.health.farthest();
         let excused = |class| self.excused(node, class);
@@ -199,11 +199,11 @@ impl Network {
         // The limit is a multiple of the pace: a small one for a single response or sync (`Step`), and a larger one for
         // a request that the peer has to coordinate (`Request`).
         match class {
-            TrafficClass::Read | TrafficClass::List => Awaited::Step.limit(pace(&[Work::Answer])),
+            TrafficClass::Read | TrafficClass::List => AwaitedReply::Step.limit(pace(&[WorkKind::Answer])),
             TrafficClass::Write | TrafficClass::Background | TrafficClass::Hint => {
-                Awaited::Step.limit(pace(&Work::ALL))
+                AwaitedReply::Step.limit(pace(&WorkKind::ALL))
             }
-            TrafficClass::Forward | TrafficClass::LocalForward => Awaited::Request.limit(pace(&Work::ALL)),
+            TrafficClass::Forward | TrafficClass::LocalForward => AwaitedReply::Request.limit(pace(&WorkKind::ALL)),
         }
     }
 
@@ -218,10 +218,10 @@ impl Network {
     }
 
     /// The pace of this node or the median pace of the chosen peers, whichever is slower, for the slowest of `works`.
-    pub(crate) fn pace(&self, works: &[Work], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
+    pub(crate) fn pace(&self, works: &[WorkKind], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
         let peers = self.health.all();
         let chosen = || peers.iter().filter(|(node, _)| is_chosen(**node));
-        let median_of_peers = |work| pace::of_most(chosen().filter_map(|(_, peer)| peer.pace(work)));
+        let median_of_peers = |work| pace::median(chosen().filter_map(|(_, peer)| peer.pace(work)));
 
         works.iter().map(|&work| self.own_times.pace(work).max(median_of_peers(work))).max().unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! A connection that is being opened ([`Opening`]), and the time limits of its steps ([`Steps`]).
+//! A connection that is being opened ([`ConnectAttempt`]), and the time limits of its steps ([`ConnectSteps`]).
 //!
 //! What a missed limit means depends on whether the peer's operating system has accepted the TCP connection:
 //! - Before that, the attempt has cost the peer nothing, and a new attempt finds a repaired link soonest. So the
@@ -7,7 +7,7 @@
 //!   requests stop waiting for it, but it continues, and later requests can use the connection (P9).
 //!
 //! An `Attempt` does the work: it connects, begins TLS, and exchanges the two requests of the handshake, the *hello*
-//! and the *proof*. It reports each step to `Steps`.
+//! and the *proof*. It reports each step to `ConnectSteps`.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Attempt, Connection};
 use crate::client::Network;
 use crate::error::PeerError;
-use crate::handshake::Purpose;
+use crate::handshake::ConnectionPurpose;
 use crate::options::LATE_MAX;
 use crate::stats::PeerStats;
 
@@ -29,7 +29,7 @@ use crate::stats::PeerStats;
 pub(crate) const CONNECT_TRIPS: u32 = 4;
 
 /// The progress of an attempt. Its steps are the name lookup with TCP, TLS, hello and proof.
-pub(crate) struct Steps {
+pub(crate) struct ConnectSteps {
     /// The time allowed for each step.
     limit: Duration,
     /// How much longer than usual gossip with this peer took before the attempt. It is read only once, because a later
@@ -41,7 +41,7 @@ pub(crate) struct Steps {
     accepted: AtomicU8,
 }
 
-impl Steps {
+impl ConnectSteps {
     /// Each step gets `limit` anew, so the round trip to the peer need not be known. A congested link raises the limit.
     pub(crate) fn new(network: &Network, peer: Option<NodeId>, limit: Duration) -> Arc<Self> {
         let stats = peer.and_then(|node| network.health().get(node));
@@ -100,19 +100,19 @@ impl Steps {
 }
 
 /// An attempt to connect. Dropping it closes its socket.
-pub(crate) struct Opening {
-    pub(crate) steps: Arc<Steps>,
+pub(crate) struct ConnectAttempt {
+    pub(crate) steps: Arc<ConnectSteps>,
     /// The attempt makes progress only while this future is polled.
     pub(crate) result: Pin<Box<dyn Future<Output = Result<Connection, PeerError>> + Send>>,
 }
 
-impl Opening {
+impl ConnectAttempt {
     pub(crate) fn new(
         network: &Arc<Network>,
         address: &str,
-        purpose: Purpose,
+        purpose: ConnectionPurpose,
         expects: Option<NodeId>,
-        steps: Arc<Steps>,
+        steps: Arc<ConnectSteps>,
     ) -> Self {
         steps.begin();
         let attempt =

@@ -1,11 +1,11 @@
 //! Sends one control message: gets a connection from the pool, sends the request, and waits for the response.
 //!
-//! A [`Call`] runs as a task of its own, so that it can outlive its caller's time limit. When the limit passes, the
+//! A [`ControlCall`] runs as a task of its own, so that it can outlive its caller's time limit. When the limit passes, the
 //! caller gets an error, but the handshake or request continues, and its connection goes back to the pool. Otherwise
 //! each timeout would cost a slow peer a new handshake, and make it slower still (P9).
 //!
 //! There are two limits. `limits.step` applies to each step of a new connection (TCP, TLS and the two requests of the
-//! handshake), which `Steps` tracks. `limits.silence` applies to each time in which no byte of the exchange moves. Work
+//! handshake), which `ConnectSteps` tracks. `limits.silence` applies to each time in which no byte of the exchange moves. Work
 //! that has missed its limit continues until the peer has been silent for `LATE_MAX`.
 
 use std::pin::pin;
@@ -20,12 +20,12 @@ use super::pool::{ConnectionChoice, Pool};
 use super::{ControlResponse, TimeLimits};
 use crate::ROUTE_CONTROL;
 use crate::connection::Connection;
-use crate::connection::opening::{Opening, Steps, until};
+use crate::connection::opening::{ConnectAttempt, ConnectSteps, until};
 use crate::error::PeerError;
-use crate::handshake::Purpose;
+use crate::handshake::ConnectionPurpose;
 use crate::options::{CONTROL_BYTES_MAX, LATE_MAX};
 
-pub(super) struct Call {
+pub(super) struct ControlCall {
     pub(super) pool: Arc<Pool>,
     pub(super) address: String,
     /// The node that must be at the address, or `None` if any node will do.
@@ -36,7 +36,7 @@ pub(super) struct Call {
     pub(super) caller: Option<oneshot::Sender<Result<ControlResponse, PeerError>>>,
 }
 
-impl Call {
+impl ControlCall {
     pub(super) async fn run(mut self) {
         let result = self.send().await;
         self.report(result);
@@ -56,7 +56,7 @@ impl Call {
     }
 
     async fn send(&mut self) -> Result<ControlResponse, PeerError> {
-        let steps = Steps::new(&self.pool.network, self.expects, self.limits.step);
+        let steps = ConnectSteps::new(&self.pool.network, self.expects, self.limits.step);
 
         loop {
             // The pool holds back new connections (*dials*) to a slow peer. `None` means that this took as long as a
@@ -81,9 +81,14 @@ impl Call {
 
     /// Opens a new connection. If a step misses its limit, the caller gets an error, but the handshake usually
     /// continues.
-    async fn dial(&mut self, steps: &Arc<Steps>) -> Result<Connection, PeerError> {
-        let mut opening =
-            Opening::new(&self.pool.network, &self.address, Purpose::Control, self.expects, steps.clone());
+    async fn dial(&mut self, steps: &Arc<ConnectSteps>) -> Result<Connection, PeerError> {
+        let mut opening = ConnectAttempt::new(
+            &self.pool.network,
+            &self.address,
+            ConnectionPurpose::Control,
+            self.expects,
+            steps.clone(),
+        );
         if let Some(opened) = until(|| steps.due(), opening.result.as_mut()).await {
             return opened;
         }

@@ -8,7 +8,7 @@
 //!
 //! A message that is held back waits for an idle connection, or until it may dial.
 //!
-//! Each dial has `Steps`, which track the time limit of its current step (TCP, TLS or a request of the handshake). A
+//! Each dial has `ConnectSteps`, which track the time limit of its current step (TCP, TLS or a request of the handshake). A
 //! dial is *accepted* once the peer's operating system has accepted its TCP connection, and *late* if a step then
 //! misses its limit.
 
@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::client::Network;
 use crate::connection::Connection;
-use crate::connection::opening::{CONNECT_TRIPS, Steps};
+use crate::connection::opening::{CONNECT_TRIPS, ConnectSteps};
 
 /// Maximum number of idle connections per address: as many as a node uses when it copies partitions.
 const IDLE_PER_ADDRESS_MAX: usize = 8;
@@ -68,7 +68,7 @@ struct Connections {
 /// An attempt in progress.
 struct Dial {
     began: Instant,
-    steps: Arc<Steps>,
+    steps: Arc<ConnectSteps>,
 }
 
 impl Connections {
@@ -100,7 +100,7 @@ impl Connections {
     }
 
     /// The index of a dial, which is also the number of older dials. A dial is identified by its steps.
-    fn position(&self, steps: &Arc<Steps>) -> Option<usize> {
+    fn position(&self, steps: &Arc<ConnectSteps>) -> Option<usize> {
         self.dials.iter().position(|dial| Arc::ptr_eq(&dial.steps, steps))
     }
 
@@ -122,7 +122,7 @@ impl Pool {
         &self,
         address: &str,
         expects: Option<NodeId>,
-        steps: &Arc<Steps>,
+        steps: &Arc<ConnectSteps>,
     ) -> Option<ConnectionChoice> {
         loop {
             let (mut changes, paused_until) = {
@@ -150,14 +150,14 @@ impl Pool {
     }
 
     /// Whether so many older attempts are in progress that this one is not worth continuing once it is late.
-    pub(super) fn is_surplus(&self, address: &str, steps: &Arc<Steps>) -> bool {
+    pub(super) fn is_surplus(&self, address: &str, steps: &Arc<ConnectSteps>) -> bool {
         let addresses = self.addresses.lock();
         let older_dials = addresses.get(address).and_then(|connections| connections.position(steps));
         older_dials.is_some_and(|older| older >= LATE_DIALS_MAX)
     }
 
     /// Notes the end of a dial. `reached` is the node that it has connected to, or `None` if it has failed.
-    pub(super) fn on_dialled(&self, address: &str, steps: &Arc<Steps>, reached: Option<NodeId>) {
+    pub(super) fn on_dialled(&self, address: &str, steps: &Arc<ConnectSteps>, reached: Option<NodeId>) {
         let mut addresses = self.addresses.lock();
         let Some(connections) = addresses.get_mut(address) else { return };
         let Some(index) = connections.position(steps) else { return };

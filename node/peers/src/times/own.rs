@@ -1,7 +1,7 @@
 //! Measures how slow this node itself is: the pauses of its process, and the time that its disk takes to sync.
 //!
 //! A *pause* is a time in which the process did not run, which shows as a late call of [`OwnTimes::note_running`]. A
-//! node's *pace* is the time that it currently takes for one kind of [`Work`]. The health monitor and the time limits
+//! node's *pace* is the time that it currently takes for one kind of [`WorkKind`]. The health monitor and the time limits
 //! for peers use this node's own pace, so that a node that is slow itself does not suspect its peers.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_coordinator::Now;
 use rondo_gossip::health::limits::TICK;
-use rondo_gossip::health::{Pauses, Work};
+use rondo_gossip::health::{Pauses, WorkKind};
 use rondo_storage::store::Store;
 use tokio::time::Instant;
 
@@ -50,11 +50,11 @@ impl OwnTimes {
     }
 
     /// The pace of this node. Work that is in progress counts with the time that it has taken so far.
-    pub(crate) fn pace(&self, work: Work) -> Duration {
+    pub(crate) fn pace(&self, work: WorkKind) -> Duration {
         let now = self.origin.elapsed();
         match work {
-            Work::Answer => self.pauses.lock().recent(now),
-            Work::Sync => self.sync_age().max(self.syncs.at(now).unwrap_or_default()),
+            WorkKind::Answer => self.pauses.lock().recent(now),
+            WorkKind::Sync => self.sync_age().max(self.syncs.at(now).unwrap_or_default()),
         }
     }
 

@@ -1,5 +1,5 @@
-//! Shares a node's [`Pace`] between threads. The pace is the time that the node currently takes for one kind of
-//! [`Work`]: to respond, or to sync its disk.
+//! Shares a node's [`RecentTimes`] between threads. The pace is the time that the node currently takes for one kind of
+//! [`WorkKind`]: to respond, or to sync its disk.
 //!
 //! A peer's samples come from ordinary batches of reads and of writes. A *probe* is an operation sent only to get a
 //! sample. Probes add samples only while a request is late, so a cluster that is quick or idle pays nothing for them.
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_coordinator::Now;
-use rondo_gossip::health::Work;
-use rondo_gossip::health::pace::Pace;
+use rondo_gossip::health::WorkKind;
+use rondo_gossip::health::pace::RecentTimes;
 
 use crate::TrafficClass;
 
@@ -17,20 +17,20 @@ use crate::TrafficClass;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The class whose batches measure a kind of work.
-pub(crate) fn class_of(work: Work) -> TrafficClass {
+pub(crate) fn class_of(work: WorkKind) -> TrafficClass {
     match work {
-        Work::Answer => TrafficClass::Read,
-        Work::Sync => TrafficClass::Write,
+        WorkKind::Answer => TrafficClass::Read,
+        WorkKind::Sync => TrafficClass::Write,
     }
 }
 
-/// A [`Pace`] that all threads share.
+/// A [`RecentTimes`] that all threads share.
 #[derive(Debug, Default)]
 pub(crate) struct SharedPace(Mutex<ProbedPace>);
 
 #[derive(Debug, Default)]
 struct ProbedPace {
-    pace: Pace,
+    pace: RecentTimes,
     /// When a probe was last claimed.
     probed_at: Option<Now>,
 }
@@ -43,7 +43,7 @@ impl SharedPace {
         }
     }
 
-    /// The current pace. `Pace` keeps the longest time of each short period. The result is the longest time in this
+    /// The current pace. `RecentTimes` keeps the longest time of each short period. The result is the longest time in this
     /// period and the previous one, or a longer one that was reached in two recent periods. So a single stall is soon
     /// forgotten.
     pub(crate) fn at(&self, now: Now) -> Option<Duration> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::register::{ForwardedProposal, RegisterMessage};
-use rondo_coordinator::{ReplicaError, ReplicaReply, ReplicaRequest, Want};
+use rondo_coordinator::{ReplicaError, ReplicaReply, ReplicaRequest, ReplyContent};
 use rondo_peers::{Peers, TrafficClass};
 use rondo_ring::{Epoch, ReplicationFactor};
 use rondo_storage::store::Operation;
@@ -146,7 +146,7 @@ async fn epoch_remaining_time_and_content_come_across() {
     assert!(remaining <= Duration::from_secs(20) && remaining > Duration::from_secs(10), "{remaining:?}");
     two.script.release();
     assert!(matches!(merged.await.unwrap(), Ok(ReplicaReply::Merged)));
-    let read = ReplicaRequest::Read { key: key(1), want: Want::Object };
+    let read = ReplicaRequest::Read { key: key(1), want: ReplyContent::Object };
     assert!(is_answer_to(1, &one.ask(&peers, two.id(), read, FAR).await.unwrap()));
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rondo_coordinator::{ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Replicas, ReplyTo, Want};
+use rondo_coordinator::{ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Replicas, ReplyContent, ReplyTo};
 use rondo_peers::{
     AddressBook, Arrival, ClassOptions, Identity, Network, PeerHandler, PeerOptions, PeerServer, Peers, Secret,
 };
@@ -181,7 +181,7 @@ impl Node {
         self.network.addresses().set(node, &address.to_string());
     }
 
-    pub(crate) fn evidence(&self, node: NodeId) -> rondo_peers::Evidence {
+    pub(crate) fn evidence(&self, node: NodeId) -> rondo_peers::LivenessEvidence {
         self.network.evidence(node)
     }
 
@@ -218,7 +218,7 @@ pub(crate) fn key(number: usize) -> Key {
 }
 
 pub(crate) fn read(number: usize) -> ReplicaRequest {
-    ReplicaRequest::Read { key: key(number), want: Want::Digest }
+    ReplicaRequest::Read { key: key(number), want: ReplyContent::Digest }
 }
 
 pub(crate) fn merge(number: usize, object: Bytes) -> ReplicaRequest {

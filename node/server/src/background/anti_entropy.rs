@@ -1,7 +1,7 @@
 //! Drives anti-entropy: starts rounds with other nodes when they are due, and responds to the rounds of other nodes.
 //!
 //! In a *round* (or *exchange*), two nodes that share keys compare their Merkle trees and send each other what differs.
-//! The crate `rondo_antientropy` has the state machines, and calls a request a [`Question`] and its response an
+//! The crate `rondo_antientropy` has the state machines, and calls a request a [`AntiEntropyRequest`] and its response an
 //! `Answer`. This module provides the I/O.
 //!
 //! This file has the shared state and the scheduling loop, [`AntiEntropy::run`]. `anti_entropy/rounds.rs` runs a single
@@ -11,7 +11,7 @@
 //! All threads of a node share one [`AntiEntropy`]. Its rounds run on the control thread, and their disk reads on
 //! blocking threads.
 //!
-//! Rows move in *pages*. The loop also feeds two other parts: it passes the latencies of clients to the `Pace`, the
+//! Rows move in *pages*. The loop also feeds two other parts: it passes the latencies of clients to the `BackgroundThrottle`, the
 //! throttle that pauses between pages of background work, and the writes that other nodes have missed to `Backlogs`,
 //! which tracks the replicas that are behind.
 
@@ -33,14 +33,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_antientropy::schedule::{PeerSyncStatus, Supply};
-use rondo_antientropy::{AntiEntropyOptions, Backlogs, PairState, Question, Refill, Round, RoundOutcome, Schedule};
+use rondo_antientropy::schedule::{CatchUpMethod, PeerSyncStatus};
+use rondo_antientropy::{
+    AntiEntropyOptions, AntiEntropyRequest, Backlogs, PairState, Refill, RepairRound, RoundOutcome, Schedule,
+};
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::{PartitionSyncStatus, Store};
 use tokio::sync::Notify;
 
-use crate::background::pace::Pace;
+use crate::background::pace::BackgroundThrottle;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
@@ -56,7 +58,7 @@ use turns::JobLimits;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest sleep of the scheduling loop.
 const SLEEP_MIN: Duration = Duration::from_millis(1);
-/// How often the latencies of client requests are passed to the [`Pace`].
+/// How often the latencies of client requests are passed to the [`BackgroundThrottle`].
 const LATENCY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the latency histogram of client requests: the upper bounds of its buckets, and their counts since the start.
@@ -79,7 +81,7 @@ pub struct AntiEntropy {
     /// Detects the peers with which much data is moving, so that other rounds do not send the same rows.
     large_repairs: LargeRepairs,
     /// The pace of all background work on this node.
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) pace: Arc<BackgroundThrottle>,
     /// Wakes the scheduling loop when a round becomes due earlier than planned.
     schedule_changed: Notify,
     totals: ExchangeTotals,
@@ -158,7 +160,7 @@ impl AntiEntropy {
             schedule: Mutex::new(Schedule::new(node, options.clone())),
             backlogs: Mutex::new(Backlogs::new(node)),
             large_repairs: LargeRepairs::default(),
-            pace: Arc::new(Pace::new(&options)),
+            pace: Arc::new(BackgroundThrottle::new(&options)),
             options,
             store,
             peers,
@@ -215,7 +217,7 @@ impl AntiEntropy {
             rondo_host::spawn(worker.work(async move {
                 let options = anti_entropy.options.clone();
                 let outcome =
-                    anti_entropy.run_round(&view, peer, move |pair| Round::new(pair, pair_state, &options)).await;
+                    anti_entropy.run_round(&view, peer, move |pair| RepairRound::new(pair, pair_state, &options)).await;
                 anti_entropy.on_round_ended(peer, outcome);
             }));
         }
@@ -237,7 +239,7 @@ impl AntiEntropy {
 
     /// A number that changes whenever the N of any bucket does.
     pub(crate) fn replication(&self) -> u64 {
-        self.buckets.replication()
+        self.buckets.factors_hash()
     }
 
     /// Tells the schedule which nodes share keys with this one, which of them are alive, how many bytes of hints wait
@@ -261,14 +263,14 @@ impl AntiEntropy {
     }
 
     /// Tells the schedule that rows which this node has missed are arriving. `supply` says in which way.
-    pub(crate) fn on_rows(&self, supply: Supply) {
+    pub(crate) fn on_rows(&self, supply: CatchUpMethod) {
         self.schedule.lock().on_rows(supply, self.clock.now());
     }
 
     /// A hash of the topology's epoch and the buckets' N, which together determine the keys that two nodes share.
     fn configuration(&self, view: &View) -> u64 {
         let mut hasher = DefaultHasher::new();
-        (view.topology().epoch(), self.buckets.replication()).hash(&mut hasher);
+        (view.topology().epoch(), self.buckets.factors_hash()).hash(&mut hasher);
         hasher.finish()
     }
 
@@ -337,7 +339,7 @@ impl AntiEntropy {
             return None;
         }
 
-        let outcome = self.run_round(&view, source, move |pair| Round::refill(pair, partitions)).await;
+        let outcome = self.run_round(&view, source, move |pair| RepairRound::refill(pair, partitions)).await;
         self.totals.exchanges.fetch_add(1, Ordering::Relaxed);
 
         outcome.succeeded.then_some(outcome.sync_status)
@@ -356,7 +358,8 @@ impl AntiEntropy {
         };
         let pair_state = last_round.map(|round| round.pair_state).unwrap_or_default();
 
-        let outcome = self.run_round(&view, peer, move |pair| Round::complete(pair, pair_state, partitions)).await;
+        let outcome =
+            self.run_round(&view, peer, move |pair| RepairRound::complete(pair, pair_state, partitions)).await;
 
         let this_round = LastCompleteRound { configuration, pair_state: outcome.pair_state.clone() };
         self.complete_rounds.lock().insert(peer, this_round);
@@ -392,7 +395,7 @@ impl AntiEntropy {
         // In each pair, only the node with the smaller id starts exchanges. Where that is the peer, it is asked to.
         for peer in initiating_peers {
             let anti_entropy = self.clone();
-            rondo_host::spawn(async move { anti_entropy.ask(peer, &Question::StartExchange).await });
+            rondo_host::spawn(async move { anti_entropy.ask(peer, &AntiEntropyRequest::StartExchange).await });
         }
 
         all_peers

@@ -52,10 +52,10 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::{ControlMessage, PeerControl, RawPayload};
 use crate::membership::Membership;
 use crate::time::Clock;
-use hold::Holds;
+use hold::TransactionHolds;
 use job::JobState;
 pub use job::{BackupJob, BackupJobError};
-use last::{Last, Noted};
+use last::{LastBackupRecord, LegacyLastBackup};
 use progress::RequestedPartitions;
 use snapshot::{SnapshotStep, Snapshots};
 use source::HintCursor;
@@ -125,7 +125,7 @@ pub(crate) struct BackupMessage;
 
 impl ControlMessage for BackupMessage {
     const TAG: u8 = 11;
-    type Request = Question;
+    type Request = BackupRequest;
     /// The type depends on the request.
     type Response = RawPayload;
 }
@@ -133,7 +133,7 @@ impl ControlMessage for BackupMessage {
 /// A request that one node sends another about backups. It is encoded with postcard, so the order of the variants is
 /// part of the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum BackupRequest {
     /// Asks a replica for a page of its rows. The response is a `Result<Bytes, BackupError>` with a
     /// [`Page`](rondo_api::backup::Page).
     Page(PartitionId, PageRequest),
@@ -141,7 +141,7 @@ pub(crate) enum Question {
     Hints(PartitionId, Option<HintCursor>),
     /// Sends the sender's record of the last complete backup, and asks for the receiver's. The response is an
     /// `Option<Noted>`.
-    Last(Option<Noted>),
+    Last(Option<LegacyLastBackup>),
     /// Asks a replica to catch up in these partitions. The response is a `Vec<Option<Surveyed>>`. Since cluster
     /// version 8.
     Survey(Vec<PartitionId>),
@@ -158,8 +158,8 @@ pub(crate) enum Question {
     /// Asks for the holds in force. The response is a `Vec<(u64, Duration)>` with the time that each has left. Since
     /// cluster version 9.
     Holds,
-    /// Like `Last`, but the response is an `Option<Last>`. Since cluster version 10.
-    LastWithConsistency(Option<Last>),
+    /// Like `LastBackupRecord`, but the response is an `Option<Last>`. Since cluster version 10.
+    LastWithConsistency(Option<LastBackupRecord>),
     /// Asks for a step of the snapshot with this id. The response is an `Option<Standing>`. Since release 0.5.0, like
     /// those below.
     Snapshot(u64, SnapshotStep),
@@ -169,7 +169,7 @@ pub(crate) enum Question {
     SnapshotRows(u64, Vec<snapshot::rows::WantedRow>),
 }
 
-impl Question {
+impl BackupRequest {
     /// Whether the receiver may need long to respond. It must respond to the other requests promptly or not at all.
     fn may_take_long(&self) -> bool {
         match self {
@@ -192,7 +192,7 @@ pub struct Backups {
     /// The runtime of the control thread, to which the connections belong.
     control: Handle,
     /// The last complete backup that this node knows of.
-    last: Mutex<Option<Last>>,
+    last: Mutex<Option<LastBackupRecord>>,
     /// Limits the pages that this node reads at the same time.
     pages: Semaphore,
     /// What a running backup has asked this node for.
@@ -202,7 +202,7 @@ pub struct Backups {
     /// A problem that a backup or a restore has reported to this node since the last backup.
     finding: Mutex<Option<Finding>>,
     /// The backups for which transactions wait.
-    holds: Arc<Holds>,
+    holds: Arc<TransactionHolds>,
     /// This node's parts of snapshots.
     snapshots: Mutex<Snapshots>,
 }
@@ -247,7 +247,7 @@ impl Backups {
                 members");
             None
         });
-        let holds = Holds::new(parts.clock, metrics);
+        let holds = TransactionHolds::new(parts.clock, metrics);
 
         let backups = Arc::new(Self {
             parts,
@@ -287,8 +287,8 @@ impl Backups {
     }
 
     /// Like [`is_at_work`](Self::is_at_work), for the encoded request of another node.
-    pub(crate) fn is_at_work_on(&self, question: &[u8], waited: Duration) -> bool {
-        decode(question).is_some_and(|question: Question| question.may_take_long()) && self.is_at_work(waited)
+    pub(crate) fn is_at_work_on(&self, request: &[u8], waited: Duration) -> bool {
+        decode(request).is_some_and(|request: BackupRequest| request.may_take_long()) && self.is_at_work(waited)
     }
 
     /// Runs work that needs this node's disk. Returns `None` once the disk hangs, so that the backup turns to another
@@ -409,64 +409,64 @@ impl Backups {
 
         // Use the oldest variant that can carry the request, because earlier releases do not know the later ones.
         let without = request.without.clone();
-        let question = match request.snapshot {
-            Some(id) => Question::PageOfSnapshot(partition, request, without, id),
-            None if without.is_empty() => Question::Page(partition, request),
-            None => Question::PageWithout(partition, request, without),
+        let message = match request.snapshot {
+            Some(id) => BackupRequest::PageOfSnapshot(partition, request, without, id),
+            None if without.is_empty() => BackupRequest::Page(partition, request),
+            None => BackupRequest::PageWithout(partition, request, without),
         };
 
-        let response = self.ask(source, &question, limit).await;
+        let response = self.ask(source, &message, limit).await;
         response.unwrap_or_else(|| Err(interrupted(view, partition, source, "is not responding")))
     }
 
     /// Sends a request to another node. Returns `None` if no response of type `T` arrives in time.
-    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question, limit: Duration) -> Option<T> {
-        let response = self.parts.peers.send_within::<BackupMessage>(node, question, limit).await?;
+    async fn ask<T: DeserializeOwned>(&self, node: NodeId, request: &BackupRequest, limit: Duration) -> Option<T> {
+        let response = self.parts.peers.send_within::<BackupMessage>(node, request, limit).await?;
         decode(&response)
     }
 
     /// Serves the request of another node, and returns the encoded response.
-    pub(crate) async fn answer(self: &Arc<Self>, question: Question) -> Vec<u8> {
+    pub(crate) async fn answer(self: &Arc<Self>, request: BackupRequest) -> Vec<u8> {
         // A page may need the connections of the control thread.
-        let serving = self.control.spawn(rondo_host::task(self.clone().serve(question)));
+        let serving = self.control.spawn(rondo_host::task(self.clone().serve(request)));
         serving.await.unwrap_or_default()
     }
 
-    async fn serve(self: Arc<Self>, question: Question) -> Vec<u8> {
-        match question {
-            Question::Page(partition, request) => encode(&self.own_page(partition, request).await),
-            Question::PageWithout(partition, request, without) => {
+    async fn serve(self: Arc<Self>, message: BackupRequest) -> Vec<u8> {
+        match message {
+            BackupRequest::Page(partition, request) => encode(&self.own_page(partition, request).await),
+            BackupRequest::PageWithout(partition, request, without) => {
                 let request = PageRequest { without, ..request };
                 encode(&self.own_page(partition, request).await)
             }
-            Question::PageOfSnapshot(partition, request, without, id) => {
+            BackupRequest::PageOfSnapshot(partition, request, without, id) => {
                 let request = PageRequest { without, snapshot: Some(id), ..request };
                 encode(&self.own_page(partition, request).await)
             }
 
-            Question::Hints(partition, from) => {
+            BackupRequest::Hints(partition, from) => {
                 let hints = self.own_hints(vec![partition], from).await;
                 encode(&hints.map(|(_partitions_done, page)| page))
             }
-            Question::ManyHints(partitions, from) => encode(&self.own_hints(partitions, from).await),
+            BackupRequest::ManyHints(partitions, from) => encode(&self.own_hints(partitions, from).await),
 
-            Question::Survey(partitions) => encode(&self.own_survey(partitions, &[]).await.unwrap_or_default()),
-            Question::SurveyWithout(partitions, without) => {
+            BackupRequest::Survey(partitions) => encode(&self.own_survey(partitions, &[]).await.unwrap_or_default()),
+            BackupRequest::SurveyWithout(partitions, without) => {
                 encode(&self.own_survey(partitions, &without).await.unwrap_or_default())
             }
 
-            Question::Mark(hold) => encode(&self.own_mark(hold).await),
-            Question::Holds => encode(&self.holds.remaining()),
-            Question::Snapshot(id, step) => encode(&self.run_snapshot_step(id, step).await),
-            Question::SnapshotRows(id, wanted) => encode(&self.own_snapshot_rows(id, wanted).await),
+            BackupRequest::Mark(hold) => encode(&self.own_mark(hold).await),
+            BackupRequest::Holds => encode(&self.holds.remaining()),
+            BackupRequest::Snapshot(id, step) => encode(&self.run_snapshot_step(id, step).await),
+            BackupRequest::SnapshotRows(id, wanted) => encode(&self.own_snapshot_rows(id, wanted).await),
 
-            // `Noted` is the older form of `Last`. `merge_last` keeps the later of the two nodes' records, and returns
+            // `LegacyLastBackup` is the older form of `LastBackupRecord`. `merge_last` keeps the later of the two nodes' records, and returns
             // it.
-            Question::Last(noted) => {
-                let latest = self.merge_last(noted.map(Last::from)).await;
-                encode(&latest.map(Last::into_noted))
+            BackupRequest::Last(noted) => {
+                let latest = self.merge_last(noted.map(LastBackupRecord::from)).await;
+                encode(&latest.map(LastBackupRecord::into_noted))
             }
-            Question::LastWithConsistency(last) => encode(&self.merge_last(last).await),
+            BackupRequest::LastWithConsistency(last) => encode(&self.merge_last(last).await),
         }
     }
 

@@ -12,7 +12,7 @@ use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_host::spawn_blocking;
 use rondo_simulation::reached;
 use rondo_storage::store::Store;
-use rondo_storage::store::feed::{DRIFT_US_MAX, Gaps};
+use rondo_storage::store::feed::{DRIFT_US_MAX, FeedGaps};
 use serde_json::Value;
 
 use crate::base::workers::Worker;
@@ -60,7 +60,7 @@ pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: 
 }
 
 /// Adds to `writes` the catalogue entries that make each bucket's change feed begin after its gap.
-fn move_feed_starts(gaps: &Gaps, defaults: &Defaults, entries: &dyn Entries, writes: &mut Writes) {
+fn move_feed_starts(gaps: &FeedGaps, defaults: &Defaults, entries: &dyn Entries, writes: &mut Writes) {
     let updated_entry = |name: &str, stamp: u64| {
         let mut bucket = read_entry(entries.value(name)?, defaults)?;
 

@@ -13,7 +13,7 @@ use rondo_host::spawn_blocking;
 use rondo_storage::store::{Rebuild, Store};
 use tokio::time::{sleep, timeout};
 
-use crate::background::pace::Pace;
+use crate::background::pace::BackgroundThrottle;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 
@@ -23,7 +23,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(2);
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maintains the indexes for as long as the process lives.
-pub(crate) async fn run(store: Arc<Store>, buckets: Arc<Buckets>, pace: Arc<Pace>, worker: Worker) {
+pub(crate) async fn run(store: Arc<Store>, buckets: Arc<Buckets>, pace: Arc<BackgroundThrottle>, worker: Worker) {
     loop {
         if store.indexes().is_empty() {
             buckets.indexes_changed().await;

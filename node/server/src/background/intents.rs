@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rondo_coordinator::transaction::{AbortPolicy, Call, Progress};
+use rondo_coordinator::transaction::{AbortPolicy, Progress, RegisterCall};
 use rondo_coordinator::{Now, RegisterAnswer};
 use rondo_host::spawn_blocking;
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
-use rondo_storage::versions::intent::Serial;
+use rondo_storage::versions::intent::IntentSerial;
 
 use crate::base::workers::Worker;
 use crate::request::drive::Driver;
@@ -36,7 +36,7 @@ const AT_ONCE: usize = 64;
 const RESOLVING_MAX: Duration = Duration::from_secs(1);
 
 /// Identifies an intent. The serial tells it from all other intents that its key has ever had.
-type IntentId = (Key, Serial);
+type IntentId = (Key, IntentSerial);
 
 /// Sweeps for as long as the process lives.
 pub(crate) async fn sweep(driver: Arc<Driver>, worker: Worker) {
@@ -144,12 +144,12 @@ fn is_replica_of(driver: &Driver, key: &Key) -> bool {
 }
 
 /// Resolves an intent on this disk, and aborts its transaction if that is undecided. Returns whether it succeeded.
-async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now) -> bool {
+async fn resolve(driver: &Arc<Driver>, key: &Key, serial: IntentSerial, deadline: Now) -> bool {
     // The local copy may be out of date, or have a version that no majority has accepted, so the key is read from its
     // leader first. With `Caller::Restore`, that works even in a bucket that refuses clients because it has lost data.
     // `errand` has the deadline of the calls below, and says whose rules they follow.
     let mut errand = CallContext { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
-    let Ok(RegisterAnswer::Read(read)) = driver.call(Call::read(key), &errand).await else { return false };
+    let Ok(RegisterAnswer::Read(read)) = driver.call(RegisterCall::read(key), &errand).await else { return false };
 
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
         // The current version does not have this intent. Settling the key gives all replicas that version.

@@ -146,7 +146,7 @@ fn write_request(driver: &Driver, key: Key, version: &Sibling, now_us: u64) -> W
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     };
 

@@ -1,7 +1,7 @@
 //! Merges rows from another node into the local store, for anti-entropy, refills and partition transfers.
 //!
 //! A row arrives as a pair of its key in the storage engine and its encoded object. [`merge_rows`] queues the rows for
-//! the engine's writer in batches, and waits until each batch is written. The [`Sender`] determines which of the
+//! the engine's writer in batches, and waits until each batch is written. The [`SenderRole`] determines which of the
 //! store's merge rules applies.
 
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ pub(crate) type Origins = HashMap<Bytes, Origin>;
 
 /// The role of the node that sends the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Sender {
+pub(crate) enum SenderRole {
     /// Another replica, in an ordinary repair. A version is dropped if this node knows that it has been replaced.
     Any,
     /// The replica from which this node copies the rows, because it lacks some.
@@ -53,7 +53,7 @@ pub(crate) struct MergedRows {
 pub(crate) async fn merge_rows(
     store: &Arc<Store>,
     rows: Vec<(Bytes, Bytes)>,
-    sender: Sender,
+    sender: SenderRole,
     durability: Durability,
 ) -> Option<MergedRows> {
     let mut total = MergedRows::default();
@@ -71,7 +71,7 @@ pub(crate) async fn merge_rows(
 async fn merge_batch(
     store: Arc<Store>,
     rows: Vec<(Bytes, Bytes)>,
-    sender: Sender,
+    sender: SenderRole,
     durability: Durability,
 ) -> Option<MergedRows> {
     let (result_sender, result) = oneshot::channel();
@@ -120,7 +120,14 @@ enum PartOutcome {
 }
 
 impl MergeBatch {
-    fn merge_row(self: &Arc<Self>, store: &Store, row: Bytes, object: &Bytes, sender: &Sender, durability: Durability) {
+    fn merge_row(
+        self: &Arc<Self>,
+        store: &Store,
+        row: Bytes,
+        object: &Bytes,
+        sender: &SenderRole,
+        durability: Durability,
+    ) {
         let Ok(key) = Key::from_row(row) else {
             self.finish_part(PartOutcome::Failed);
             return;
@@ -137,12 +144,12 @@ impl MergeBatch {
         // this node lacks rows. `merge_moved` is `merge_copy` with a position in the change feed, where `Origin::NEW`
         // counts as a new change.
         let outcome = match sender {
-            Sender::Forgotten if register_counter(object) > 0 => {
+            SenderRole::Forgotten if register_counter(object) > 0 => {
                 store.merge_moved(&key, object, Some(Origin::NEW), durability, done)
             }
-            Sender::Any | Sender::Forgotten => store.merge_repair(&key, object, durability, done),
-            Sender::Source => store.merge_copy(&key, object, durability, done),
-            Sender::Predecessor(origins) => {
+            SenderRole::Any | SenderRole::Forgotten => store.merge_repair(&key, object, durability, done),
+            SenderRole::Source => store.merge_copy(&key, object, durability, done),
+            SenderRole::Predecessor(origins) => {
                 let origin = origins.get(key.row()).copied();
                 store.merge_moved(&key, object, origin, durability, done)
             }

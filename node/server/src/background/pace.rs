@@ -1,6 +1,6 @@
 //! Slows background work down while it would delay clients.
 //!
-//! Repairs, refills, transfers, backups and the scrub all work in *pages* of rows, and call the node's one [`Pace`]
+//! Repairs, refills, transfers, backups and the scrub all work in *pages* of rows, and call the node's one [`BackgroundThrottle`]
 //! before each page. The [`Throttle`] (`antientropy/src/throttle.rs`) computes the length of that pause from the
 //! latency of client requests. If the page comes from another node, that node's responses say which pause it wants for
 //! its own clients. That is the `peers_pause` of the methods here, and the longer of the two pauses applies.
@@ -16,7 +16,7 @@ type PauseLock = tokio::sync::Mutex<()>;
 
 /// Makes the jobs of this node pause one after another. If they paused side by side, their pages would arrive at the
 /// same moment, and clients would wait for all of them.
-pub(crate) struct Pace {
+pub(crate) struct BackgroundThrottle {
     throttle: Mutex<Throttle>,
     /// The queue for the pages of partition transfers.
     copies: PauseLock,
@@ -25,7 +25,7 @@ pub(crate) struct Pace {
     others: PauseLock,
 }
 
-impl Pace {
+impl BackgroundThrottle {
     pub(crate) fn new(options: &AntiEntropyOptions) -> Self {
         Self {
             throttle: Mutex::new(Throttle::new(options)),
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
 
     /// A node with clients, on which a transfer has begun.
-    fn throttled() -> Pace {
-        let pace = Pace::new(&AntiEntropyOptions::default());
+    fn throttled() -> BackgroundThrottle {
+        let pace = BackgroundThrottle::new(&AntiEntropyOptions::default());
         for requests in [0, 1_000] {
             pace.observe(&[Duration::from_millis(1)], &[requests, 0]);
         }
@@ -102,7 +102,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_without_clients_copies_one_page_at_a_time_if_its_sources_have_some() {
-        let (pace, pause) = (Pace::new(&AntiEntropyOptions::default()), Duration::from_millis(30));
+        let (pace, pause) = (BackgroundThrottle::new(&AntiEntropyOptions::default()), Duration::from_millis(30));
         let copy = |peers_pause| waited(pace.before_copy(peers_pause));
         let waits = tokio::join!(biased; copy(pause), copy(pause), copy(Duration::ZERO));
         assert_eq!(waits, (pause, pause * 2, Duration::ZERO));

@@ -19,7 +19,7 @@ use rondo_storage::engine::{EngineError, ScrubProgress};
 use rondo_storage::store::{Store, WallClock};
 use tokio::sync::{Notify, oneshot};
 
-use crate::background::pace::Pace;
+use crate::background::pace::BackgroundThrottle;
 use crate::base::workers::Worker;
 use crate::time::{Clock, SystemClock};
 
@@ -44,7 +44,7 @@ pub struct Scrubber {
     store: Arc<Store>,
     clock: Clock,
     /// Delays background work while it would slow clients down.
-    pace: Arc<Pace>,
+    pace: Arc<BackgroundThrottle>,
     machine: Mutex<Scrub>,
     /// Wakes the loop when an operator requests a pass.
     requested: Notify,
@@ -75,7 +75,7 @@ pub struct ScrubStatus {
 impl Scrubber {
     /// Creates a scrubber that is idle until [`run`](Self::run) is called. A pass takes this number of days. With
     /// 0 days, passes run only on request.
-    pub(crate) fn new(days: u32, store: Arc<Store>, clock: Clock, pace: Arc<Pace>) -> Arc<Self> {
+    pub(crate) fn new(days: u32, store: Arc<Store>, clock: Clock, pace: Arc<BackgroundThrottle>) -> Arc<Self> {
         // A record that cannot be read counts as missing. The next pass then ends a little later.
         let last_pass_us = saved_time(&store, LAST_PASS);
         let since_last_pass = last_pass_us.map(|last| Duration::from_micros(SystemClock.now_us().saturating_sub(last)));

@@ -12,7 +12,7 @@
 //! The state machine [`Stability`] (`antientropy/src/stability.rs`) decides these steps, and this file sends its
 //! requests. `stability/member.rs` serves them. `stability/queries.rs` answers related questions for client requests.
 //!
-//! A *complete* round fetches everything that the other replica has. A `Delay` is the reason why a member holds an
+//! A *complete* round fetches everything that the other replica has. A `ReapingDelay` is the reason why a member holds an
 //! attempt up: for example, it does not answer, keeps a hint or has restarted. A member is *away* if this node does not
 //! consider it up.
 
@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_antientropy::stability::{Delay, StabilityOutcome, Step};
-use rondo_antientropy::{Answer, Question, Stability};
+use rondo_antientropy::stability::{ReapingDelay, StabilityAction, StabilityOutcome};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, Stability};
 use rondo_metrics::Metrics;
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::mutant;
@@ -45,14 +45,14 @@ pub struct ReapingStatus {
     /// When all of these partitions were last settled, counted from the start of the process. `None` if never.
     pub settled: Option<Duration>,
     /// The members that dead rows have to wait for.
-    pub delays: BTreeMap<NodeId, Delay>,
+    pub delays: BTreeMap<NodeId, ReapingDelay>,
     /// The number of attempts in a row that were *spoiled*: delayed only by members that were up.
     spoiled: u32,
 }
 
 impl ReapingStatus {
     /// Records the delays of the latest attempt.
-    fn note(&mut self, delays: BTreeMap<NodeId, Delay>, is_away: impl Fn(NodeId) -> bool) {
+    fn note(&mut self, delays: BTreeMap<NodeId, ReapingDelay>, is_away: impl Fn(NodeId) -> bool) {
         let is_spoiled = !delays.is_empty() && !delays.keys().copied().any(is_away);
         self.spoiled = if is_spoiled { self.spoiled.saturating_add(1) } else { 0 };
         self.delays = delays;
@@ -158,26 +158,31 @@ impl StabilityDriver {
 
         loop {
             step = match step {
-                Step::Ask(questions) => {
+                StabilityAction::Ask(questions) => {
                     let answers = self.ask_all(view.this(), questions).await;
                     attempt.on_answers(answers)
                 }
-                Step::WaitForInterval => {
+                StabilityAction::WaitForInterval => {
                     self.wait_for_interval(began).await;
                     attempt.on_waited()
                 }
-                Step::Finish(outcome) => return Some(outcome),
+                StabilityAction::Finish(outcome) => return Some(outcome),
             };
         }
     }
 
     /// Sends all requests at once, and returns the responses in the same order.
-    async fn ask_all(&self, this: NodeId, questions: Vec<(NodeId, Question)>) -> Vec<Option<Answer>> {
-        let are_rounds = questions.iter().any(|(_, question)| matches!(question, Question::CompleteRound { .. }));
+    async fn ask_all(
+        &self,
+        this: NodeId,
+        questions: Vec<(NodeId, AntiEntropyRequest)>,
+    ) -> Vec<Option<AntiEntropyResponse>> {
+        let are_rounds =
+            questions.iter().any(|(_, request)| matches!(request, AntiEntropyRequest::CompleteRound { .. }));
 
         let mut requests = Vec::with_capacity(questions.len());
-        for (member, question) in questions {
-            let task = rondo_host::spawn(self.anti_entropy.clone().ask_member(member, question));
+        for (member, request) in questions {
+            let task = rondo_host::spawn(self.anti_entropy.clone().ask_member(member, request));
             requests.push((member, task));
         }
 
@@ -196,13 +201,13 @@ impl StabilityDriver {
 
 impl AntiEntropy {
     /// Sends a request to a member, which may be this node.
-    async fn ask_member(self: Arc<Self>, member: NodeId, question: Question) -> Option<Answer> {
+    async fn ask_member(self: Arc<Self>, member: NodeId, request: AntiEntropyRequest) -> Option<AntiEntropyResponse> {
         if member == self.view()?.this() {
-            return Some(self.answer_question(member, question).await);
+            return Some(self.respond_to(member, request).await);
         }
 
         // A response also says which pause the peer wants between pages of rows. That does not apply here.
-        let (answer, _pause) = self.ask(member, &question).await?;
+        let (answer, _pause) = self.ask(member, &request).await?;
         Some(answer)
     }
 }
@@ -213,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_delay_ends_when_its_member_is_back_unless_it_recurs() {
-        let (mut status, delays) = (ReapingStatus::default(), BTreeMap::from([(NodeId(3), Delay::NoAnswer)]));
+        let (mut status, delays) = (ReapingStatus::default(), BTreeMap::from([(NodeId(3), ReapingDelay::NoAnswer)]));
         (0..10).for_each(|_| status.note(delays.clone(), |_| true));
         assert_eq!(status.lasting(|_| true).delays, delays);
         for _ in 0..SPOILED_MIN {

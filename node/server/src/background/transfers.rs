@@ -2,7 +2,7 @@
 //! removes those that it loses.
 //!
 //! The state machine in `antientropy/src/transfer.rs` decides what is due. It lives in the [`TransferTable`], because
-//! the installation of a topology consults it too. [`TransferDriver::run`] asks it for each [`Step`], and starts a task
+//! the installation of a topology consults it too. [`TransferDriver::run`] asks it for each [`TransferAction`], and starts a task
 //! that carries the step out. The copy of a partition, or its offer to a current replica, is an [`Exchange`]: a smaller
 //! state machine for one partition and one peer.
 //!
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::transfer::{Action, Event, Exchange, Step};
-use rondo_antientropy::{Answer, Pair, Question};
+use rondo_antientropy::transfer::{Action, Event, Exchange, TransferAction};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, ReplicaPair};
 use rondo_host::spawn_blocking;
 use rondo_ring::topology::ForeignBuckets;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -26,7 +26,7 @@ use rondo_storage::store::{BucketFilter, PartitionRemoval, Rebuild, StoreError};
 use tokio::sync::oneshot;
 
 use crate::background::anti_entropy::AntiEntropy;
-use crate::background::merge::{self, Sender};
+use crate::background::merge::{self, SenderRole};
 use crate::background::origins;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
@@ -86,10 +86,10 @@ impl TransferDriver {
             let driver = self.clone();
             match step {
                 // `None` removes the rows of all buckets.
-                Step::Remove(partition) => self.spawn(driver.remove(partition, None)),
-                Step::Shed(partition, buckets) => self.spawn(driver.remove(partition, Some(buckets))),
-                Step::Distrust(copies) => self.spawn(driver.distrust(copies)),
-                Step::Run(exchange) => self.spawn(driver.run_exchange(exchange)),
+                TransferAction::Remove(partition) => self.spawn(driver.remove(partition, None)),
+                TransferAction::Shed(partition, buckets) => self.spawn(driver.remove(partition, Some(buckets))),
+                TransferAction::Distrust(copies) => self.spawn(driver.distrust(copies)),
+                TransferAction::Run(exchange) => self.spawn(driver.run_exchange(exchange)),
             }
         }
     }
@@ -182,7 +182,7 @@ impl TransferDriver {
             let Some(view) = self.membership.now().view.clone() else { return };
 
             // A step reads the disk, so the exchange moves to a blocking thread and back.
-            let step = move |pair: &Pair<'_>| {
+            let step = move |pair: &ReplicaPair<'_>| {
                 let action = exchange.step(event, pair);
                 (exchange, action)
             };
@@ -192,8 +192,8 @@ impl TransferDriver {
 
             event = match action {
                 // The next page is fetched while the last one is merged.
-                Action::Move { question, rows } => {
-                    let asking = self.ask(peer, partition, question, &mut peers_pause);
+                Action::Move { request, rows } => {
+                    let asking = self.ask(peer, partition, request, &mut peers_pause);
                     let merging = self.merge(peer, partition, since, rows);
                     let (answer, merged) = tokio::join!(asking, merging);
                     Event::Moved { answer, merged }
@@ -216,28 +216,28 @@ impl TransferDriver {
         &self,
         peer: NodeId,
         partition: PartitionId,
-        question: Option<Question>,
+        request: Option<AntiEntropyRequest>,
         peers_pause: &mut Duration,
-    ) -> Option<Answer> {
-        let question = question?;
+    ) -> Option<AntiEntropyResponse> {
+        let request = request?;
         let view = self.membership.now().view.clone()?;
 
         // The pause protects the latency of clients. It is no help while the partition lacks a majority of its
         // replicas, because their requests then fail until the copy is done.
         let is_urgent = || self.buckets.in_force().into_iter().any(|n| view.topology().lacks_majority(partition, n));
         // A bulk request is one that moves rows.
-        if question.is_bulk() && !is_urgent() {
+        if request.is_bulk() && !is_urgent() {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
 
         // If no clients would notice, ask a nearby peer for a larger page. That can fail, because the peer may have
         // clients after all, or because the page is too large for a message. The normal request follows then.
-        if let Some(larger_question) = question.enlarged()
+        if let Some(larger_question) = request.enlarged()
             && !view.is_far(peer)
             && self.anti_entropy.pace.is_free(*peers_pause)
         {
             match self.anti_entropy.ask(peer, &larger_question).await {
-                None | Some((Answer::Refused, _)) => {}
+                None | Some((AntiEntropyResponse::Refused, _)) => {}
                 Some((answer, pause)) => {
                     *peers_pause = pause;
                     return Some(answer);
@@ -245,7 +245,7 @@ impl TransferDriver {
             }
         }
 
-        let (answer, pause) = self.anti_entropy.ask(peer, &question).await?;
+        let (answer, pause) = self.anti_entropy.ask(peer, &request).await?;
         *peers_pause = pause;
         Some(answer)
     }
@@ -274,7 +274,7 @@ impl TransferDriver {
             return false;
         }
 
-        let sender = Sender::Predecessor(Arc::new(origins));
+        let sender = SenderRole::Predecessor(Arc::new(origins));
         let Some(merged) = merge::merge_rows(&self.table.store, rows, sender, Durability::Interval).await else {
             return false;
         };

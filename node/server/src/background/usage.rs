@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::background::pace::Pace;
+use crate::background::pace::BackgroundThrottle;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::control::messages::SLOW_REQUEST_LIMIT;
@@ -40,11 +40,11 @@ use crate::membership::Membership;
 use crate::time::Clock;
 
 pub use count::BucketUsage;
-use count::{BUCKETS_MAX, Count, CountLimits};
+use count::{BUCKETS_MAX, CountLimits, PartitionsCount};
 use largest::LargestBuckets;
 pub use quotas::{QuotaUse, Quotas};
 pub(crate) use survey::GroupUsage;
-use survey::{Survey, Surveyor};
+use survey::{Surveyor, UsageSurvey};
 
 /// A count is reused for this many times as long as it took. So counting takes at most a tenth of a core.
 const REUSE_FACTOR: u32 = 10;
@@ -192,7 +192,7 @@ impl UsageCounter {
     }
 
     /// Keeps the sizes of the buckets with a quota up to date, for as long as the process lives.
-    pub(crate) async fn run_quotas(self: Arc<Self>, pace: Arc<Pace>, worker: Worker) {
+    pub(crate) async fn run_quotas(self: Arc<Self>, pace: Arc<BackgroundThrottle>, worker: Worker) {
         let counting = self.quotas.count_existing_rows(&pace, &worker);
         let collecting = self.quotas.collect_sizes(&self.membership, &self.peers, self.clock);
         tokio::join!(biased; counting, collecting);
@@ -224,7 +224,7 @@ impl UsageCounter {
 
     /// Runs a survey, records its large groups, and schedules the next one. Returns `None` if this disk has no grouped
     /// bucket, or if nothing could be read. Waits for the disk.
-    fn survey(&self) -> Option<Survey> {
+    fn survey(&self) -> Option<UsageSurvey> {
         let began = self.clock.now();
 
         let names = self.store.buckets().names(None, BUCKETS_MAX).unwrap_or_default();
@@ -239,7 +239,7 @@ impl UsageCounter {
 
         let now = self.clock.now();
         let pause = ((now - began) * SURVEY_PAUSE_FACTOR).max(SURVEY_PAUSE_MIN);
-        let large_groups = survey.as_ref().map(Survey::large_groups).unwrap_or_default();
+        let large_groups = survey.as_ref().map(UsageSurvey::large_groups).unwrap_or_default();
         *self.last_survey.lock() = LastSurvey { large_groups, next_at: now + pause };
 
         survey
@@ -290,7 +290,7 @@ impl UsageCounter {
         // A count falls back on these estimates only if it cannot read all rows.
         let grouped_estimates = self.survey().unwrap_or_default().buckets;
 
-        let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
+        let count = PartitionsCount::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
         let buckets = count.with_estimates(grouped_estimates).run(next_partition, CountLimits::default())?;
 
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })

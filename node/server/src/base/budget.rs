@@ -27,14 +27,14 @@ use tokio::time::timeout;
 
 /// An access token may hold this many times what is still free.
 const SHARE_FACTOR: usize = 3;
-/// The [window](Budget::window) in a large node.
+/// The [window](MemoryBudget::window) in a large node.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
-/// The [reservation for a value of unknown size](Budget::unknown_value_bytes) in a large node.
+/// The [reservation for a value of unknown size](MemoryBudget::unknown_value_bytes) in a large node.
 const UNKNOWN_VALUE_BYTES_MAX: usize = 512 << 10;
 
 /// The budget of a node. All sizes are in bytes.
 #[derive(Debug)]
-pub struct Budget {
+pub struct MemoryBudget {
     state: Mutex<Ledger>,
     /// The size of the values that one request should work on at a time.
     window: usize,
@@ -43,7 +43,7 @@ pub struct Budget {
 /// A part of the budget. Dropping it frees that part.
 #[derive(Debug)]
 pub struct Reservation {
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     id: ReservationId,
 }
 
@@ -80,7 +80,7 @@ struct Waiter {
     _wake: oneshot::Sender<()>,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// The size of the largest reservation that never has to wait.
     pub const SMALL_BYTES: usize = 64 << 10;
     /// A row that is being written exists about this many times: for the log, and for the other replicas.
@@ -126,7 +126,7 @@ impl Budget {
 
 impl Reservation {
     /// The budget that this is a part of.
-    pub fn budget(&self) -> &Budget {
+    pub fn budget(&self) -> &MemoryBudget {
         &self.budget
     }
 
@@ -225,7 +225,7 @@ impl Ledger {
 
     /// Grants the size at once and returns `None`, or queues the reservation and returns a signal for the grant.
     fn request(&mut self, id: ReservationId, bytes: usize) -> Option<oneshot::Receiver<()>> {
-        if bytes <= Budget::SMALL_BYTES || self.has_overdraft(id) || self.fits(id, bytes) {
+        if bytes <= MemoryBudget::SMALL_BYTES || self.has_overdraft(id) || self.fits(id, bytes) {
             self.set(id, bytes);
             return None;
         }
@@ -245,7 +245,7 @@ impl Ledger {
     fn set(&mut self, id: ReservationId, bytes: usize) {
         let had_overdraft = self.has_overdraft(id);
         if had_overdraft {
-            let still_needs_overdraft = bytes > Budget::SMALL_BYTES && !self.fits(id, bytes);
+            let still_needs_overdraft = bytes > MemoryBudget::SMALL_BYTES && !self.fits(id, bytes);
             if still_needs_overdraft {
                 self.overdraft = Some((id, bytes));
                 return;
@@ -308,13 +308,13 @@ mod tests {
     const MIB: usize = 1 << 20;
     const PATIENCE: Duration = Duration::from_secs(1);
 
-    fn all_that_fit(budget: &Arc<Budget>, token: Option<u64>, bytes: usize) -> Vec<Reservation> {
+    fn all_that_fit(budget: &Arc<MemoryBudget>, token: Option<u64>, bytes: usize) -> Vec<Reservation> {
         std::iter::repeat_with(|| budget.reservation(token)).take_while(|it| it.try_resize(bytes)).collect()
     }
 
     #[test]
     fn large_reservations_leave_room_for_smaller_ones_and_one_token_for_others() {
-        let budget = Budget::new(16 * MIB);
+        let budget = MemoryBudget::new(16 * MIB);
         assert_eq!([4 * MIB, MIB].map(|bytes| all_that_fit(&budget, None, bytes)).map(|it| it.len()), [3, 3]);
         assert_eq!([1, 2].map(|token| all_that_fit(&budget, Some(token), MIB)).map(|it| it.len()), [12, 3]);
         assert_eq!(budget.reserved(), 0);
@@ -323,7 +323,7 @@ mod tests {
 
     #[test]
     fn a_caller_that_cannot_wait_gets_the_overdraft_until_its_bytes_are_dropped() {
-        let budget = Budget::new(MIB);
+        let budget = MemoryBudget::new(MIB);
         let [first, second] = [(); 2].map(|()| budget.reservation(None));
         assert!(first.resize_at_once(9 * MIB));
         let reply = first.attach(Bytes::from_static(b"reply"));
@@ -336,7 +336,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_that_each_grow_beyond_the_budget_all_finish_and_only_one_exceeds_it() {
-        let budget = &Budget::new(16 * MIB);
+        let budget = &MemoryBudget::new(16 * MIB);
         let request = |number: u64| async move {
             let memory = budget.reservation(Some(number % 3));
             for step in 1..=30 {
@@ -351,7 +351,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_budget_admits_small_reservations_and_then_the_oldest_that_still_waits() {
-        let budget = Budget::new(MIB);
+        let budget = MemoryBudget::new(MIB);
         let [full, first, impatient, cancelled, older, younger, small] = [(); 7].map(|()| budget.reservation(None));
         full.set(MIB);
         assert!(first.resize(MIB, PATIENCE).await);
@@ -359,7 +359,7 @@ mod tests {
         assert_eq!(cancelled.resize(MIB, PATIENCE).now_or_never(), None);
         drop(cancelled);
         assert!(!small.try_resize(1));
-        assert_eq!(small.resize(Budget::SMALL_BYTES, PATIENCE).now_or_never(), Some(true));
+        assert_eq!(small.resize(MemoryBudget::SMALL_BYTES, PATIENCE).now_or_never(), Some(true));
         let ends = async { drop(first) };
         assert_eq!(tokio::join!(younger.resize(MIB, PATIENCE), older.resize(MIB, PATIENCE), ends), (false, true, ()));
     }

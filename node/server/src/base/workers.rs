@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// The workers of this node.
 #[derive(Clone, Debug, Default)]
-pub struct Workers(Arc<Mutex<Vec<Worker>>>);
+pub struct BackgroundWorkers(Arc<Mutex<Vec<Worker>>>);
 
 /// The handle through which a worker reports its jobs and failures.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct Job {
     began: Instant,
 }
 
-impl Workers {
+impl BackgroundWorkers {
     /// Starts a worker on the current runtime.
     pub(crate) fn spawn<F>(&self, name: &'static str, work: impl FnOnce(Worker) -> F)
     where
@@ -108,7 +108,7 @@ impl Drop for Job {
     }
 }
 
-impl Collector for Workers {
+impl Collector for BackgroundWorkers {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let workers = self.status();
 

@@ -4,7 +4,7 @@
 //! not stored, and cannot be recovered from the hash. A node also accepts the admin tokens from its own files.
 //!
 //! The membership task rebuilds the table, [`AccessTokens`], whenever the catalogue changes. The HTTP server looks up
-//! each request's token there, and gets a [`Sender`], which also counts what that token's requests use on this node.
+//! each request's token there, and gets a [`RequestSender`], which also counts what that token's requests use on this node.
 //!
 //! `change.rs` creates and revokes tokens, `revocations.rs` keeps revoked ones from coming back, and `expiry.rs` warns
 //! of tokens that expire soon.
@@ -164,7 +164,7 @@ impl TokenEntry {
 
 /// The sender of a request, as its access token shows.
 #[derive(Debug)]
-pub struct Sender {
+pub struct RequestSender {
     /// The name of the token.
     pub name: String,
     /// What the token allows.
@@ -201,7 +201,7 @@ pub struct InFlight {
     pub response_bytes: AtomicU64,
 }
 
-impl Sender {
+impl RequestSender {
     fn new(name: String, grant: Grant, hash: [u8; 32]) -> Arc<Self> {
         let rate = RateLimits::new(&grant.limits);
         Arc::new(Self {
@@ -260,7 +260,7 @@ impl FileToken {
         }
     }
 
-    fn sender(&self) -> Arc<Sender> {
+    fn sender(&self) -> Arc<RequestSender> {
         let (Self::OfSecret(token) | Self::Given(token)) = self;
         let grant = Grant {
             scopes: vec![Scope::Read, Scope::Write, Scope::Admin],
@@ -270,16 +270,16 @@ impl FileToken {
             limits: TrafficLimits::default(),
             single_keys: false,
         };
-        Sender::new(self.name().into(), grant, AccessToken::hash(token.as_str()))
+        RequestSender::new(self.name().into(), grant, AccessToken::hash(token.as_str()))
     }
 }
 
 /// All access tokens of the cluster. Shared by all workers; a lookup takes no lock.
 pub(crate) struct AccessTokens {
     /// The tokens of the catalogue, by the [first bytes](table_key) of their hashes.
-    known: ArcSwap<HashMap<u64, Arc<Sender>>>,
+    known: ArcSwap<HashMap<u64, Arc<RequestSender>>>,
     /// The tokens from this node's files.
-    of_files: ArcSwap<Vec<Arc<Sender>>>,
+    of_files: ArcSwap<Vec<Arc<RequestSender>>>,
 }
 
 impl AccessTokens {
@@ -309,7 +309,7 @@ impl AccessTokens {
             // An unchanged token keeps its sender, and with it the counts of what its requests use.
             let sender = match before.get(&table_key(&hash)) {
                 Some(old) if old.name == name && old.grant == grant => old.clone(),
-                _ => Sender::new(name, grant, hash),
+                _ => RequestSender::new(name, grant, hash),
             };
             known.insert(table_key(&hash), sender);
         }
@@ -331,24 +331,24 @@ impl AccessTokens {
     }
 
     /// Finds the sender that this token belongs to.
-    pub(crate) fn find(&self, token: &str, now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
+    pub(crate) fn find(&self, token: &str, now_s: u64) -> Result<Arc<RequestSender>, TokenRefused> {
         self.find_hash(AccessToken::hash(token), now_s)
     }
 
     /// Checks that the token of a sender was not revoked and has not expired since it was found.
-    pub(crate) fn confirm(&self, sender: &Sender, now_s: u64) -> Result<(), TokenRefused> {
+    pub(crate) fn confirm(&self, sender: &RequestSender, now_s: u64) -> Result<(), TokenRefused> {
         let current = self.find_hash(sender.hash, now_s)?;
 
         // The request was allowed by rights that the token may have lost since.
         if current.grant.has_same_rights(&sender.grant) { Ok(()) } else { Err(TokenRefused::Unknown) }
     }
 
-    fn find_hash(&self, hash: [u8; 32], now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
+    fn find_hash(&self, hash: [u8; 32], now_s: u64) -> Result<Arc<RequestSender>, TokenRefused> {
         let known = self.known.load();
         let of_files = self.of_files.load();
 
         // The table is keyed by only a part of the hash, so the whole hash is compared, in constant time.
-        let has_hash = |sender: &&Arc<Sender>| bool::from(sender.hash.ct_eq(&hash));
+        let has_hash = |sender: &&Arc<RequestSender>| bool::from(sender.hash.ct_eq(&hash));
         let of_catalogue = known.get(&table_key(&hash)).filter(has_hash);
         let Some(sender) = of_catalogue.or_else(|| of_files.iter().find(has_hash)) else {
             return Err(TokenRefused::Unknown);
@@ -365,7 +365,7 @@ impl AccessTokens {
     }
 
     /// All tokens of the catalogue, in order of their names.
-    pub(crate) fn all(&self) -> Vec<Arc<Sender>> {
+    pub(crate) fn all(&self) -> Vec<Arc<RequestSender>> {
         let mut all: Vec<_> = self.known.load().values().cloned().collect();
         all.sort_by(|one, other| one.name.cmp(&other.name));
         all

@@ -10,7 +10,7 @@
 //! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
 //!
 //! A *level* is a value of R or W. A *resize* moves a bucket's data when its N changes. It starts from the bucket's
-//! *first N*, with which it began; `first_default` holds that N if it was the default. `Places` is the replica slots of
+//! *first N*, with which it began; `first_default` holds that N if it was the default. `ReplicaSlots` is the replica slots of
 //! the regions.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use rondo_coordinator::{Bucket, ConsistencyLevel, FieldError, LevelUse};
 use rondo_gossip::catalogue::Entries;
-use rondo_ring::{Compatibility, FirstN, Places, ReplicationFactor, Topology};
+use rondo_ring::{Compatibility, FirstN, ReplicaSlots, ReplicationFactor, Topology};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -107,7 +107,7 @@ impl Defaults {
 
     /// Whether an operator has decided in which regions buckets are kept, given these replica slots. If not, the status
     /// asks for that decision.
-    pub fn are_chosen_for(&self, places: &Places) -> bool {
+    pub fn are_chosen_for(&self, places: &ReplicaSlots) -> bool {
         // A bucket uses the first N slots. This counts the regions among them.
         let reaches_second_region = places.of_bucket(self.bucket.n).iter().len() > 1;
         if reaches_second_region {
@@ -226,7 +226,7 @@ impl Defaults {
     }
 
     /// Returns the defaults with these fields changed, in a cluster with these replica slots.
-    pub fn changed(&self, fields: &Map<String, Value>, places: &Places) -> Result<Self, Vec<FieldError>> {
+    pub fn changed(&self, fields: &Map<String, Value>, places: &ReplicaSlots) -> Result<Self, Vec<FieldError>> {
         let mut fields = fields.clone();
         let compatibility = match fields.remove(Self::COMPATIBILITY) {
             None => self.compatibility,

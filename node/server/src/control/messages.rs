@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::transfer::Progress;
-use rondo_antientropy::{OldestHint, OldestHintAge, Question};
+use rondo_antientropy::{AntiEntropyRequest, OldestHint, OldestHintAge};
 use rondo_api::reports;
 use rondo_gossip::{Message, MessageError};
 use rondo_peers::Network;
@@ -80,9 +80,9 @@ impl RepairMessage {
     const ROUND_LIMIT: Duration = Duration::from_secs(86_400);
 
     /// Returns the time limit with which to send this request.
-    pub(crate) fn time_limit_for(request: &Question) -> Duration {
+    pub(crate) fn time_limit_for(request: &AntiEntropyRequest) -> Duration {
         match request {
-            Question::CompleteRound { .. } => Self::ROUND_LIMIT,
+            AntiEntropyRequest::CompleteRound { .. } => Self::ROUND_LIMIT,
             _ => Self::TIME_LIMIT,
         }
     }

@@ -23,7 +23,7 @@ use rondo_storage::store::{DiskRecord, DiskReport, Store};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::background::merge::{self, Sender};
+use crate::background::merge::{self, SenderRole};
 use crate::control::PeerControl;
 use crate::control::messages::DiskRecordMessage;
 use crate::membership::Membership;
@@ -108,7 +108,7 @@ impl DiskRecords {
             for _ in &page.rows {
                 reached("last writes fetched again");
             }
-            merge::merge_rows(&self.store, page.rows, Sender::Any, Durability::Fsync).await?;
+            merge::merge_rows(&self.store, page.rows, SenderRole::Any, Durability::Fsync).await?;
 
             let Some(next) = page.next else { break };
             page = self.peers.send::<DiskRecordMessage>(node, &next).await?;

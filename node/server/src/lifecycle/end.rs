@@ -14,13 +14,13 @@ use crate::service::Readiness;
 
 impl Server {
     /// Replaces this process by one that joins the cluster as a new node. Returns only if that fails.
-    pub fn begin_again(&self) -> ServerError {
+    pub fn restart_as_new_node(&self) -> ServerError {
         tracing::warn!("this node was removed from its cluster: restarting as a new node");
         ServerError::Removed(reexec(self.bound.client, self.bound.peer))
     }
 
     /// Replaces this process by one that knows that its disk is an old copy. Returns only if that fails.
-    pub fn start_again(&self) -> ServerError {
+    pub fn restart_as_old_copy(&self) -> ServerError {
         tracing::warn!("the members remember a later start of this node, so its disk is an old copy: restarting");
         ServerError::System(reexec(self.bound.client, self.bound.peer))
     }

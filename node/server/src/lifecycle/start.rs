@@ -28,7 +28,7 @@ use crate::background::anti_entropy::ClientLatencies;
 use crate::background::handoff::{self, HintDelivery};
 use crate::background::transfers::TransferDriver;
 use crate::background::{gaps, handover, indexes, intents, late_writes, maintenance};
-use crate::base::budget::Budget;
+use crate::base::budget::MemoryBudget;
 use crate::control::PeerControl;
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
@@ -231,8 +231,8 @@ impl Server {
         let slow = self.settings.log.slow();
 
         let pages = Pages::new(usize::from(self.settings.worker_threads));
-        let replies = Budget::new(self.settings.limits.body_bytes_in_flight as usize);
-        let forwarded_writes = Budget::new(self.settings.limits.body_bytes_in_flight as usize);
+        let replies = MemoryBudget::new(self.settings.limits.body_bytes_in_flight as usize);
+        let forwarded_writes = MemoryBudget::new(self.settings.limits.body_bytes_in_flight as usize);
 
         let membership = self.shared.membership.clone();
         let newest_view: Arc<dyn Fn() -> Option<Arc<View>> + Send + Sync> =

@@ -27,7 +27,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_gossip::Message;
-use rondo_gossip::catalogue::{Answer, Base, Catalogue, Edit, Edited, Edition, Entries, Request, Situation, Writes};
+use rondo_gossip::catalogue::{
+    Catalogue, CatalogueRequest, CatalogueResponse, ClusterSituation, Edit, Edited, Edition, Entries, FullEdition,
+    Writes,
+};
 use rondo_gossip::decisions::{self, AcceptorState, Decided};
 use rondo_ring::topology::Role;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, Topology};
@@ -35,7 +38,7 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
 
-use super::durable::{self, Durable, HasDurableState, Save, response_if_stored};
+use super::durable::{self, DurableState, HasDurableState, Save, response_if_stored};
 use super::member::Member;
 use super::task::random_id;
 use super::topology::initial_topology;
@@ -212,7 +215,7 @@ impl Member {
         // catalogue does not prove that the node has never voted.
         let lacks_votes = self.chain.decisions.state().lacks_votes;
         let votes = AcceptorState { lacks_votes, ..AcceptorState::new(first_edition) };
-        StoredCatalogue { votes, base: Arc::new(Base::default()), amendments: Amendments::new() }
+        StoredCatalogue { votes, base: Arc::new(FullEdition::default()), amendments: Amendments::new() }
     }
 
     /// Whether this node has joined an existing cluster, and still has only its own empty catalogue. Until it has a
@@ -254,7 +257,7 @@ impl Member {
         // This is the round trip to the farthest member.
         let distance = self.gossip.distances().values().copied().max().unwrap_or_default();
         let down = self.down_members(topology);
-        let mut situation = Situation { topology, down, silent, distance, is_serving: self.serving };
+        let mut situation = ClusterSituation { topology, down, silent, distance, is_serving: self.serving };
 
         let Some(catalogue) = &mut self.catalogue else { return };
 
@@ -299,7 +302,7 @@ impl Member {
     }
 
     /// Sends a request to a member. A request to this node itself is handled like any other, without the network.
-    fn send_catalogue_request(&mut self, to: NodeId, request: Request) {
+    fn send_catalogue_request(&mut self, to: NodeId, request: CatalogueRequest) {
         if to != self.task.this.id {
             self.call_member(to, Message::Catalogue(Box::new(request)));
             return;
@@ -316,19 +319,19 @@ impl Member {
     pub(super) fn answer_catalogue(
         &mut self,
         from: NodeId,
-        request: Request,
+        request: CatalogueRequest,
         respond: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
         // A new node must not pass off its own empty catalogue as the cluster's (G27).
-        let asks_for_edition = matches!(request, Request::Decision(decisions::Request::Ask));
+        let asks_for_edition = matches!(request, CatalogueRequest::Decision(decisions::DecisionRequest::Ask));
         let would_mislead = asks_for_edition && self.lacks_catalogue();
         let catalogue = match &mut self.catalogue {
             Some(catalogue) if !would_mislead => catalogue,
             _ => return respond(self, Message::Declined("this node does not know of a catalogue yet".into())),
         };
 
-        let only_reads = asks_for_edition || !matches!(request, Request::Decision(_));
-        let announces_edition = matches!(request, Request::Decision(decisions::Request::Learn(_)));
+        let only_reads = asks_for_edition || !matches!(request, CatalogueRequest::Decision(_));
+        let announces_edition = matches!(request, CatalogueRequest::Decision(decisions::DecisionRequest::Learn(_)));
         let response = catalogue.machine.handle(from, request, self.registry.newest(), self.task.now());
         let response = Message::CatalogueAnswer(Box::new(response));
         if only_reads {
@@ -337,7 +340,7 @@ impl Member {
 
         self.once_durable::<StoredCatalogue>(move |member, written| {
             if announces_edition && member.has_writes_before_fences() {
-                let abstained = Answer::Decision(decisions::Answer::Abstained);
+                let abstained = CatalogueResponse::Decision(decisions::DecisionResponse::Abstained);
                 respond(member, Message::CatalogueAnswer(Box::new(abstained)));
             } else {
                 respond(member, response_if_stored(response, written));
@@ -352,7 +355,7 @@ impl Member {
     }
 
     /// Takes a member's response to a request about the catalogue.
-    pub(super) fn on_catalogue_response(&mut self, from: NodeId, request: &Request, response: Message) {
+    pub(super) fn on_catalogue_response(&mut self, from: NodeId, request: &CatalogueRequest, response: Message) {
         let Some(catalogue) = &mut self.catalogue else { return };
         let Message::CatalogueAnswer(response) = response else { return };
 
@@ -388,7 +391,7 @@ impl Member {
     }
 }
 
-impl Durable<Member> for StoredCatalogue {
+impl DurableState<Member> for StoredCatalogue {
     const NAME: &str = "bucket properties, tokens and this node's votes on them";
 
     fn writes(member: &mut Member) -> &mut durable::Writes<Self, Member> {
@@ -412,7 +415,7 @@ impl Durable<Member> for StoredCatalogue {
         let has_new_amendments = on_disk.is_some_and(|on_disk| on_disk.amendments != state.amendments);
         let has_new_base = match on_disk {
             Some(on_disk) => !Arc::ptr_eq(&on_disk.base, &state.base),
-            None => *state.base != Base::default(),
+            None => *state.base != FullEdition::default(),
         };
 
         Some(Box::new(move |files| {

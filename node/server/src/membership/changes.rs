@@ -5,7 +5,7 @@
 //!
 //! 1. The member checks the request and keeps it ([`Member::request_change`], [`Member::answer_join`]).
 //! 2. Each member sends the driver a *report*, with its pending requests and its progress in moving partitions.
-//! 3. The driver summarises the reports as [`Facts`], and proposes the next topology if they call for one.
+//! 3. The driver summarises the reports as [`TopologyFacts`], and proposes the next topology if they call for one.
 //! 4. Once a topology is in force, each member records in its event history what has changed
 //!    ([`Member::note_changes`]).
 //!
@@ -26,7 +26,7 @@ use rondo_gossip::decisions::{Decided, Report, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::regions::{region_of, zone_within};
-use rondo_ring::topology::{Change, ChangeRefused, Copied, Facts, Role};
+use rondo_ring::topology::{Change, ChangeRefused, PartitionCopied, Role, TopologyFacts};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
 
@@ -150,7 +150,7 @@ impl Member {
 
         let report = self.build_report(&topology, copied, now);
         let driver = self.chain.decisions.driver(&down);
-        let mut facts = Facts { down, ..Facts::default() };
+        let mut facts = TopologyFacts { down, ..TopologyFacts::default() };
         if driver == Some(self.task.this.id) {
             facts = self.collect_facts(&topology, report, facts.down, now);
             if knows_buckets {
@@ -173,7 +173,7 @@ impl Member {
     }
 
     /// Builds this node's report for the driver, and drops the requests that have expired.
-    fn build_report(&mut self, topology: &Topology, copied: Vec<Copied>, now: Duration) -> Report {
+    fn build_report(&mut self, topology: &Topology, copied: Vec<PartitionCopied>, now: Duration) -> Report {
         let installed = self.chain.installation.installed;
         let (mut report, expired) = self.chain.reports.report(topology, installed, copied, now);
         report.abstains = !self.chain.decisions.votes();
@@ -209,7 +209,7 @@ impl Member {
         own_report: Report,
         down: BTreeSet<NodeId>,
         now: Duration,
-    ) -> Facts {
+    ) -> TopologyFacts {
         if self.chain.reports_to_driver {
             self.chain.reports.take(self.task.this.id, own_report, now);
         }

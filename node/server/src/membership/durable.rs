@@ -7,7 +7,7 @@
 //! 2. The task calls [`HasDurableState::once_durable`] with a callback that sends the response.
 //! 3. The file thread writes the state, and the task then runs the callback.
 //!
-//! Each kind of state implements [`Durable`], and has at most one write under way. All changes that arrive during that
+//! Each kind of state implements [`DurableState`], and has at most one write under way. All changes that arrive during that
 //! write go together in the next one.
 //!
 //! The type parameter `H` is the *holder*: the part of the task that contains the state.
@@ -32,7 +32,7 @@ pub(super) type Save<T> = Box<dyn FnOnce(&mut Files) -> Result<T, DirectoryError
 type AfterWrite<H> = Box<dyn FnOnce(&mut H, Result<(), String>) + Send>;
 
 /// A state that its holder must not forget in a crash.
-pub(super) trait Durable<H>: Send + Sized + 'static {
+pub(super) trait DurableState<H>: Send + Sized + 'static {
     /// Names the state in the log.
     const NAME: &str;
 
@@ -105,7 +105,10 @@ pub(super) trait HasDurableState: Sized + 'static {
 
     /// Calls `then` once the current state `T` is durable, or could not be written. If there is nothing to write or to
     /// wait for, the call happens at once.
-    fn once_durable<T: Durable<Self>>(&mut self, then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static) {
+    fn once_durable<T: DurableState<Self>>(
+        &mut self,
+        then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static,
+    ) {
         if T::writes(self).is_full() {
             then(self, Err("the disk is too slow to store the state that the response depends on".into()));
             return;
@@ -116,7 +119,7 @@ pub(super) trait HasDurableState: Sized + 'static {
     }
 
     /// Begins to write the current state `T`, if it has changed and a write may begin now.
-    fn store<T: Durable<Self>>(&mut self) {
+    fn store<T: DurableState<Self>>(&mut self) {
         let now = self.now();
         let writes = T::writes(self);
 
@@ -142,7 +145,7 @@ pub(super) trait HasDurableState: Sized + 'static {
 }
 
 /// Takes the result of a write, runs the callbacks that waited for it, and begins the next write if one is needed.
-fn finish_write<T: Durable<H>, H: HasDurableState>(
+fn finish_write<T: DurableState<H>, H: HasDurableState>(
     holder: &mut H,
     written: Result<T, DirectoryError>,
     mut waiting: Vec<AfterWrite<H>>,

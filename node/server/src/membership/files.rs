@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rondo_gossip::bootstrap::Admission;
-use rondo_gossip::catalogue::{Amended, Base, Edition};
+use rondo_gossip::catalogue::{AmendedTable, Edition, FullEdition};
 use rondo_gossip::decisions::{AcceptorState, Decided};
 use rondo_gossip::{BootstrapRecord, BootstrapState, Entry, NodeInfo};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
@@ -68,15 +68,15 @@ pub(crate) struct StoredCatalogue {
     /// the recent changes.
     pub(crate) votes: AcceptorState<Edition>,
     /// The older entries, which many editions share.
-    pub(crate) base: Arc<Base>,
+    pub(crate) base: Arc<FullEdition>,
     /// The entries that this node keeps in force although voters with old disks have lost them (G25).
     pub(crate) amendments: Amendments,
 }
 
 impl StoredCatalogue {
     /// The entries that this node puts into force.
-    pub(crate) fn entries(&self) -> Amended<'_> {
-        Amended(self.votes.known.table(&self.base), &self.amendments)
+    pub(crate) fn entries(&self) -> AmendedTable<'_> {
+        AmendedTable(self.votes.known.table(&self.base), &self.amendments)
     }
 }
 
@@ -303,13 +303,13 @@ impl Files {
     /// Reads the catalogue. `None` if this node has never had one.
     pub(crate) fn catalogue(&self) -> Result<Option<StoredCatalogue>, DirectoryError> {
         let votes: Option<AcceptorState<Edition>> = self.directory.get_record(CATALOGUE)?;
-        let base_file: Option<(AcceptorState<Edition>, Base)> = self.directory.get_record(CATALOGUE_BASE)?;
+        let base_file: Option<(AcceptorState<Edition>, FullEdition)> = self.directory.get_record(CATALOGUE_BASE)?;
 
         // The base file also has the votes from the time when it was written.
         let (votes, base) = match (votes, base_file) {
             (None, None) => return Ok(None),
             // No base is stored while it is empty.
-            (Some(votes), None) => (votes, Base::default()),
+            (Some(votes), None) => (votes, FullEdition::default()),
             // The file of the votes is missing, and may have had later ones.
             (None, Some((base_votes, base))) => (AcceptorState { lacks_votes: true, ..base_votes }, base),
             // The process ended after it had written a new base, and before it wrote the votes.

@@ -1,7 +1,7 @@
 //! The first state of the membership task, in which this node has no cluster yet.
 //!
 //! In this state only the bootstrap state machine runs (`task.rs`). It bootstraps a new cluster or joins an existing
-//! one. As soon as the cluster's bootstrap record is on disk, [`Forming::into_member`] creates the task's second state.
+//! one. As soon as the cluster's bootstrap record is on disk, [`FormingNode::into_member`] creates the task's second state.
 //! A member that restarts already has that record, and takes this step at once.
 //!
 //! The *bootstrap record* describes how the cluster was formed. A member's *record* (`NodeInfo`) is what gossip spreads
@@ -18,27 +18,27 @@ use super::durable::HasDurableState;
 use super::health::HealthDriver;
 use super::member::Member;
 use super::registry::RegistryState;
-use super::task::{Task, random_id};
-use super::topology::{TopologyChain, Votes};
+use super::task::{MembershipTask, random_id};
+use super::topology::{TopologyChain, TopologyVotes};
 use super::upgrade::UpgradeDriver;
-use super::{MembershipEvent, Published};
+use super::{MembershipEvent, PublishedMembership};
 use crate::catalogue::error::BucketError;
 use crate::membership::files::StoredCatalogue;
 
 /// A node without a cluster. It holds the settings and the stored state that the [`Member`] will need.
-pub(super) struct Forming {
-    pub(super) task: Task,
+pub(super) struct FormingNode {
+    pub(super) task: MembershipTask,
     pub(super) options: GossipOptions,
     pub(super) upgrade: UpgradeDriver,
     /// The topology and this node's votes on it, if the data directory has them.
-    pub(super) votes: Option<Votes>,
+    pub(super) votes: Option<TopologyVotes>,
     /// The members' records that an earlier process has stored.
     pub(super) remembered: Vec<NodeInfo>,
     pub(super) catalogue: Option<StoredCatalogue>,
     pub(super) registry: Registry,
 }
 
-impl Forming {
+impl FormingNode {
     pub(super) fn on_event(&mut self, event: MembershipEvent) {
         // The bootstrap state machine consumes its own events, and returns the others.
         let Some(event) = self.task.offer_to_bootstrap(event) else { return };
@@ -58,7 +58,10 @@ impl Forming {
 
     /// Publishes what this node is waiting for.
     pub(super) fn publish(&self) {
-        self.task.publish(Published { waiting_for: self.task.bootstrap.waiting_for(), ..Published::default() });
+        self.task.publish(PublishedMembership {
+            waiting_for: self.task.bootstrap.waiting_for(),
+            ..PublishedMembership::default()
+        });
     }
 
     /// Makes this node a member. The bootstrap record must be durable, because the node now sends messages that depend
@@ -69,7 +72,7 @@ impl Forming {
 
         // A node that has just joined starts from what the member that admitted it has sent.
         if let Some(admission) = task.bootstrap.admission() {
-            votes = Some(Votes::new(admission.topology.clone()));
+            votes = Some(TopologyVotes::new(admission.topology.clone()));
             remembered = admission.members.clone();
         }
         let chain = TopologyChain::new(task.this.id, &bootstrap_record, votes);

@@ -22,8 +22,8 @@ use rondo_ring::{Liveness, NodeId};
 use tokio::sync::mpsc;
 
 use super::member::Member;
-use super::task::Task;
-use super::{MembershipEvent, Network, Published};
+use super::task::MembershipTask;
+use super::{MembershipEvent, Network, PublishedMembership};
 use crate::time::Clock;
 
 /// What the driver shares with the rest of the node.
@@ -71,14 +71,14 @@ pub(super) struct HealthDriver {
     sampler: Sampler,
     health: Arc<NodeHealth>,
     network: Arc<dyn Network>,
-    published: Arc<ArcSwap<Published>>,
+    published: Arc<ArcSwap<PublishedMembership>>,
     events: mpsc::UnboundedSender<MembershipEvent>,
     clock: Clock,
 }
 
 impl HealthDriver {
     /// Starts the driver. It runs for as long as the process lives.
-    pub(super) fn spawn(task: &Task) {
+    pub(super) fn spawn(task: &MembershipTask) {
         let sampler = task.network.sampler();
         let driver = Self {
             monitor: Monitor::new(sampler.limits()),

@@ -6,7 +6,7 @@
 //! drives gossip itself, and the neighbouring files add the methods for the topology, the catalogue, upgrades and
 //! clocks.
 //!
-//! The result is the [`Published`] state, above all the [`View`] by which coordinators route requests.
+//! The result is the [`PublishedMembership`] state, above all the [`View`] by which coordinators route requests.
 //!
 //! A member's *record* ([`NodeInfo`]) is what gossip spreads about it, such as its name and addresses.
 //!
@@ -23,7 +23,7 @@ use rondo_gossip::{BootstrapRecord, Gossip, Message, NodeInfo};
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_simulation::{mutant, reached};
-use rondo_storage::store::{Start, StartHistory, WallClock};
+use rondo_storage::store::{NodeStart, StartHistory, WallClock};
 use tokio::sync::oneshot;
 
 use super::catalogue::CatalogueChain;
@@ -31,10 +31,10 @@ use super::clocks::MemberClocks;
 use super::durable::HasDurableState;
 use super::leave::Departure;
 use super::registry::{RegistrySnapshot, RegistryState};
-use super::task::Task;
+use super::task::MembershipTask;
 use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
-use super::{Continuation, MembershipEvent, ProcessEnd, Published};
+use super::{Continuation, MembershipEvent, ProcessEnd, PublishedMembership};
 use crate::base::events::{EventKind, EventLog};
 use crate::membership::files::Files;
 use crate::membership::successor;
@@ -50,7 +50,7 @@ const FIRST_RECORD_MAX: Duration = Duration::from_secs(10);
 /// The state machines of a node that belongs to a cluster.
 pub(super) struct Member {
     /// The handles to the rest of the node, and the bootstrap state machine.
-    pub(super) task: Task,
+    pub(super) task: MembershipTask,
     /// The record of how the cluster was formed.
     pub(super) bootstrap_record: Arc<BootstrapRecord>,
     pub(super) gossip: Gossip,
@@ -64,7 +64,7 @@ pub(super) struct Member {
     /// The bucket properties and access tokens, until the catalogue has taken them over.
     pub(super) registry: RegistryState,
     /// The start of this process, once the node has checked whether its disk is an old copy.
-    pub(super) start: Option<Start>,
+    pub(super) start: Option<NodeStart>,
     /// Whether this node takes requests.
     pub(super) serving: bool,
     /// The wall clocks that the other members have reported.
@@ -251,7 +251,7 @@ impl Member {
     /// Lets this node serve as soon as it has installed a topology. Until then, the store refuses every operation.
     ///
     /// `starts` is the disk's history of starts, as it was when the node checked whether the disk is an old copy.
-    pub(super) fn serve(&mut self, start: Start, starts: StartHistory) {
+    pub(super) fn serve(&mut self, start: NodeStart, starts: StartHistory) {
         self.start = Some(start);
         self.chain.allow_serving(starts, self.now());
         self.install_topology();
@@ -379,7 +379,7 @@ impl Member {
         let lacks_catalogue_votes =
             self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes);
 
-        self.task.publish(Published {
+        self.task.publish(PublishedMembership {
             bootstrap_record: Some(self.bootstrap_record.clone()),
             view,
             members: Arc::new(members),

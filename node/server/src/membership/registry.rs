@@ -8,7 +8,7 @@
 //! at once.
 //!
 //! Gossip keeps the registry that is on disk, and `RegistryState` the newest one. `store` and `once_durable` begin a
-//! write on the file thread, by calling the `Durable` methods at the end of this file. `once_durable` also runs a
+//! write on the file thread, by calling the `DurableState` methods at the end of this file. `once_durable` also runs a
 //! callback when the write has ended.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use rondo_gossip::{Entry, Registry};
 use rondo_storage::store::WallClock;
 
 use super::catalogue::{CatalogueChain, PendingEdit};
-use super::durable::{Durable, HasDurableState, Save, Writes};
+use super::durable::{DurableState, HasDurableState, Save, Writes};
 use super::member::Member;
 use crate::catalogue::access;
 use crate::catalogue::error::BucketError;
@@ -133,7 +133,7 @@ impl Member {
     }
 }
 
-impl Durable<Member> for RegistrySnapshot {
+impl DurableState<Member> for RegistrySnapshot {
     const NAME: &str = "bucket properties";
 
     fn writes(member: &mut Member) -> &mut Writes<Self, Member> {

@@ -1,7 +1,7 @@
 //! The part of the membership task that exists both before and after this node has become a member.
 //!
-//! [`Task`] holds the handles to the rest of the node, and drives the bootstrap state machine, which forms a new
-//! cluster or joins an existing one. Every event is offered to that machine first ([`Task::offer_to_bootstrap`]). A
+//! [`MembershipTask`] holds the handles to the rest of the node, and drives the bootstrap state machine, which forms a new
+//! cluster or joins an existing one. Every event is offered to that machine first ([`MembershipTask::offer_to_bootstrap`]). A
 //! member still needs it, to respond to initial members that are late and to nodes that look for a cluster.
 //!
 //! The machine's state must be on disk before a message that depends on it is sent. `store::<BootstrapState>()` begins
@@ -18,8 +18,8 @@ use rondo_gossip::{Bootstrap, BootstrapRecord, BootstrapState, Message, NodeInfo
 use rondo_storage::store::Store;
 use tokio::sync::{mpsc, watch};
 
-use super::durable::{Durable, HasDurableState, Save, Writes, response_if_stored};
-use super::{Continuation, MembershipEvent, Network, NodeHealth, OnReply, Published};
+use super::durable::{DurableState, HasDurableState, Save, Writes, response_if_stored};
+use super::{Continuation, MembershipEvent, Network, NodeHealth, OnReply, PublishedMembership};
 use crate::base::drain::DrainState;
 use crate::base::events::EventLog;
 use crate::catalogue::access::AccessTokens;
@@ -29,7 +29,7 @@ use crate::membership::transfer_table::TransferTable;
 use crate::time::Clock;
 
 /// What the membership task has in both of its states.
-pub(super) struct Task {
+pub(super) struct MembershipTask {
     /// This node's record.
     pub(super) this: NodeInfo,
     pub(super) seeds: Vec<String>,
@@ -45,14 +45,14 @@ pub(super) struct Task {
     pub(super) drain: Arc<DrainState>,
     pub(super) clock: Clock,
     pub(super) health: Arc<NodeHealth>,
-    pub(super) published: Arc<ArcSwap<Published>>,
+    pub(super) published: Arc<ArcSwap<PublishedMembership>>,
     /// Signals that `published` was replaced.
     pub(super) changed: watch::Sender<()>,
     /// The task's own queue, to which callbacks and other threads send their results.
     pub(super) events: mpsc::UnboundedSender<MembershipEvent>,
 }
 
-impl Task {
+impl MembershipTask {
     /// The record of this node's cluster, once it is durable.
     pub(super) fn bootstrap_record(&self) -> Option<&BootstrapRecord> {
         match &self.bootstrap_writes.durable {
@@ -148,13 +148,13 @@ impl Task {
     }
 
     /// Replaces the state that the rest of the node sees, and wakes the tasks that wait for a change.
-    pub(super) fn publish(&self, published: Published) {
+    pub(super) fn publish(&self, published: PublishedMembership) {
         self.published.store(Arc::new(published));
         self.changed.send_replace(());
     }
 }
 
-impl HasDurableState for Task {
+impl HasDurableState for MembershipTask {
     fn now(&self) -> Duration {
         self.clock.now()
     }
@@ -169,14 +169,14 @@ impl HasDurableState for Task {
     }
 }
 
-impl Durable<Task> for BootstrapState {
+impl DurableState<MembershipTask> for BootstrapState {
     const NAME: &str = "the bootstrap state";
 
-    fn writes(task: &mut Task) -> &mut Writes<Self, Task> {
+    fn writes(task: &mut MembershipTask) -> &mut Writes<Self, MembershipTask> {
         &mut task.bootstrap_writes
     }
 
-    fn unsaved(task: &mut Task) -> Option<Save<Self>> {
+    fn unsaved(task: &mut MembershipTask) -> Option<Save<Self>> {
         let state = task.bootstrap_writes.changed(task.bootstrap.state())?;
 
         // A node that joins stores its admission with the write that makes it a member, and never again.

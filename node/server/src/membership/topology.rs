@@ -31,16 +31,16 @@ use rondo_backoff::Backoff;
 use rondo_gossip::bootstrap;
 use rondo_gossip::catalogue::Catalogue;
 use rondo_gossip::decisions::{
-    AcceptorState, Conflict, Decisions, Outcome, Position, Reports, Request, RequestedChange,
+    AcceptorState, Conflict, DecisionRequest, Decisions, Outcome, Position, Reports, RequestedChange,
 };
 use rondo_gossip::{BootstrapRecord, Message};
-use rondo_ring::topology::{Change, Facts};
+use rondo_ring::topology::{Change, TopologyFacts};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
 use rondo_storage::store::StartHistory;
 use tokio::sync::oneshot;
 
-use super::durable::{Durable, HasDurableState, Save, Writes, response_if_stored};
+use super::durable::{DurableState, HasDurableState, Save, Writes, response_if_stored};
 use super::install::Installation;
 use super::member::Member;
 use super::task::random_id;
@@ -60,12 +60,12 @@ pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const NARROW_AFTER: Duration = Duration::from_secs(60);
 
 /// The latest topology that this node knows, and its votes on the next one.
-pub(super) type Votes = AcceptorState<Topology>;
+pub(super) type TopologyVotes = AcceptorState<Topology>;
 
 /// This node's part in the chain of decisions on the topology.
 pub(super) struct TopologyChain {
     pub(super) decisions: Decisions<Topology>,
-    writes: Writes<Votes, Member>,
+    writes: Writes<TopologyVotes, Member>,
     /// The topology that this node uses. It can be behind the latest one that `decisions` knows.
     pub(super) in_force: Arc<Topology>,
     /// How far this node has come in putting the latest topology into force.
@@ -118,7 +118,7 @@ pub(super) fn initial_topology(bootstrap_record: &BootstrapRecord) -> Topology {
 
 impl TopologyChain {
     /// `stored` is what the data directory has. If it has nothing, this node has never voted.
-    pub(super) fn new(this: NodeId, bootstrap_record: &BootstrapRecord, stored: Option<Votes>) -> Self {
+    pub(super) fn new(this: NodeId, bootstrap_record: &BootstrapRecord, stored: Option<TopologyVotes>) -> Self {
         let writes = Writes::new(stored.clone());
         let votes = stored.unwrap_or_else(|| AcceptorState::new(initial_topology(bootstrap_record)));
 
@@ -209,7 +209,7 @@ impl TopologyChain {
     }
 
     /// Proposes a recovery, a renewal or the next topology, if one of them is due.
-    pub(super) fn propose_if_due(&mut self, facts: &Facts, now: Duration) {
+    pub(super) fn propose_if_due(&mut self, facts: &TopologyFacts, now: Duration) {
         if now < self.next_proposal {
             return;
         }
@@ -307,7 +307,7 @@ impl Member {
         if self.serving {
             self.tick_changes(now);
             self.tick_upgrade(now);
-            self.store::<Votes>();
+            self.store::<TopologyVotes>();
         }
 
         self.ask_for_topology(now);
@@ -322,15 +322,20 @@ impl Member {
     /// Handles a request about a decision. Passes the response to `respond` once the vote in it is durable.
     pub(super) fn answer_decision(
         &mut self,
-        request: Request<Topology>,
+        request: DecisionRequest<Topology>,
         respond: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
         let response = Message::DecisionAnswer(Box::new(self.chain.decisions.handle(request)));
-        self.once_durable::<Votes>(|member, written| respond(member, response_if_stored(response, written)));
+        self.once_durable::<TopologyVotes>(|member, written| respond(member, response_if_stored(response, written)));
     }
 
     /// Takes a node's response to a request about a decision.
-    pub(super) fn on_decision_response(&mut self, from: NodeId, request: &Request<Topology>, response: Message) {
+    pub(super) fn on_decision_response(
+        &mut self,
+        from: NodeId,
+        request: &DecisionRequest<Topology>,
+        response: Message,
+    ) {
         let Message::DecisionAnswer(response) = response else { return };
         self.chain.informants.insert(from);
 
@@ -338,7 +343,7 @@ impl Member {
             self.chain.log_conflict(conflict);
         }
 
-        self.store::<Votes>();
+        self.store::<TopologyVotes>();
         self.send_decision_requests();
     }
 
@@ -360,7 +365,7 @@ impl Member {
     }
 
     /// Sends a request to a member. A request to this node itself is handled like any other, without the network.
-    fn send_decision_request(&mut self, to: NodeId, request: Request<Topology>) {
+    fn send_decision_request(&mut self, to: NodeId, request: DecisionRequest<Topology>) {
         if to != self.task.this.id {
             self.call_member(to, Message::Decision(Box::new(request)));
             return;
@@ -385,7 +390,7 @@ impl Member {
             catalogue.machine.distrust_disk();
         }
 
-        self.once_durable::<Votes>(|member, topology_written| {
+        self.once_durable::<TopologyVotes>(|member, topology_written| {
             if member.catalogue.is_none() {
                 let _ = done.send(topology_written);
                 return;
@@ -397,7 +402,7 @@ impl Member {
     }
 }
 
-impl Durable<Member> for Votes {
+impl DurableState<Member> for TopologyVotes {
     const NAME: &str = "the topology and this node's votes";
 
     fn writes(member: &mut Member) -> &mut Writes<Self, Member> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_antientropy::Transfers;
 use rondo_antientropy::transfer::Progress;
-use rondo_ring::topology::Copied;
+use rondo_ring::topology::PartitionCopied;
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::Store;
 use tokio::sync::Notify;
@@ -95,7 +95,7 @@ impl TransferTable {
     }
 
     /// The copies that are complete.
-    pub(crate) fn copied(&self) -> Vec<Copied> {
+    pub(crate) fn copied(&self) -> Vec<PartitionCopied> {
         self.machine.lock().copied(&self.store)
     }
 

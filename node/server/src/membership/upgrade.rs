@@ -8,21 +8,21 @@
 //! The membership task calls [`Member::tick_upgrade`] on every tick while this node serves requests.
 //!
 //! The state machine's `Stage` is `Waiting` while obstacles keep the version from rising, and `Finished` once the
-//! cluster has the highest version that this release supports. A `Question` is its request to a member about that
+//! cluster has the highest version that this release supports. A `ReadinessRequest` is its request to a member about that
 //! member's release, or for its pledge.
 
 use std::time::Duration;
 
 use rondo_gossip::Message;
-use rondo_gossip::upgrade::{Question, Stage, Status, Upgrade, UpgradeOptions};
+use rondo_gossip::upgrade::{ReadinessRequest, Stage, Status, Upgrade, UpgradeOptions};
 use rondo_ring::{ClusterVersion, NodeId};
 use rondo_simulation::mutant;
 use tokio::sync::oneshot;
 
 use super::Membership;
-use super::durable::{Durable, HasDurableState, Save, Writes, response_if_stored};
+use super::durable::{DurableState, HasDurableState, Save, Writes, response_if_stored};
 use super::member::Member;
-use super::topology::Votes;
+use super::topology::TopologyVotes;
 
 /// Time limit for a command. It is reached only if the disk hangs.
 const COMMAND_MAX: Duration = Duration::from_secs(25);
@@ -121,14 +121,14 @@ impl Member {
     /// the votes, so it is passed to `respond` only once they are durable.
     pub(super) fn answer_version(
         &mut self,
-        request: Question,
+        request: ReadinessRequest,
         respond: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
         let response = Message::Version(self.upgrade.machine.handle(request, &mut self.chain.decisions));
         if mutant("pledges too early") {
             return respond(self, response);
         }
-        self.once_durable::<Votes>(|member, written| respond(member, response_if_stored(response, written)));
+        self.once_durable::<TopologyVotes>(|member, written| respond(member, response_if_stored(response, written)));
     }
 
     /// Begins to carry out an operator's command.
@@ -182,7 +182,7 @@ impl Member {
     }
 }
 
-impl Durable<Member> for Hold {
+impl DurableState<Member> for Hold {
     const NAME: &str = "the upgrade hold";
 
     fn writes(member: &mut Member) -> &mut Writes<Self, Member> {

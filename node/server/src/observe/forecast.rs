@@ -1,7 +1,7 @@
 //! Estimates whether the members' disks have room for a move of data (docs/decisions/0107-room-for-moves.md).
 //!
 //! Data moves when the members change, or when buckets get another N. Plans, the commands that move data, the
-//! autoscaler and the status all ask the [`Forecaster`] about such a [`Proposal`]. It works in three steps:
+//! autoscaler and the status all ask the [`Forecaster`] about such a [`ProposedMove`]. It works in three steps:
 //!
 //! 1. It asks the members how much data they have, and how much *room*: the bytes that copies may add to the disk
 //!    before they take the space that is kept for clients.
@@ -63,7 +63,7 @@ pub enum SpaceCheck {
 
 /// A change that would move data.
 #[derive(Clone, Debug, Default)]
-pub struct Proposal {
+pub struct ProposedMove {
     /// Changes of the members.
     pub changes: Vec<Change>,
     /// A change of N.
@@ -79,7 +79,7 @@ pub enum Resize {
     Defaults(Defaults),
 }
 
-impl Proposal {
+impl ProposedMove {
     /// A proposal that changes only the members.
     pub fn of_members(changes: Vec<Change>) -> Self {
         Self { changes, resize: None }
@@ -97,7 +97,7 @@ impl Proposal {
 
 /// How old the count of the buckets' sizes may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Count {
+pub(crate) enum CountFreshness {
     /// The buckets are counted now. A command needs this, because its bucket may just have been loaded.
     Fresh,
     /// A count from the last few minutes is reused. That is enough for a periodic check.
@@ -154,7 +154,7 @@ pub(crate) struct Forecaster {
     /// The last count of the buckets' sizes, and when it began.
     last_count: Mutex<Option<(Now, BucketBytes)>>,
     /// The last estimate of the room that this node itself lacks.
-    outlook: Mutex<own::Outlook>,
+    outlook: Mutex<own::SpaceOutlook>,
 }
 
 impl Forecaster {
@@ -163,7 +163,12 @@ impl Forecaster {
     }
 
     /// Refuses a proposal whose data would not fit.
-    pub(crate) async fn check(&self, view: &Arc<View>, proposal: Proposal, count: Count) -> Result<(), DoesNotFit> {
+    pub(crate) async fn check(
+        &self,
+        view: &Arc<View>,
+        proposal: ProposedMove,
+        count: CountFreshness,
+    ) -> Result<(), DoesNotFit> {
         // The nodes of a simulation have no file system.
         if self.parts.store.copy_room_bytes().is_none() {
             return Ok(());
@@ -202,12 +207,12 @@ impl Forecaster {
 
     /// The approximate size of a bucket before compression, counting one replica of each key.
     pub(crate) async fn bytes_of(&self, bucket: &str) -> u64 {
-        let sizes = self.bucket_bytes(Count::Fresh).await;
+        let sizes = self.bucket_bytes(CountFreshness::Fresh).await;
         sizes.get(bucket).copied().unwrap_or(0)
     }
 
     /// Estimates what each member would get, give up and lack.
-    pub(crate) async fn forecast(&self, view: &Arc<View>, proposal: Proposal, count: Count) -> Forecast {
+    pub(crate) async fn forecast(&self, view: &Arc<View>, proposal: ProposedMove, count: CountFreshness) -> Forecast {
         let disks = self.disks(view).await;
         self.estimate(view, disks, proposal, count).await
     }
@@ -216,8 +221,8 @@ impl Forecaster {
         &self,
         view: &Arc<View>,
         disks: BTreeMap<NodeId, DiskSpace>,
-        proposal: Proposal,
-        count: Count,
+        proposal: ProposedMove,
+        count: CountFreshness,
     ) -> Forecast {
         let weights = self.weights(view, &proposal, count).await;
         let requested = self.parts.membership.requested_changes().await;
@@ -260,7 +265,7 @@ impl Forecaster {
     }
 
     /// The relative size of each class of buckets.
-    async fn weights(&self, view: &View, proposal: &Proposal, count: Count) -> BTreeMap<BucketClass, f64> {
+    async fn weights(&self, view: &View, proposal: &ProposedMove, count: CountFreshness) -> BTreeMap<BucketClass, f64> {
         let buckets = &self.parts.buckets;
         let factors = buckets.in_force();
         let mut weights = BTreeMap::from_iter(factors.iter().map(|n| (BucketClass::unchanged(*n), EMPTY_WEIGHT)));
@@ -284,11 +289,11 @@ impl Forecaster {
     }
 
     /// Counts the size of each bucket in the whole cluster, or reuses the last count if `count` allows it.
-    async fn bucket_bytes(&self, count: Count) -> BucketBytes {
+    async fn bucket_bytes(&self, count: CountFreshness) -> BucketBytes {
         let now = self.parts.clock.now();
         let last = self.last_count.lock().clone();
         if let Some((counted_at, bytes)) = last
-            && count == Count::Recent
+            && count == CountFreshness::Recent
             && now < counted_at + COUNT_REUSED_FOR
         {
             return bytes;

@@ -1,7 +1,7 @@
 //! Builds the status of the cluster: its health, its problems, and what to do about each. `rondo status`, the console
 //! and the metrics all show the result.
 //!
-//! Each member checks itself (`overview/checks.rs`), and its results are its [`Findings`]. The node that is asked for
+//! Each member checks itself (`overview/checks.rs`), and its results are its [`OwnFindings`]. The node that is asked for
 //! the status collects them, and passes them to [`Observer::cluster`], which works in three steps:
 //!
 //! 1. It combines the findings with what this node sees of the members and buckets into one list of [`Problem`]s. Most
@@ -40,7 +40,7 @@ use rondo_ring::{Liveness, NodeId, TopologyMember, View};
 use crate::background::regions::RegionWatch;
 use crate::background::stability::StabilityDriver;
 use crate::background::usage::UsageCounter;
-use crate::base::workers::Workers;
+use crate::base::workers::BackgroundWorkers;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
 use crate::problem::{Absence, Audience, Problem, WayOut};
@@ -50,8 +50,8 @@ use quorum_check::{QuorumAssessment, QuorumGroup, UsableMembers};
 use regions::RegionLinks;
 
 pub use absence::absent;
-pub use findings::Findings;
-pub(crate) use stopping::Survey;
+pub use findings::OwnFindings;
+pub(crate) use stopping::MemberReports;
 pub use way_out::{Writes, lost_partitions};
 pub(crate) use zone_check::is_almost_full;
 
@@ -89,7 +89,7 @@ pub struct Observer<'a> {
     pub(crate) reaping: &'a StabilityDriver,
     /// Knows the sizes of buckets.
     pub(crate) usage: &'a Arc<UsageCounter>,
-    pub(crate) workers: &'a Workers,
+    pub(crate) workers: &'a BackgroundWorkers,
     /// The protections that this node runs without.
     pub(crate) insecure: &'a [&'static str],
 }
@@ -110,7 +110,7 @@ struct Observations {
 impl Observer<'_> {
     /// The cluster as this node sees it, with the results of all checks. It names only the buckets, keys and access
     /// tokens that the audience may know. `None` until this node serves requests.
-    pub fn cluster(&self, findings: BTreeMap<NodeId, Findings>, audience: &dyn Audience) -> Option<Cluster> {
+    pub fn cluster(&self, findings: BTreeMap<NodeId, OwnFindings>, audience: &dyn Audience) -> Option<Cluster> {
         let view = self.membership.now().view.clone()?;
         let topology = view.topology();
 
@@ -159,7 +159,7 @@ impl Observer<'_> {
         Some(cluster)
     }
 
-    fn observe(&self, view: &View, findings: &BTreeMap<NodeId, Findings>) -> Observations {
+    fn observe(&self, view: &View, findings: &BTreeMap<NodeId, OwnFindings>) -> Observations {
         let is_failing = |node| self.is_failing(node);
         let groups = QuorumGroup::all(self, view);
         let links = RegionLinks::of(view, findings);
@@ -177,7 +177,7 @@ impl Observer<'_> {
     }
 
     /// Lists all problems. The advice is shown in this order, so the problems that make requests fail come early.
-    fn problems(&self, view: &View, findings: &BTreeMap<NodeId, Findings>, observed: &Observations) -> Vec<Problem> {
+    fn problems(&self, view: &View, findings: &BTreeMap<NodeId, OwnFindings>, observed: &Observations) -> Vec<Problem> {
         // Regions and members that are missing.
         let mut problems = Vec::from_iter(observed.regions.iter().filter_map(regions::problem));
         problems.extend(members_check::all_disks_slow(&observed.members));
@@ -249,7 +249,7 @@ fn count_partitions(
     view: &View,
     groups: &[QuorumGroup],
     links: &RegionLinks,
-    findings: &BTreeMap<NodeId, Findings>,
+    findings: &BTreeMap<NodeId, OwnFindings>,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> Partitions {
     // Only problems and backlogs count here. One late response, or a refill that requests can do without, must not
@@ -258,7 +258,7 @@ fn count_partitions(
     for (node, found) in findings {
         let problems = found.problems.clone();
         let backlogs = found.backlogs.clone();
-        relevant_findings.insert(*node, Findings { problems, backlogs, ..Findings::default() });
+        relevant_findings.insert(*node, OwnFindings { problems, backlogs, ..OwnFindings::default() });
     }
 
     UsableMembers::new(view, &relevant_findings, links, is_failing).partitions(groups)
@@ -298,7 +298,7 @@ pub(crate) mod tests {
 
     use rondo_coordinator::Bucket;
     use rondo_gossip::NodeInfo;
-    use rondo_ring::topology::{Change, Facts};
+    use rondo_ring::topology::{Change, TopologyFacts};
     use rondo_ring::{Layout, PartitionCount, ReplicationFactor};
 
     pub(crate) fn view(members: u128, n: u8, down: &[u128]) -> View {
@@ -380,7 +380,7 @@ pub(crate) mod tests {
         let view = view(3, 3, &[]);
         let problems = vec![Problem::DiskFull { member: "n".into() }];
         let with_full = |nodes: &[u128]| {
-            let full = Findings { problems: problems.clone(), ..Findings::default() };
+            let full = OwnFindings { problems: problems.clone(), ..OwnFindings::default() };
             let findings = nodes.iter().map(|node| (NodeId(*node), full.clone())).collect();
             let counted = count_partitions(&view, &[defaults(3)], &RegionLinks::default(), &findings, |_| false);
             (health(counted, &problems), counted.all_owners)
@@ -422,7 +422,7 @@ pub(crate) mod tests {
         let mut joins = three.topology().members()[0].clone();
         (joins.id, joins.name) = (new, "n4".into());
         let after = |view: &View, change| {
-            let facts = Facts { changes: vec![change], ..Facts::default() };
+            let facts = TopologyFacts { changes: vec![change], ..TopologyFacts::default() };
             let topology = Arc::new(view.topology().advance(&facts).unwrap());
             View::new(NodeId(1), topology, |node| if node == NodeId(3) { Liveness::Down } else { Liveness::Up })
         };
@@ -459,9 +459,9 @@ pub(crate) mod tests {
     #[test]
     fn zones_and_weights_are_those_in_force() {
         let three = view(3, 3, &[]);
-        let facts = Facts {
+        let facts = TopologyFacts {
             changes: vec![Change::Weight(NodeId(2), 5), Change::Zone(NodeId(2), "b".into())],
-            ..Facts::default()
+            ..TopologyFacts::default()
         };
         let changed = View::new(NodeId(1), Arc::new(three.topology().advance(&facts).unwrap()), |_| Liveness::Up);
         let shown = members(&[2, 9].map(info), &changed, |_| false);
@@ -472,8 +472,11 @@ pub(crate) mod tests {
     #[test]
     fn a_lost_member_is_not_counted() {
         let four = view(4, 3, &[]);
-        let facts =
-            Facts { changes: vec![Change::Remove(NodeId(4))], down: BTreeSet::from([NodeId(4)]), ..Facts::default() };
+        let facts = TopologyFacts {
+            changes: vec![Change::Remove(NodeId(4))],
+            down: BTreeSet::from([NodeId(4)]),
+            ..TopologyFacts::default()
+        };
         let topology = Arc::new(four.topology().advance(&facts).unwrap());
         let view = View::new(NodeId(1), topology, |_| Liveness::Up);
         assert!(present(&view, NodeId(4)).is_none() && present(&view, NodeId(3)).is_some());

@@ -68,7 +68,7 @@ use crate::time::Clock;
 use copies::{INSPECTIONS_MAX, read_copy};
 use history::History;
 use samples::{Sample, Samples};
-pub(crate) use tally::Tally;
+pub(crate) use tally::WorkerTally;
 
 /// The time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -118,7 +118,7 @@ pub(crate) struct ReporterParts {
 pub(crate) struct Reporter {
     parts: ReporterParts,
     /// One tally for each worker.
-    tallies: Mutex<Vec<Arc<Tally>>>,
+    tallies: Mutex<Vec<Arc<WorkerTally>>>,
     /// The counters of the last few seconds.
     samples: Mutex<Samples>,
     /// The counters of the last hour.
@@ -132,7 +132,7 @@ pub(crate) struct Reporter {
     /// The machines on which this node and the other members of its region run.
     machines: machines::Machines,
     /// The storage instances that members have used, each with the member's name.
-    writers: writers::Writers,
+    writers: writers::InstanceNames,
 }
 
 /// The reports of the members that have responded.
@@ -150,7 +150,7 @@ impl Reporter {
             inspections: Semaphore::new(INSPECTIONS_MAX),
             checks: checks::Checks::default(),
             machines: machines::Machines::default(),
-            writers: writers::Writers::default(),
+            writers: writers::InstanceNames::default(),
         })
     }
 
@@ -159,8 +159,8 @@ impl Reporter {
     }
 
     /// Creates a tally in which one worker counts the operations of its clients.
-    pub(crate) fn tally(&self) -> Arc<Tally> {
-        let tally = Arc::<Tally>::default();
+    pub(crate) fn tally(&self) -> Arc<WorkerTally> {
+        let tally = Arc::<WorkerTally>::default();
         self.tallies.lock().push(tally.clone());
         tally
     }
@@ -279,8 +279,8 @@ impl Reporter {
     }
 
     /// Responds to a request from another node. The response is empty if this node cannot give one.
-    pub(crate) async fn answer(&self, local: &LocalStore, question: Question) -> Vec<u8> {
-        match question {
+    pub(crate) async fn answer(&self, local: &LocalStore, request: Question) -> Vec<u8> {
+        match request {
             Question::Report => encode(&self.report()),
             // The busiest keys and access tokens.
             Question::Hot => encode(&self.samples.lock().hottest()),
@@ -366,7 +366,7 @@ impl Overview<'_> {
     async fn collect_history<T>(
         &self,
         view: &View,
-        question: &Question,
+        request: &Question,
         read_own: fn(&History) -> T,
     ) -> BTreeMap<NodeId, T>
     where
@@ -375,7 +375,7 @@ impl Overview<'_> {
         let mut histories = BTreeMap::new();
         // This is version 7, the first in which members respond to such requests.
         if view.cluster_version() >= ClusterVersion::UPGRADES {
-            histories = self.ask(view, others(view), question).await;
+            histories = self.ask(view, others(view), request).await;
         }
 
         histories.insert(view.this(), read_own(&self.reporter.history.lock()));
@@ -410,11 +410,11 @@ impl Overview<'_> {
     }
 
     /// Sends a request to each of the nodes that is not down. Returns the responses that arrive within a second.
-    async fn ask<T>(&self, view: &View, nodes: impl Iterator<Item = NodeId>, question: &Question) -> BTreeMap<NodeId, T>
+    async fn ask<T>(&self, view: &View, nodes: impl Iterator<Item = NodeId>, request: &Question) -> BTreeMap<NodeId, T>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let responses = self.ask_each(view, nodes, question).join_all().await;
+        let responses = self.ask_each(view, nodes, request).join_all().await;
         responses.into_iter().flatten().collect()
     }
 
@@ -422,7 +422,7 @@ impl Overview<'_> {
         &self,
         view: &View,
         nodes: impl Iterator<Item = NodeId>,
-        question: &Question,
+        request: &Question,
     ) -> JoinSet<Option<(NodeId, T)>>
     where
         T: DeserializeOwned + Send + 'static,
@@ -430,9 +430,9 @@ impl Overview<'_> {
         let nodes = nodes.filter(|node| view.liveness(*node) != Liveness::Down);
 
         self.reporter.parts.peers.ask_each(nodes, |peers, node| {
-            let question = question.clone();
+            let request = request.clone();
             async move {
-                let response = peers.send::<OverviewMessage>(node, &question).await?;
+                let response = peers.send::<OverviewMessage>(node, &request).await?;
                 Some((node, decode(&response)?))
             }
         })

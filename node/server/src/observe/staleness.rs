@@ -48,7 +48,7 @@ const REUSE_FOR: Duration = Duration::from_secs(1);
 
 /// An estimate, or the reason why nothing is estimated.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct StalenessReport {
     /// Replicas of a key.
     pub n: usize,
     /// Number of writes measured for the replica that has the fewest.
@@ -82,7 +82,7 @@ pub(crate) struct Estimator {
     /// Commit times of the local store, as each worker measures them.
     commits: Mutex<Vec<Arc<LatencyWindow>>>,
     /// The last report for each N.
-    last: tokio::sync::Mutex<BTreeMap<usize, (Now, Arc<Report>)>>,
+    last: tokio::sync::Mutex<BTreeMap<usize, (Now, Arc<StalenessReport>)>>,
 }
 
 impl Estimator {
@@ -99,7 +99,7 @@ impl Estimator {
     }
 
     /// Returns a report that is at most a second old. `this` is this node, and `others` are the other members.
-    pub(crate) async fn report(&self, this: NodeId, others: &[NodeId], n: usize, now: Now) -> Arc<Report> {
+    pub(crate) async fn report(&self, this: NodeId, others: &[NodeId], n: usize, now: Now) -> Arc<StalenessReport> {
         let mut last = self.last.lock().await;
         if let Some((made_at, report)) = last.get(&n)
             && now < *made_at + REUSE_FOR
@@ -148,7 +148,7 @@ impl ReplicaLatencies {
 }
 
 /// Runs the simulations, if this node and N − 1 others have enough measured writes.
-fn report(own: ReplicaLatencies, mut others: Vec<ReplicaLatencies>, n: usize, window: Duration) -> Report {
+fn report(own: ReplicaLatencies, mut others: Vec<ReplicaLatencies>, n: usize, window: Duration) -> StalenessReport {
     // In a cluster with fewer than N nodes, every node is a replica.
     let n = n.min(1 + others.len());
 
@@ -161,13 +161,13 @@ fn report(own: ReplicaLatencies, mut others: Vec<ReplicaLatencies>, n: usize, wi
         let all = std::iter::once(&own).chain(&others);
         let lacking = all.filter(|replica| replica.has_too_few_writes());
         let too_few = lacking.map(|replica| (replica.node, replica.writes.count())).collect();
-        return Report { n, samples, window, too_few, estimates: Vec::new(), waits: Vec::new() };
+        return StalenessReport { n, samples, window, too_few, estimates: Vec::new(), waits: Vec::new() };
     }
 
     others.retain(|other| !other.has_too_few_writes());
     let estimates = estimates(&own, &others, n);
     let waits = waits(&own, &others, n);
-    Report { n, samples, window, too_few: Vec::new(), estimates, waits }
+    StalenessReport { n, samples, window, too_few: Vec::new(), estimates, waits }
 }
 
 /// Simulates how long a read and a write wait for 1 to N replicas.
@@ -335,7 +335,7 @@ mod tests {
     }
 
     /// Writes are durable here after 1 ms. Round trips take 3 ms for a merge and 1 ms for a read.
-    fn known(n: usize) -> Report {
+    fn known(n: usize) -> StalenessReport {
         let other = |node| replica(node, times(5_000, 3.0), times(500, 1.0));
         report(replica(1, times(2_000, 1.0), Latencies::none()), vec![other(2), other(3)], n, Duration::from_secs(7))
     }

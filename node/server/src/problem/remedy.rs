@@ -6,11 +6,13 @@
 //! The variants and their fields are described in `problem.rs`. The *audience* is the client that asks, whose access
 //! token may not see every bucket.
 
-use rondo_antientropy::Delay;
+use rondo_antientropy::ReapingDelay;
 use rondo_coordinator::WaitReason;
 
 use super::sentence::zone_in_words;
-use super::{Absence, Audience, MoveBlocker, NewNodes, Problem, Room, Shortage, Subject, UNSET_ZONE, WayOut};
+use super::{
+    Absence, Audience, MoveBlocker, NewNodes, Problem, ReplicaCapacity, Shortage, Subject, UNSET_ZONE, WayOut,
+};
 
 impl Problem {
     /// What to do about this problem. A command has a placeholder for a bucket that the audience may not know.
@@ -62,7 +64,7 @@ impl Problem {
                 format!("{}, or lower its N: {command}", room.enlargement())
             }
             // The member does not respond, or keeps a hint for another member.
-            Self::ReapingDelayed { delay: Delay::NoAnswer | Delay::Hint, .. } | Self::DocumentsKept { .. } => {
+            Self::ReapingDelayed { delay: ReapingDelay::NoAnswer | ReapingDelay::Hint, .. } | Self::DocumentsKept { .. } => {
                 "They are cleaned up once that member responds or is removed".into()
             }
             Self::ReapingDelayed { .. } => "This usually resolves itself within minutes".into(),
@@ -253,7 +255,7 @@ fn how_to_give_up(member: &str, way_out: WayOut, down: &[String]) -> String {
     }
 }
 
-impl Room {
+impl ReplicaCapacity {
     /// The highest N for which the cluster has room.
     fn replicas(self) -> usize {
         let (Self::Members(replicas) | Self::Slots(replicas)) = self;

@@ -9,14 +9,17 @@ use std::fmt;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rondo_antientropy::Delay;
-use rondo_antientropy::transfer::Obstacle;
+use rondo_antientropy::ReapingDelay;
+use rondo_antientropy::transfer::TransferObstacle;
 use rondo_api::Behind;
 use rondo_ring::regions::{region_of, zone_within};
 use rondo_storage::store::StoreStatus;
 use rondo_text::counted;
 
-use super::{Absence, Audience, BucketSet, Certificate, Everyone, HIDDEN_BUCKET, MoveBlocker, Problem, Room, Shortage};
+use super::{
+    Absence, Audience, BucketSet, Certificate, FullAudience, HIDDEN_BUCKET, MoveBlocker, Problem, ReplicaCapacity,
+    Shortage,
+};
 
 /// The number of buckets that one sentence about quorums names.
 const BUCKETS_MAX: usize = 5;
@@ -236,7 +239,7 @@ impl Problem {
 /// The sentence with all its names, for the log.
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentence(&Everyone))
+        f.write_str(&self.sentence(&FullAudience))
     }
 }
 
@@ -251,7 +254,7 @@ impl fmt::Display for Absence {
     }
 }
 
-impl fmt::Display for Room {
+impl fmt::Display for ReplicaCapacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&match self {
             Self::Members(members) => counted(members, "member", "members"),
@@ -295,15 +298,15 @@ fn conversion_progress_in_words(copied: u64, written: Option<u64>) -> String {
 }
 
 /// Why a member keeps deleted objects from being reaped.
-pub(crate) fn delay_in_words(member: &str, delay: Delay) -> String {
+pub(crate) fn delay_in_words(member: &str, delay: ReapingDelay) -> String {
     match delay {
-        Delay::NoAnswer => format!("{member} is not responding"),
-        Delay::Hint => format!("{member} is waiting for a replica to catch up"),
-        Delay::Configuration => format!("{member} has not learned of a configuration change yet"),
-        Delay::Incomplete => format!("{member} may be missing writes, or is still reading its disk"),
-        Delay::Round => format!("{member} could not compare its data with another replica"),
-        Delay::Restarted => format!("{member} has just started"),
-        Delay::NotJoined => format!("{member} could not record what the replicas agreed on"),
+        ReapingDelay::NoAnswer => format!("{member} is not responding"),
+        ReapingDelay::Hint => format!("{member} is waiting for a replica to catch up"),
+        ReapingDelay::Configuration => format!("{member} has not learned of a configuration change yet"),
+        ReapingDelay::Incomplete => format!("{member} may be missing writes, or is still reading its disk"),
+        ReapingDelay::Round => format!("{member} could not compare its data with another replica"),
+        ReapingDelay::Restarted => format!("{member} has just started"),
+        ReapingDelay::NotJoined => format!("{member} could not record what the replicas agreed on"),
     }
 }
 
@@ -328,10 +331,10 @@ fn blocker_in_words(this: &str, blocker: &MoveBlocker) -> String {
         MoveBlocker::Copy { obstacle, peer } => {
             let peer = peer.as_deref().unwrap_or("another replica");
             match obstacle {
-                Obstacle::NoAnswer => format!("{peer} is not responding to {this}"),
-                Obstacle::NotInstalled => format!("{peer} has not applied the change yet"),
-                Obstacle::Recovering => format!("{peer} is waiting for its own refill, or has damaged rows"),
-                Obstacle::Disk => format!("{this} cannot read or write its disk"),
+                TransferObstacle::NoAnswer => format!("{peer} is not responding to {this}"),
+                TransferObstacle::NotInstalled => format!("{peer} has not applied the change yet"),
+                TransferObstacle::Recovering => format!("{peer} is waiting for its own refill, or has damaged rows"),
+                TransferObstacle::Disk => format!("{this} cannot read or write its disk"),
             }
         }
         MoveBlocker::NoSpace { missing_bytes } => format!(

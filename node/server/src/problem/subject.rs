@@ -22,9 +22,9 @@ pub trait Audience {
 }
 
 /// An audience that may know everything, such as the log or another member.
-pub(crate) struct Everyone;
+pub(crate) struct FullAudience;
 
-impl Audience for Everyone {
+impl Audience for FullAudience {
     fn sees_bucket(&self, _: &str) -> bool {
         true
     }

@@ -2,7 +2,7 @@
 
 use rondo_api::reports::ReportedProblem;
 
-use super::wire::Stranger;
+use super::wire::RestrictedAudience;
 use super::*;
 
 /// A key or field that looks like the end of a sentence.
@@ -49,7 +49,7 @@ fn of_buckets() -> [Problem; 7] {
         Problem::NoQuorum { buckets, shortage: Shortage::Readers, failing: 1, partitions: 2, sites: Vec::new() },
         Problem::BucketLost { bucket: payroll() },
         Problem::BucketConverting { bucket: payroll(), copied: 7, written: None, waits_for: None },
-        Problem::BucketNTooHigh { bucket: payroll(), n: 5, is_linearizable: false, room: Room::Members(3) },
+        Problem::BucketNTooHigh { bucket: payroll(), n: 5, is_linearizable: false, room: ReplicaCapacity::Members(3) },
         Problem::OnlyOneRegion { region: "eu".into(), buckets: vec![payroll()], default_n: 3 },
         Problem::QuotaNear { bucket: payroll(), quota_bytes: 9, percent: 90 },
         Problem::QuotaReached { bucket: payroll(), quota_bytes: 9 },
@@ -72,7 +72,7 @@ fn of_disks() -> [(Problem, bool); 8] {
 
 /// The problem as a member receives it below cluster version 11.
 fn sent_as_text(problem: &Problem) -> Problem {
-    Problem::from_advice("n1", problem.advice(&Everyone)).remove(0)
+    Problem::from_advice("n1", problem.advice(&FullAudience)).remove(0)
 }
 
 /// The problem as a member receives it that does not know the variant.
@@ -98,7 +98,7 @@ fn a_problem_keeps_its_check_and_loses_the_names_that_the_client_may_not_know() 
 fn text_tells_its_bucket_whatever_its_keys_and_fields_are_called() {
     let token = Problem::TokenExpires { token: payroll(), at_s: 0, has_expired: true };
     for problem in of_data().into_iter().chain([token]) {
-        for audience in [&Tenant("payroll") as &dyn Audience, &Tenant("shop"), &Everyone] {
+        for audience in [&Tenant("payroll") as &dyn Audience, &Tenant("shop"), &FullAudience] {
             assert_eq!(sent_as_text(&problem).advice(audience), problem.advice(audience));
         }
     }
@@ -110,7 +110,7 @@ fn a_disk_that_stores_nothing_is_known_as_such_from_every_release() {
         assert_eq!(Problem::from_reported(problem.reported()), problem);
         for received in [problem.clone(), sent_as_text(&problem), sent_by_a_later_release(&problem)] {
             assert_eq!((received.stores_nothing(), received.degrades()), (stores_nothing, stores_nothing), "{problem}");
-            assert_eq!(received.advice(&Stranger), problem.advice(&Stranger));
+            assert_eq!(received.advice(&RestrictedAudience), problem.advice(&RestrictedAudience));
         }
     }
 }
@@ -127,7 +127,7 @@ fn a_full_disk_of_an_earlier_release_keeps_its_other_troubles() {
 fn only_an_administrator_sees_the_names_in_a_problem_of_a_later_release() {
     for problem in of_data().into_iter().chain(of_buckets()) {
         let received = sent_by_a_later_release(&problem);
-        assert_eq!(received.advice(&Everyone), problem.advice(&Everyone));
+        assert_eq!(received.advice(&FullAudience), problem.advice(&FullAudience));
         assert!(!names_a_secret(&received.advice(&Tenant("shop"))), "{problem}");
     }
 }
@@ -137,7 +137,7 @@ fn a_check_of_a_later_release_keeps_its_name_and_severity() {
     let advice = Advice { check: "later".into(), severity: "critical".into(), ..Check::Disk.advice("a", "b") };
     let reported = ReportedProblem { advice: advice.clone(), degrades: true, ..ReportedProblem::default() };
     let received = Problem::from_reported(reported);
-    assert_eq!(received.advice(&Stranger), advice);
+    assert_eq!(received.advice(&RestrictedAudience), advice);
     assert!(received.check().is_none() && received.is_reason());
 }
 

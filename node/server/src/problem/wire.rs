@@ -12,12 +12,12 @@ use rondo_api::reports::ReportedProblem;
 use rondo_api::{Advice, Check};
 use rondo_storage::store::StoreStatus;
 
-use super::{Audience, Everyone, Problem, Subject};
+use super::{Audience, FullAudience, Problem, Subject};
 
 /// An audience that may know no name. If its text differs from the full text, a problem contains restricted names.
-pub(super) struct Stranger;
+pub(super) struct RestrictedAudience;
 
-impl Audience for Stranger {
+impl Audience for RestrictedAudience {
     fn sees_bucket(&self, _: &str) -> bool {
         false
     }
@@ -34,10 +34,10 @@ impl Audience for Stranger {
 impl Problem {
     /// The problem as a member sends it. This includes all that a release needs if it does not know the variant.
     pub(crate) fn reported(&self) -> ReportedProblem {
-        let advice = self.advice(&Everyone);
+        let advice = self.advice(&FullAudience);
         ReportedProblem {
             value: serde_json::to_string(self).expect("invariant: a problem has no maps, so it is valid JSON"),
-            is_restricted: advice != self.advice(&Stranger),
+            is_restricted: advice != self.advice(&RestrictedAudience),
             stores_nothing: self.stores_nothing(),
             degrades: self.degrades(),
             advice,

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rondo_coordinator::get::{Read, ReadRequest, SettledRead};
-use rondo_coordinator::pace::{self, Measure};
+use rondo_coordinator::pace::{self, ReplicaTimings};
 use rondo_coordinator::put::{Write, WriteRequest};
 use rondo_coordinator::{
     Actions, CoordinatorOptions, HedgeBudget, MovedReplicas, Now, ReadAnswer, Replicas, Trace, WriteAnswer,
@@ -36,7 +36,7 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::StoreError;
 
-use crate::base::budget::Budget;
+use crate::base::budget::MemoryBudget;
 use crate::base::drain::DrainState;
 use crate::catalogue::buckets::Buckets;
 use crate::request::evaluators::SharedEvaluators;
@@ -64,10 +64,10 @@ pub(crate) struct Driver {
     pub(crate) pages: Arc<Pages>,
     /// The memory for large siblings in replies to other nodes. It is separate from the budget for clients. Otherwise
     /// requests that hold the budget here would block requests on other nodes, which would block them in turn.
-    pub(crate) replies: Arc<Budget>,
+    pub(crate) replies: Arc<MemoryBudget>,
     /// The memory for large siblings that forwarded writes rewrite. It is separate from `replies`, because such a write
     /// may need a reply from another node that is also coordinating a forwarded write.
-    pub(crate) forwarded_writes: Arc<Budget>,
+    pub(crate) forwarded_writes: Arc<MemoryBudget>,
     /// Limits the hedged reads of this worker. A read *hedges* when it asks an additional replica because one is late.
     pub(crate) hedges: HedgeBudget,
     /// The number of hedged reads of all workers.
@@ -240,8 +240,8 @@ impl Driver {
     /// Calls `compare` with what a request needs to find out whether other replicas would be quicker than a late one.
     /// `probe` checks whether the awaited replica still responds, and measures the others. `pace_of` returns the result
     /// for one peer.
-    pub(super) fn with_measure(&self, view: &View, compare: impl FnOnce(Measure<'_>)) {
-        compare(Measure {
+    pub(super) fn with_measure(&self, view: &View, compare: impl FnOnce(ReplicaTimings<'_>)) {
+        compare(ReplicaTimings {
             view,
             probe: &|key, awaited, others| self.replicas.probe_replicas(key, awaited, others),
             pace_of: &|peer| self.replicas.pace_of(peer),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_coordinator::evaluators::{Evaluation, Evaluators, Permission, Ticket};
+use rondo_coordinator::evaluators::{Evaluation, EvaluationPermission, Evaluators, Ticket};
 use rondo_coordinator::{Now, ReplicaReply, ReplicaRequest, ReplyTo};
 use rondo_ring::{NodeId, Token};
 
@@ -101,7 +101,7 @@ impl SharedEvaluators {
 
 impl HeldTicket {
     /// Whether the write may go on, given the other evaluators that this node knows of.
-    pub(super) fn permission_for(&self, evaluation: &Evaluation, now: Now) -> Permission {
+    pub(super) fn permission_for(&self, evaluation: &Evaluation, now: Now) -> EvaluationPermission {
         self.evaluators.0.lock().permission_for(self.ticket, evaluation, now)
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rondo_coordinator::pace::STALL_CHECK_INTERVAL;
 use rondo_coordinator::{
     Failure, List, ListAction, ListAnswer, ListEvent, ListQuery, ListRequest, Now, ReplicaReply, ReplicaRequest,
-    ReplicaValue, Trace, Want,
+    ReplicaValue, ReplyContent, Trace,
 };
 use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::store::ListPage;
@@ -139,7 +139,7 @@ impl Driver {
             deliver(match result {
                 Ok(ReplicaReply::Listed(page)) => page_event(page),
                 // The machine has asked this replica only for a checksum of its page.
-                Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) if want == Want::Digest => {
+                Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) if want == ReplyContent::Digest => {
                     ListEvent::Digest { stream, digest }
                 }
                 Ok(ReplicaReply::Moved(_)) if let Some(view) = (driver.newest_view)() => {

@@ -22,8 +22,8 @@ use rondo_ring::{Epoch, NodeId, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{
-    Change, Found, IoMode, KeyHints, MajorityRead, Proposal, Proposed, Store, StoreError, Stored, Updated,
-    WriteCallback,
+    Change, HeadRead, IoMode, KeyHints, LeaderRequest, LeaderResponse, MajorityRead, Store, StoreError, StoredKey,
+    Updated, WriteCallback,
 };
 use rondo_storage::versions::{ConcurrentDots, Dot, Round};
 use smallvec::SmallVec;
@@ -158,11 +158,11 @@ impl LocalStore {
     /// the first time in its round.
     pub(crate) fn propose(
         &self,
-        proposal: Proposal,
+        proposal: LeaderRequest,
         consulted: Option<MajorityRead>,
         planned: Epoch,
         may_begin: impl Fn() -> bool + Send + Sync + 'static,
-        proposed: impl FnOnce(Result<Proposed, StoreError>) + Send + 'static,
+        proposed: impl FnOnce(Result<LeaderResponse, StoreError>) + Send + 'static,
         durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "propose {:?}", proposal.key);
@@ -326,7 +326,7 @@ impl LocalStore {
         &self,
         key: Key,
         planned: Epoch,
-        read: impl FnOnce(Result<Stored, StoreError>) + Send + 'static,
+        read: impl FnOnce(Result<StoredKey, StoreError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "read {key:?}");
         match self.store.try_read(&key, planned) {
@@ -340,7 +340,7 @@ impl LocalStore {
         &self,
         key: Key,
         planned: Epoch,
-        read: impl FnOnce(Result<Found<u64>, StoreError>) + Send + 'static,
+        read: impl FnOnce(Result<HeadRead<u64>, StoreError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "read {key:?}");
         match self.store.read_digest(&key, planned, IoMode::NonBlocking) {

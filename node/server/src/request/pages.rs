@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_coordinator::{ListQuery, Refusal, Want};
+use rondo_coordinator::{ListQuery, Refusal, ReplyContent};
 use rondo_host::spawn_blocking;
 use rondo_ring::Epoch;
 use rondo_storage::store::{ListPage, Store, StoreError};
@@ -104,9 +104,9 @@ impl Pages {
             let range = &query.range;
             let rows_max = query.rows_max as usize;
             match query.want {
-                Want::Object | Want::Digest => store.list(range, planned, rows_max, PAGE_BYTES_MAX),
+                ReplyContent::Object | ReplyContent::Digest => store.list(range, planned, rows_max, PAGE_BYTES_MAX),
                 // The page comes from the hints that this node keeps for other nodes.
-                Want::Hinted => store.hints().list(range, rows_max, PAGE_BYTES_MAX),
+                ReplyContent::Hinted => store.hints().list(range, rows_max, PAGE_BYTES_MAX),
             }
         })
         .await

@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::request::drive::Driver;
-use crate::request::steps::{Answered, Steps};
+use crate::request::steps::{Answered, RequestSteps};
 
 pub(crate) use acceptor::serve;
 pub(crate) use elections::Elections;
@@ -94,7 +94,7 @@ impl Driver {
 
         let mut wake_at = deadline;
         let mut took = Duration::ZERO;
-        let mut steps = Steps::default();
+        let mut steps = RequestSteps::default();
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
         let (events, mut received) = unbounded_channel();
 

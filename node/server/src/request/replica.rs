@@ -16,17 +16,17 @@ use bytes::Bytes;
 use rondo_coordinator::message::Refusal;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{
-    ForwardedWrite, ListQuery, MovedReplicas, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyTo, Trace, Want,
+    ForwardedWrite, ListQuery, MovedReplicas, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyContent, ReplyTo, Trace,
 };
 use rondo_peers::{Arrival, TrafficClass};
 use rondo_ring::{Epoch, NodeId, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Found, KeyHints, StoreError, Stored};
+use rondo_storage::store::{HeadRead, KeyHints, StoreError, StoredKey};
 use rondo_storage::versions::counted_siblings_bytes;
 use rondo_traces::{Span, SpanPosition};
 
-use crate::base::budget::{Budget, Reservation};
+use crate::base::budget::{MemoryBudget, Reservation};
 use crate::request::drive::Driver;
 use crate::request::register;
 
@@ -140,7 +140,7 @@ fn serve(
             driver.local.keep_hint(target, key, object, durability, on_kept);
         }
         ReplicaRequest::Deliver { key, object } => merge_delivered_hint(driver, &view, key, object, planned, reply),
-        ReplicaRequest::Read { key, want: Want::Hinted } => read_hints(driver, key, reply),
+        ReplicaRequest::Read { key, want: ReplyContent::Hinted } => read_hints(driver, key, reply),
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
         // The reply also names the other nodes that have recently read this key to evaluate a condition.
         ReplicaRequest::ReadForCondition { key, want } => {
@@ -185,21 +185,21 @@ fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Byt
 }
 
 /// The reply to a read. A failed read is refused, which lets the coordinator ask another replica at once.
-fn reply_to_read(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
+fn reply_to_read(read: Result<StoredKey, StoreError>, want: ReplyContent) -> ReplicaReply {
     match read {
         Ok(stored) => ReplicaReply::Value(ReplicaValue::of(stored, want)),
         Err(_) => ReplicaReply::Refused(Refusal::Busy),
     }
 }
 
-fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: ReplyTo) {
-    if want == Want::Digest {
+fn read(driver: &Arc<Driver>, key: Key, want: ReplyContent, planned: Epoch, reply: ReplyTo) {
+    if want == ReplyContent::Digest {
         return read_digest(driver, key, planned, reply);
     }
 
     // If the key is known to have large siblings and there is no memory for them, they are not even loaded.
     if let Some(siblings_bytes) = driver.local.store().sibling_sizes().get(&key)
-        && want == Want::Object
+        && want == ReplyContent::Object
         && reserve_reply(driver, siblings_bytes).is_none()
     {
         return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
@@ -228,9 +228,9 @@ fn read_digest(driver: &Arc<Driver>, key: Key, planned: Epoch, reply: ReplyTo) {
 
         reply(Ok(match read {
             // The digest was available without loading the row's values.
-            Ok(Found::InSummary(digest)) => ReplicaReply::Value(ReplicaValue::Digest(digest)),
-            Ok(Found::Row(stored)) => within_budget(&driver, reply_to_read(Ok(stored), Want::Digest)),
-            Err(error) => reply_to_read(Err(error), Want::Digest),
+            Ok(HeadRead::InSummary(digest)) => ReplicaReply::Value(ReplicaValue::Digest(digest)),
+            Ok(HeadRead::Row(stored)) => within_budget(&driver, reply_to_read(Ok(stored), ReplyContent::Digest)),
+            Err(error) => reply_to_read(Err(error), ReplyContent::Digest),
         }));
     });
 }
@@ -242,7 +242,7 @@ fn read_hints(driver: &Arc<Driver>, key: Key, reply: ReplyTo) {
 
     local.read_hints(key, move |read: Result<KeyHints, _>| {
         let stored = read.map(|hints| hints.stored);
-        reply(Ok(within_budget(&driver, reply_to_read(stored, Want::Hinted))));
+        reply(Ok(within_budget(&driver, reply_to_read(stored, ReplyContent::Hinted))));
     });
 }
 
@@ -295,7 +295,7 @@ fn merge(
 fn list(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
     rondo_host::spawn(async move {
         let store = driver.local.store();
-        let read = if query.want == Want::Digest {
+        let read = if query.want == ReplyContent::Digest {
             let digest = driver.pages.digest(store, query.clone(), planned).await;
             digest.map(|digest| ReplicaReply::Value(ReplicaValue::Digest(digest)))
         } else {
@@ -338,7 +338,7 @@ fn serve_forwarded(
     let view = view.clone();
     rondo_host::spawn(async move {
         let memory = driver.forwarded_writes.reservation(None);
-        if !memory.resize(Budget::WRITE_COPIES * siblings_bytes, patience).await {
+        if !memory.resize(MemoryBudget::WRITE_COPIES * siblings_bytes, patience).await {
             return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
         }
 
@@ -394,7 +394,7 @@ mod tests {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
-            beside: None,
+            further_versions: None,
             durability: Durability::Fsync,
         };
         let write = ForwardedWrite {

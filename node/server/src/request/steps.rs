@@ -38,9 +38,9 @@ enum Step {
 
 /// The steps of one request, with their times since it began.
 #[derive(Debug, Default)]
-pub(crate) struct Steps(SmallVec<(Duration, Step), 6>);
+pub(crate) struct RequestSteps(SmallVec<(Duration, Step), 6>);
 
-impl Steps {
+impl RequestSteps {
     /// Notes that a request is sent to another node.
     pub(crate) fn note_request(&mut self, after: Duration, node: NodeId) {
         self.push(after, Step::Asked(node));
@@ -113,7 +113,7 @@ fn name_of(node: NodeId, topology: &Topology) -> String {
 
 impl Driver {
     /// Describes what a request waited for, if it was slow.
-    pub(crate) fn slow_steps(&self, steps: &Steps, took: Duration) -> Option<Box<str>> {
+    pub(crate) fn slow_steps(&self, steps: &RequestSteps, took: Duration) -> Option<Box<str>> {
         let is_slow = self.slow.is_some_and(|limit| took >= limit);
         if !is_slow {
             return None;
@@ -157,7 +157,7 @@ mod tests {
         };
         let (partitions, n) = (PartitionCount::new(8).unwrap(), ReplicationFactor::new(1).unwrap());
         let topology = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
-        let (ms, mut steps) = (Duration::from_millis, Steps::default());
+        let (ms, mut steps) = (Duration::from_millis, RequestSteps::default());
         steps.note_request(ms(1), NodeId(2));
         steps.note(ms(3), &Event::Durable(Ok(())));
         steps.note(ms(400), &Event::Wake);

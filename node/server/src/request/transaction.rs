@@ -21,8 +21,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rondo_coordinator::transaction::{
-    AbortPolicy, Call, Cause, Line, Moment, READS_AT_ONCE, Reply, Terms, Transaction, TransactionAnswer,
-    TransactionFailure, TransactionRequest, TransactionResult, VALIDATIONS_MAX,
+    AbortPolicy, Cause, ClockReading, Line, READS_AT_ONCE, RegisterCall, Reply, Transaction, TransactionAnswer,
+    TransactionFailure, TransactionOptions, TransactionRequest, TransactionResult, VALIDATIONS_MAX,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer, Trace};
 use rondo_ring::ClusterVersion;
@@ -35,9 +35,9 @@ use crate::base::aside::aside;
 use crate::base::budget::Reservation;
 use crate::base::panics::vital;
 use crate::request::drive::Driver;
-use queues::{Queues, Turns};
+use queues::{KeyQueues, QueuePositions};
 use resolving::span;
-use sizes::Sizes;
+use sizes::TransactionSizes;
 
 pub(crate) use resolving::{CallContext, Caller};
 
@@ -48,7 +48,7 @@ const TIDYING_MAX: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct Transactions {
     status: Mutex<TransactionStatus>,
-    queues: Arc<Queues>,
+    queues: Arc<KeyQueues>,
 }
 
 /// What this node has done about transactions since its start, and what is under way.
@@ -107,7 +107,7 @@ impl Transactions {
 pub struct ReadyTransaction {
     request: TransactionRequest,
     cluster_version: ClusterVersion,
-    turns: Turns,
+    turns: QueuePositions,
     trace: Option<Arc<Trace>>,
 }
 
@@ -116,7 +116,7 @@ struct AdmittedTransaction {
     request: TransactionRequest,
     cluster_version: ClusterVersion,
     trace: Option<Arc<Trace>>,
-    sizes: Sizes,
+    sizes: TransactionSizes,
     memory: Arc<Reservation>,
     client: oneshot::Sender<TransactionResult>,
 }
@@ -179,7 +179,7 @@ impl Driver {
     }
 
     /// Runs a transaction to its end, but lets it keep its turn only for a limited time.
-    async fn coordinate_in_turn(self: Arc<Self>, admitted: AdmittedTransaction, turns: Turns) {
+    async fn coordinate_in_turn(self: Arc<Self>, admitted: AdmittedTransaction, turns: QueuePositions) {
         // A transaction that is stuck on one key must not hold up those that only share another key with it. After this
         // time, they may abort it.
         // `patience` is how long a transaction may be undecided. Large rows get extra time.
@@ -199,7 +199,7 @@ impl Driver {
     }
 
     /// Runs the steps of a transaction, and sends the response to its client as soon as there is one.
-    async fn coordinate(self: &Arc<Self>, admitted: AdmittedTransaction, turns: &Mutex<Turns>) {
+    async fn coordinate(self: &Arc<Self>, admitted: AdmittedTransaction, turns: &Mutex<QueuePositions>) {
         let AdmittedTransaction { request, cluster_version, trace, mut sizes, memory, client } = admitted;
         let only_reads = request.lines.iter().all(Line::reads);
         // `errand` holds what all calls of this transaction share, above all their deadline.
@@ -283,8 +283,8 @@ impl Driver {
 
     /// The conditions under which a transaction runs on this node: how many keys it may read at once to check them, how
     /// often it may reread its unlocked keys to validate them, and whether the wall clock can be trusted for TTLs.
-    fn terms(&self, cluster_version: ClusterVersion, sizes: &Sizes) -> Terms {
-        Terms {
+    fn terms(&self, cluster_version: ClusterVersion, sizes: &TransactionSizes) -> TransactionOptions {
+        TransactionOptions {
             cluster_version,
             checks_at_once: sizes.rows_at_once(),
             validations_max: VALIDATIONS_MAX,
@@ -293,7 +293,12 @@ impl Driver {
     }
 
     /// Makes the calls of one step. If the rows are large, it makes only a few at a time.
-    async fn call_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &CallContext) -> Vec<Reply> {
+    async fn call_in_chunks(
+        self: &Arc<Self>,
+        calls: Vec<RegisterCall>,
+        sizes: &TransactionSizes,
+        errand: &CallContext,
+    ) -> Vec<Reply> {
         let chunks = sizes.chunks(calls, |call| &call.key);
         if chunks.len() > 1 {
             reached("steps in chunks");
@@ -315,12 +320,12 @@ impl Driver {
     }
 
     /// The present time, by the monotonic clock and by the wall clock.
-    fn moment(&self) -> Moment {
-        Moment { now: self.clock.now(), wall_us: self.local.store().clock().now_us() }
+    fn moment(&self) -> ClockReading {
+        ClockReading { now: self.clock.now(), wall_us: self.local.store().clock().now_us() }
     }
 
     /// The failure of a call that was not made because the deadline had passed.
-    fn not_sent(&self, call: &Call) -> Failure {
+    fn not_sent(&self, call: &RegisterCall) -> Failure {
         let n = self.buckets.get(call.key.bucket()).n.get();
         Failure::TimedOut { required: n / 2 + 1, acked: 0, n, outcome: Outcome::NotApplied }
     }
@@ -328,8 +333,8 @@ impl Driver {
     /// Makes the reads of a read-only transaction, and adjusts its memory to the sizes that they find.
     async fn read_and_measure(
         self: &Arc<Self>,
-        reads: Vec<Call>,
-        sizes: &mut Sizes,
+        reads: Vec<RegisterCall>,
+        sizes: &mut TransactionSizes,
         memory: &Reservation,
         errand: &CallContext,
     ) -> Vec<Reply> {
@@ -350,7 +355,7 @@ impl Driver {
     async fn remove_leftover_intents(
         self: &Arc<Self>,
         transaction: &Transaction,
-        sizes: &Sizes,
+        sizes: &TransactionSizes,
         errand: &mut CallContext,
     ) {
         // `look_at_keys` returns a read of each key that the transaction locks.
@@ -363,7 +368,12 @@ impl Driver {
     }
 
     /// Reads one key. If the transaction has left an intent there, resolves it as any other request could.
-    async fn remove_leftover_intent(self: &Arc<Self>, read: Call, transaction: &Transaction, errand: &CallContext) {
+    async fn remove_leftover_intent(
+        self: &Arc<Self>,
+        read: RegisterCall,
+        transaction: &Transaction,
+        errand: &CallContext,
+    ) {
         let key = read.key.clone();
         let Ok(RegisterAnswer::Read(read)) = self.call(read, errand).await else { return };
 

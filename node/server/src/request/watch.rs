@@ -25,8 +25,8 @@ mod groups;
 mod keys;
 mod log;
 mod missed;
-mod place;
-mod question;
+mod position;
+mod request;
 mod scope;
 mod subscription;
 mod witnesses;
@@ -51,15 +51,15 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::time::SystemClock;
-pub use backlog::{CATCH_UP_BYTES, Sent};
+pub use backlog::{CATCH_UP_BYTES, SentEvents};
 use bucket::{LogPosition, WatchedBucket};
 pub use keys::KeyStates;
 pub(crate) use log::ChangeLog;
 use log::{ChangePage, KEPT, LogRequest};
-pub use missed::Missed;
-pub use place::WatchPosition;
-pub(crate) use question::{WatchMessage, WatchQuestion};
-use scope::Scope;
+pub use missed::MissedChanges;
+pub use position::WatchPosition;
+pub(crate) use request::{WatchMessage, WatchPageRequest};
+use scope::WatchScope;
 pub use subscription::Subscription;
 use witnesses::Witnesses;
 
@@ -102,7 +102,7 @@ pub struct Watches {
     control_runtime: Handle,
     /// The runtime of the thread for watches.
     own_runtime: Handle,
-    watched: Mutex<BTreeMap<Scope, Arc<WatchedBucket>>>,
+    watched: Mutex<BTreeMap<WatchScope, Arc<WatchedBucket>>>,
     /// Signals that a scope has been added to `watched`.
     added: watch::Sender<()>,
     roster: Mutex<Roster>,
@@ -270,7 +270,7 @@ impl Watches {
         }
 
         let peers = self.peers.clone();
-        let message = WatchQuestion { requests, waits: if_unchanged == IfUnchanged::Wait, with_expiries };
+        let message = WatchPageRequest { requests, waits: if_unchanged == IfUnchanged::Wait, with_expiries };
         let exchange = self.control_runtime.spawn(rondo_host::task(async move {
             let response = peers.send::<WatchMessage>(node, &message).await?;
             message.decode_answer(&response)
@@ -303,7 +303,7 @@ impl Watches {
     }
 
     /// Chooses the witnesses of a scope again if the topology or the bucket properties have changed.
-    fn update_witnesses(&self, scope: &Scope, watched: &WatchedBucket) {
+    fn update_witnesses(&self, scope: &WatchScope, watched: &WatchedBucket) {
         let Some(view) = self.membership.now().view.clone() else { return };
         let bucket = self.buckets.get(&scope.bucket);
         let basis = Some((view.topology().epoch(), bucket.clone()));
@@ -326,7 +326,7 @@ impl Watches {
 
     /// Returns a function that tells whether reads show a write of a key, given the nodes that have the write. It goes
     /// by the bucket's present replicas and properties.
-    fn visibility_check(&self, scope: &Scope) -> impl Fn(&str, &[NodeId]) -> Visibility {
+    fn visibility_check(&self, scope: &WatchScope) -> impl Fn(&str, &[NodeId]) -> Visibility {
         let view = self.membership.now().view.clone();
         let mut bucket = self.buckets.get(&scope.bucket);
 

@@ -3,7 +3,7 @@
 //! A token is checked against this node's table, without any message. Creating, replacing or revoking a token is an
 //! edit of the catalogue, on which the voters decide. `catalogue/access.rs` has the table and the edits.
 //!
-//! A `Sender` is the holder of a valid token, as requests are attributed to it, and a `Grant` is what a token permits.
+//! A `RequestSender` is the holder of a valid token, as requests are attributed to it, and a `Grant` is what a token permits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use rondo_config::AccessToken;
 use rondo_ring::{ClusterVersion, NodeId};
 use rondo_storage::store::Store;
 
-use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused, revocations};
+use crate::catalogue::access::{AccessTokens, Grant, RequestSender, TokenChange, TokenRefused, revocations};
 use crate::catalogue::error::BucketError;
 use crate::membership::Membership;
 use crate::observe::audit::{AuditEntry, AuditLog};
@@ -44,12 +44,12 @@ impl Access {
     }
 
     /// Finds the sender that an access token belongs to.
-    pub fn sender(&self, token: &str) -> Result<Arc<Sender>, TokenRefused> {
+    pub fn sender(&self, token: &str) -> Result<Arc<RequestSender>, TokenRefused> {
         self.tokens.find(token, self.now_s())
     }
 
     /// Checks that the access token of a long request is still valid.
-    pub fn confirm(&self, sender: &Sender) -> Result<(), TokenRefused> {
+    pub fn confirm(&self, sender: &RequestSender) -> Result<(), TokenRefused> {
         self.tokens.confirm(sender, self.now_s())
     }
 
@@ -59,7 +59,7 @@ impl Access {
     }
 
     /// All access tokens, in order of their names.
-    pub fn tokens(&self) -> Vec<Arc<Sender>> {
+    pub fn tokens(&self) -> Vec<Arc<RequestSender>> {
         self.tokens.all()
     }
 

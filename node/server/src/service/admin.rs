@@ -5,7 +5,7 @@
 //! the membership task. The `plan` methods compute the effects of a request without making it.
 //!
 //! A *transfer* copies a partition to a new replica. A *forecast* estimates how much each member's disk would grow,
-//! from counts of the stored data that are either taken now (`Count::Fresh`) or reused (`Count::Recent`).
+//! from counts of the stored data that are either taken now (`CountFreshness::Fresh`) or reused (`CountFreshness::Recent`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::control::messages::TransfersMessage;
 use crate::membership::refusals::{ChangeError, check_liveness};
 use crate::membership::transfer_table::TransferTable;
 use crate::membership::{Membership, UpgradeCommand, UpgradeError};
-use crate::observe::forecast::{Count, Forecaster, Growth, Proposal, SpaceCheck};
+use crate::observe::forecast::{CountFreshness, Forecaster, Growth, ProposedMove, SpaceCheck};
 use crate::problem::DoesNotFit;
 
 /// The data that a membership change would move.
@@ -61,7 +61,9 @@ impl Admin {
         let is_stay = matches!(change, Change::Stay(_));
         let checks_space = space == SpaceCheck::Enforce && !is_stay;
 
-        if checks_space && let Err(does_not_fit) = self.check_space(Proposal::of_members(vec![change.clone()])).await {
+        if checks_space
+            && let Err(does_not_fit) = self.check_space(ProposedMove::of_members(vec![change.clone()])).await
+        {
             // If the change is refused for another reason too, report that one, because more space would not help.
             let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
             self.allowed_plan(&view, &[change])?;
@@ -76,8 +78,8 @@ impl Admin {
         let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
         let Plan { nodes } = self.allowed_plan(&view, changes)?;
 
-        let proposal = Proposal::of_members(changes.into());
-        let forecast = self.forecaster.forecast(&view, proposal, Count::Fresh).await;
+        let proposal = ProposedMove::of_members(changes.into());
+        let forecast = self.forecaster.forecast(&view, proposal, CountFreshness::Fresh).await;
         Ok(MovePlan { nodes, growth: forecast.members })
     }
 
@@ -100,18 +102,18 @@ impl Admin {
     }
 
     /// Refuses a proposal whose data would not fit on the disks. Changes nothing.
-    pub async fn check_space(&self, proposal: Proposal) -> Result<(), DoesNotFit> {
-        self.check_space_by(proposal, Count::Fresh).await
+    pub async fn check_space(&self, proposal: ProposedMove) -> Result<(), DoesNotFit> {
+        self.check_space_by(proposal, CountFreshness::Fresh).await
     }
 
     /// Checks that the data would fit if these members left. Unlike [`check_space`](Self::check_space), it reuses
     /// recent counts of the data, so it is cheap enough to call every few seconds.
     pub async fn check_space_without(&self, leaving: Vec<NodeId>) -> Result<(), DoesNotFit> {
         let leaves = leaving.into_iter().map(Change::Leave).collect();
-        self.check_space_by(Proposal::of_members(leaves), Count::Recent).await
+        self.check_space_by(ProposedMove::of_members(leaves), CountFreshness::Recent).await
     }
 
-    async fn check_space_by(&self, proposal: Proposal, count: Count) -> Result<(), DoesNotFit> {
+    async fn check_space_by(&self, proposal: ProposedMove, count: CountFreshness) -> Result<(), DoesNotFit> {
         // Without a view there is nothing to check, and the request for the change will be refused anyway.
         let Some(view) = self.membership.now().view.clone() else { return Ok(()) };
         self.forecaster.check(&view, proposal, count).await

@@ -34,7 +34,7 @@ use serde_json::{Map, Value};
 use crate::base::workers::Worker;
 use crate::catalogue::error::BucketError;
 use crate::membership::Membership;
-use crate::observe::forecast::{Proposal, Resize, SpaceCheck};
+use crate::observe::forecast::{ProposedMove, Resize, SpaceCheck};
 use crate::request::drive::Driver;
 use crate::service::{Service, SharedServices};
 pub use request::{BucketRequest, ChangedBucket};
@@ -118,7 +118,7 @@ impl Service {
         }
 
         let resize = Some(Resize::Bucket(change.name.clone(), wanted.n));
-        let proposal = Proposal { changes: Vec::new(), resize };
+        let proposal = ProposedMove { changes: Vec::new(), resize };
         self.admin().check_space(proposal).await.map_err(BucketError::NoSpace)
     }
 }

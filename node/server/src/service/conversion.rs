@@ -54,7 +54,7 @@ use crate::observe::health::is_serving;
 use crate::service::Service;
 use crate::service::deletes::RangeDelete;
 use rules::BucketEntry;
-use source::Source;
+use source::SourceBucket;
 
 /// After this time, a request for a plan is answered with the keys that it has checked so far.
 const PLAN_TIME: Duration = Duration::from_secs(1);
@@ -144,7 +144,7 @@ impl Service {
         self.check_cluster(name, &wanted, space).await?;
 
         let closed_us = self.driver.local.store().clock().now_us();
-        let source = Source { driver: self.driver.clone(), name: name.into(), before, wanted, closed_us };
+        let source = SourceBucket { driver: self.driver.clone(), name: name.into(), before, wanted, closed_us };
         let until = self.now() + PLAN_TIME;
 
         plan.next = after;

@@ -136,7 +136,7 @@ async fn publish(shared: Arc<SharedServices>, detail: String, by: String) {
 
     let notice = Notice::Deleted { node: shared.history.node().into(), detail, by };
     shared.notices.take(&notice, shared.clock.now());
-    shared.notices.tell(&view, &notice).await;
+    shared.notices.broadcast(&view, &notice).await;
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ impl Notices {
     }
 
     /// Sends a notice to the other members that are not down, and waits until each has responded or failed.
-    pub(crate) async fn tell(&self, view: &View, notice: &Notice) {
+    pub(crate) async fn broadcast(&self, view: &View, notice: &Notice) {
         let members = view.topology().members().iter().map(|member| member.id);
         let others = members.filter(|node| *node != view.this() && view.liveness(*node) != Liveness::Down);
 
@@ -105,7 +105,7 @@ impl Service {
 
         announced.retain(|_, announced_at| now < *announced_at + RENEWAL_INTERVAL);
         if !announced.contains_key(bucket) {
-            notices.tell(&view, &Notice::Serial { bucket: bucket.into() }).await;
+            notices.broadcast(&view, &Notice::Serial { bucket: bucket.into() }).await;
             announced.insert(bucket.into(), self.now());
         }
         drop(announced);

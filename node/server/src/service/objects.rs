@@ -69,8 +69,8 @@ impl Service {
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         // `slowest_us` is a time that the clock of every member has reached.
         let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
-        // `is_repeated` marks any retry, and `is_resent` one that the client itself has made.
-        Attempt { is_repeated: true, is_resent: true, since_us, series, ..Attempt::default() }
+        // `is_retry` marks any retry, and `is_client_retry` one that the client itself has made.
+        Attempt { is_retry: true, is_client_retry: true, since_us, series, ..Attempt::default() }
     }
 
     /// Carries out a client's write. The trace is sent with every operation to the peers.
@@ -79,7 +79,7 @@ impl Service {
         mut request: WriteRequest,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
-        if !request.change.attempt.is_repeated {
+        if !request.change.attempt.is_retry {
             // This node may have to retry the write itself, and a retry must say when the first attempt began.
             request.change.attempt.since_us = self.driver.local.store().clock().slowest_us();
         }

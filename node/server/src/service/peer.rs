@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::schedule::Supply;
+use rondo_antientropy::schedule::CatchUpMethod;
 use rondo_coordinator::{ReplicaRequest, ReplyTo};
 use rondo_gossip::Message;
 use rondo_host::spawn_blocking;
@@ -82,7 +82,7 @@ impl PeerHandler for Handler {
     fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
         // `Deliver` carries a hint. The schedule of anti-entropy is told that missed writes are arriving in this way.
         if let ReplicaRequest::Deliver { .. } = &request {
-            self.anti_entropy.on_rows(Supply::Hints);
+            self.anti_entropy.on_rows(CatchUpMethod::Hints);
         }
 
         replica::receive(&self.driver, self.membership.now().view.clone(), from, request, arrival, reply);

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use super::Service;
 use crate::background::backup::name_of;
 use crate::base::drain::Handover;
-use crate::observe::health::Survey;
+use crate::observe::health::MemberReports;
 
 /// Members that have collided try again at least this far apart.
 const COLLISION_DELAY_STEP: Duration = Duration::from_millis(200);
@@ -148,7 +148,7 @@ impl Service {
         }
     }
 
-    async fn survey(&self) -> Result<(Arc<View>, Survey), String> {
+    async fn survey(&self) -> Result<(Arc<View>, MemberReports), String> {
         let view = self.view_for_stop()?;
         let survey = self.overview().survey(&view).await;
 

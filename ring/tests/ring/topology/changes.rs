@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_ring::topology::{Change, Facts, Role};
+use rondo_ring::topology::{Change, Role, TopologyFacts};
 use rondo_ring::{ClusterVersion, NodeId, Topology, TopologyMember};
 
 use super::{all_done, cluster, member, settle};
@@ -10,7 +10,7 @@ use crate::common::{n, node, partitions, q};
 
 fn after(topology: &Topology, changes: &[Change], down: &[usize]) -> Topology {
     let down = down.iter().map(|number| node(*number)).collect();
-    let facts = Facts { changes: changes.to_vec(), down, ..all_done(topology) };
+    let facts = TopologyFacts { changes: changes.to_vec(), down, ..all_done(topology) };
     topology.advance(&facts).unwrap_or_else(|| topology.clone())
 }
 
@@ -68,7 +68,7 @@ fn a_leaver_is_a_member_until_it_owns_nothing() {
 fn a_leaver_that_is_down_is_a_member_until_it_is_removed() {
     let leaving = after(&cluster(5, 16), &[Change::Leave(node(2))], &[]);
     let before_release = settle(leaving).into_iter().rfind(|topology| topology.member(node(2)).is_some());
-    let next = |now: &Topology| now.advance(&Facts { down: [node(2)].into(), ..all_done(now) });
+    let next = |now: &Topology| now.advance(&TopologyFacts { down: [node(2)].into(), ..all_done(now) });
     let waiting = std::iter::successors(before_release, next).last().unwrap();
     assert!(waiting.next().is_none(), "it owns nothing");
     assert_eq!(waiting.member(node(2)).map(|member| member.role), Some(Role::Leaving));
@@ -81,7 +81,11 @@ fn a_replacement_gets_the_places_of_the_lost_member() {
     let by = TopologyMember { name: "n2".into(), ..member(7, "here") };
     assert!(refusal(&start, Change::Join(by.clone())).starts_with("the name \"n2\" belongs to a member"));
     let change = Change::Replace { lost: node(2), by };
-    assert_eq!(start.advance(&Facts { changes: vec![change.clone()], ..all_done(&start) }), None, "n2 is not down");
+    assert_eq!(
+        start.advance(&TopologyFacts { changes: vec![change.clone()], ..all_done(&start) }),
+        None,
+        "n2 is not down"
+    );
     let end = settle(after(&start, &[change], &[2])).pop().unwrap();
     let places = |topology: &Topology, id: NodeId| topology.current().owned_partitions(id);
     assert_eq!((places(&end, node(7)), places(&end, node(2))), (places(&start, node(2)), 0));
@@ -117,7 +121,7 @@ fn t8_no_change_gives_up_most_replicas_of_a_partition() {
         let is_allowed = |at: &usize| start.check_majorities(&changes[..*at], &changes[*at], &factors_in_force).is_ok();
         assert_eq!((0..3).take_while(is_allowed).count(), allowed, "one node is asked, n={smallest}");
         let (changes, down) = (changes[..=allowed].to_vec(), replicas[..3].iter().copied().collect());
-        let next = start.advance(&Facts { changes, down, factors_in_force, ..all_done(&start) });
+        let next = start.advance(&TopologyFacts { changes, down, factors_in_force, ..all_done(&start) });
         let lost = next.iter().flat_map(Topology::members).filter(|member| member.role == Role::Lost);
         assert_eq!(lost.count(), allowed, "several nodes are asked, n={smallest}");
     }

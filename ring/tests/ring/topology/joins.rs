@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use rondo_ring::topology::{Change, Facts};
+use rondo_ring::topology::{Change, TopologyFacts};
 use rondo_ring::{Epoch, NodeId, PartitionId, Phase, Topology};
 
 use super::{all_done, cluster, in_phase, member, settle};
 use crate::common::{n, node, partitions};
 
 fn with_member(topology: &Topology, number: usize) -> Topology {
-    let facts = Facts { changes: vec![Change::Join(member(number, "here"))], ..all_done(topology) };
+    let facts = TopologyFacts { changes: vec![Change::Join(member(number, "here"))], ..all_done(topology) };
     topology.advance(&facts).unwrap()
 }
 
@@ -46,7 +46,8 @@ fn t5_a_cluster_that_doubles_copies_little_more_than_the_least() {
     let mut topology = cluster(3, 1024);
     for members in [6, 12] {
         let joins = (topology.members().len()..members).map(|number| Change::Join(member(number, "here")));
-        let changed = topology.advance(&Facts { changes: joins.collect(), ..Facts::default() }).unwrap();
+        let changed =
+            topology.advance(&TopologyFacts { changes: joins.collect(), ..TopologyFacts::default() }).unwrap();
         let old: BTreeSet<NodeId> = topology.members().iter().map(|member| member.id).collect();
         let steps = settle(changed);
         let copied = copies(&steps, 3);
@@ -109,14 +110,14 @@ fn t4_a_phase_ends_only_when_those_that_it_needs_are_ready() {
     let filling = with_receiver(&cluster(3, 8), 3);
     let first = *in_phase(&filling, Phase::Filling).first().unwrap();
     let ready = all_done(&filling);
-    assert_eq!(filling.advance(&Facts { complete: BTreeSet::new(), ..ready.clone() }), None);
-    let filled = filling.advance(&Facts { installed: Default::default(), ..ready }).unwrap();
+    assert_eq!(filling.advance(&TopologyFacts { complete: BTreeSet::new(), ..ready.clone() }), None);
+    let filled = filling.advance(&TopologyFacts { installed: Default::default(), ..ready }).unwrap();
     assert!(in_phase(&filled, Phase::Filled).contains(&first));
 
     // Only the sources must have installed `Filled`.
     let sources: BTreeSet<NodeId> =
         filled.handovers(PartitionId(first)).into_iter().flat_map(|handover| handover.sources).collect();
-    let mut facts = Facts { complete: BTreeSet::new(), ..all_done(&filled) };
+    let mut facts = TopologyFacts { complete: BTreeSet::new(), ..all_done(&filled) };
     facts.installed.retain(|id, _| sources.contains(id));
     let new = filled.advance(&facts).unwrap();
     assert!(in_phase(&new, Phase::New).contains(&first));
@@ -129,8 +130,8 @@ fn t4_a_phase_ends_only_when_those_that_it_needs_are_ready() {
 fn t4_partitions_of_a_receiver_that_is_down_go_back() {
     let start = cluster(4, 64);
     let joins = vec![Change::Join(member(4, "here")), Change::Join(member(5, "here"))];
-    let mut topology = start.advance(&Facts { changes: joins, ..all_done(&start) }).unwrap();
-    while let Some(next) = topology.advance(&Facts { down: [node(4)].into(), ..all_done(&topology) }) {
+    let mut topology = start.advance(&TopologyFacts { changes: joins, ..all_done(&start) }).unwrap();
+    while let Some(next) = topology.advance(&TopologyFacts { down: [node(4)].into(), ..all_done(&topology) }) {
         topology = next;
     }
     let waits = |p: &u16| topology.handovers(PartitionId(*p)).iter().any(|h| h.receiver == node(4));
@@ -147,14 +148,14 @@ fn t4_a_partition_that_cannot_end_its_move_does_not_delay_a_new_plan() {
     let filling = with_receiver(&cluster(4, 64), 4);
     let filled = filling.advance(&all_done(&filling)).unwrap();
     let stuck = in_phase(&filled, Phase::Filled);
-    let join = Facts { changes: vec![Change::Join(member(5, "here"))], ..Facts::default() };
+    let join = TopologyFacts { changes: vec![Change::Join(member(5, "here"))], ..TopologyFacts::default() };
     let mut topology = filled.advance(&join).unwrap();
     let of_stuck = |topology: &Topology| -> Vec<String> {
         stuck.iter().map(|p| format!("{:?}", topology.placement(PartitionId(*p), n(3)))).collect()
     };
     let until_later = |topology: &Topology| {
         let installed = topology.members().iter().map(|member| (member.id, Epoch(0))).collect();
-        Facts { installed, ..all_done(topology) }
+        TopologyFacts { installed, ..all_done(topology) }
     };
     while let Some(next) = topology.advance(&until_later(&topology)) {
         topology = next;

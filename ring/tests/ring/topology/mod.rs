@@ -15,7 +15,7 @@ mod world;
 use std::collections::BTreeSet;
 
 use crate::common::{n, node, q};
-use rondo_ring::topology::{Copied, Facts, Role};
+use rondo_ring::topology::{PartitionCopied, Role, TopologyFacts};
 use rondo_ring::{Phase, Topology, TopologyMember};
 
 /// A member with the name `n` and its number.
@@ -30,15 +30,19 @@ fn cluster(members: usize, partitions: u16) -> Topology {
 }
 
 /// Facts in which every member has done everything that the topology asks for.
-fn all_done(topology: &Topology) -> Facts {
+fn all_done(topology: &Topology) -> TopologyFacts {
     let copied = |partition| {
         let since = topology.placement(partition, n(1)).since;
-        topology.handovers(partition).into_iter().map(move |h| Copied { receiver: h.receiver, partition, since })
+        topology.handovers(partition).into_iter().map(move |h| PartitionCopied {
+            receiver: h.receiver,
+            partition,
+            since,
+        })
     };
-    Facts {
+    TopologyFacts {
         installed: topology.members().iter().map(|m| (m.id, topology.epoch())).collect(),
         complete: crate::common::partitions(topology.current()).flat_map(copied).collect(),
-        ..Facts::default()
+        ..TopologyFacts::default()
     }
 }
 

@@ -4,7 +4,7 @@
 //! have installed `Filled` before `New` begins, so they refuse reads that were planned earlier. A write has W
 //! acknowledgements from both sets of replicas while there are two.
 
-use rondo_ring::topology::Handover;
+use rondo_ring::topology::IncomingReplica;
 use rondo_ring::{NodeId, PartitionId, Topology};
 use serde_json::{Value, json};
 
@@ -76,7 +76,7 @@ impl Bucket {
             let read = set(placement.read_set());
             (read, placement.other_set().map(set).into_iter().chain([read]).collect())
         });
-        let nodes = |h: Handover| (set(&[h.receiver]), set(&h.sources));
+        let nodes = |h: IncomingReplica| (set(&[h.receiver]), set(&h.sources));
         let handovers = placement(&topologies[0]).sources_and_receivers().map(nodes).collect();
         Self { n: bucket.into(), rules, handovers, lost }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_ring::topology::{Change, Facts, Role};
+use rondo_ring::topology::{Change, Role, TopologyFacts};
 use rondo_ring::{ClusterVersion, NodeId, Phase, Topology};
 
 use super::{all_done, cluster, in_phase, member, settle};
@@ -44,7 +44,7 @@ fn two_recoveries_contradict_each_other() {
 #[test]
 fn a_partition_goes_back_to_the_side_with_more_survivors() {
     let start = cluster(3, 8);
-    let join = Facts { changes: vec![Change::Join(member(3, "here"))], ..all_done(&start) };
+    let join = TopologyFacts { changes: vec![Change::Join(member(3, "here"))], ..all_done(&start) };
     let admitted: Topology = start.advance(&join).unwrap();
     let filling = admitted.advance(&all_done(&admitted)).unwrap();
     let filled = filling.advance(&all_done(&filling)).unwrap();
@@ -91,7 +91,7 @@ fn partitions_without_a_majority_move_in_large_steps() {
     start.set_cluster_version(ClusterVersion::HIGHEST);
     let filling = |survivors: &[usize]| {
         let recovered = start.recover(&nodes(survivors), 1).unwrap().topology;
-        let facts = Facts { factors_in_force: [n(3)].into(), ..all_done(&recovered) };
+        let facts = TopologyFacts { factors_in_force: [n(3)].into(), ..all_done(&recovered) };
         in_phase(&recovered.advance(&facts).unwrap(), Phase::Filling).len()
     };
     assert_eq!(filling(&[0]), Topology::FILLING_MAX);

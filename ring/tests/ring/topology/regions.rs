@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use rondo_ring::topology::{Change, ChangeRefused, Facts, RegionRefused};
-use rondo_ring::{ClusterVersion, Liveness, NodeId, PartitionId, Phase, Places, Token, Topology, View};
+use rondo_ring::topology::{Change, ChangeRefused, RegionRefused, TopologyFacts};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, PartitionId, Phase, ReplicaSlots, Token, Topology, View};
 use serde_json::json;
 
 use super::{all_done, cluster, member, settle};
@@ -29,7 +29,7 @@ pub(super) fn places(text: &str) -> Change {
 }
 
 fn begun(topology: &Topology, changes: &[Change]) -> Topology {
-    topology.advance(&Facts { changes: changes.to_vec(), ..all_done(topology) }).unwrap()
+    topology.advance(&TopologyFacts { changes: changes.to_vec(), ..all_done(topology) }).unwrap()
 }
 
 fn settled(topology: Topology) -> Topology {
@@ -132,8 +132,11 @@ fn the_first_region_goes_and_comes_back() {
 /// Lets the members do all that they can while these are down.
 fn without_hearing(start: Topology, changes: &[Change], down: &[usize]) -> Topology {
     let next = |now: &Topology| {
-        let mut facts =
-            Facts { changes: changes.to_vec(), down: down.iter().copied().map(node).collect(), ..all_done(now) };
+        let mut facts = TopologyFacts {
+            changes: changes.to_vec(),
+            down: down.iter().copied().map(node).collect(),
+            ..all_done(now)
+        };
         facts.installed.retain(|member, _| !facts.down.contains(member));
         facts.complete.retain(|copied| !facts.down.contains(&copied.receiver));
         now.advance(&facts)
@@ -218,7 +221,7 @@ fn changes_that_break_a_region_are_refused() {
         assert!(matches!(refusal(&two, &change), RegionRefused::TooFewMembers { .. }), "{change:?}");
     }
     for text in ["eu", "eu=0", "=1", "a/b=1", "eu=1 eu=1", "eu=5 us=5"] {
-        assert!(text.parse::<Places>().is_err(), "{text}");
+        assert!(text.parse::<ReplicaSlots>().is_err(), "{text}");
     }
 }
 
@@ -229,7 +232,7 @@ fn most_of_a_region_is_given_up_only_by_a_recovery() {
     assert_eq!(two.check_majorities([], &second, &[n(6)].into()), Ok(()));
     assert!(two.check_majorities([&first], &second, &[n(6)].into()).is_err());
     for (down, wanted) in [(3..6, "eu=3"), (3..5, "us=3 eu=3")] {
-        let facts = Facts { changes: vec![places(wanted)], down: down.map(node).collect(), ..all_done(&two) };
+        let facts = TopologyFacts { changes: vec![places(wanted)], down: down.map(node).collect(), ..all_done(&two) };
         assert_eq!(two.advance(&facts), None, "{wanted}");
     }
 }

@@ -5,15 +5,15 @@ use rondo_ring::{FirstN, PartitionId, Replication};
 
 use super::*;
 
-fn wanting(after: u8, topology: &Topology) -> Facts {
+fn wanting(after: u8, topology: &Topology) -> TopologyFacts {
     let factors = [("b".into(), Replication { before: n(3), after: n(after) })].into();
     let shed =
         topology.shedding().into_iter().flat_map(|resize| topology.members().iter().map(move |m| (m.id, resize)));
-    Facts { factors, shed: shed.collect(), ..all_done(topology) }
+    TopologyFacts { factors, shed: shed.collect(), ..all_done(topology) }
 }
 
 /// Returns all topologies until the bucket has this N. `more` adds to the facts of each step.
-fn resize(start: Topology, after: u8, more: impl Fn(usize, &mut Facts)) -> Vec<Topology> {
+fn resize(start: Topology, after: u8, more: impl Fn(usize, &mut TopologyFacts)) -> Vec<Topology> {
     let mut all = vec![start];
     loop {
         let mut facts = wanting(after, &all[all.len() - 1]);
@@ -85,14 +85,14 @@ fn the_next_resize_waits_until_every_member_has_shed_its_rows() {
         })
         .collect();
     assert_eq!((shedding.shedding().is_some(), sheds), (true, vec![false, true, true]));
-    assert_eq!(shedding.advance(&Facts { shed: Default::default(), ..wanting(3, shedding) }), None);
+    assert_eq!(shedding.advance(&TopologyFacts { shed: Default::default(), ..wanting(3, shedding) }), None);
     let raised = shedding.advance(&wanting(3, shedding)).unwrap();
     assert_eq!(raised.resized("b"), Some(Replication { before: n(1), after: n(3) }));
 }
 
 #[test]
 fn a_resize_that_waits_for_a_dead_replica_can_be_taken_back() {
-    let dead = |_, facts: &mut Facts| _ = facts.down.insert(node(2));
+    let dead = |_, facts: &mut TopologyFacts| _ = facts.down.insert(node(2));
     let waiting = resize(cluster(3, 16), 1, dead).pop().unwrap();
     assert_eq!(waiting.resized("b"), Some(Replication { before: n(3), after: n(1) }));
     assert!(waiting.check(&Change::Leave(node(1))).is_err(), "other buckets need three members");
@@ -113,11 +113,11 @@ fn a_dead_replica_can_be_removed_once_the_widest_bucket_is_to_have_fewer() {
 }
 
 /// The facts of a cluster whose default N is to be `after`, while the buckets `own` keep theirs.
-fn wanting_default(after: u8, own: &[(&str, u8)], topology: &Topology) -> Facts {
+fn wanting_default(after: u8, own: &[(&str, u8)], topology: &Topology) -> TopologyFacts {
     let wanted = own.iter().copied().chain([(Topology::DEFAULTS, after)]);
     let factors = wanted.map(|(name, after)| (name.into(), Replication { before: n(3), after: n(after) })).collect();
     let began_with_default = own.iter().map(|(name, _)| (*name).into()).collect();
-    Facts { factors, began_with_default, ..wanting(3, topology) }
+    TopologyFacts { factors, began_with_default, ..wanting(3, topology) }
 }
 
 fn resize_default(start: Topology, after: u8, own: &[(&str, u8)]) -> Vec<Topology> {

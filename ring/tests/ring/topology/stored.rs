@@ -1,6 +1,6 @@
 //! Topologies that are stored and read back, and those that are refused.
 
-use rondo_ring::topology::{Change, Facts};
+use rondo_ring::topology::{Change, TopologyFacts};
 use rondo_ring::{Epoch, Topology};
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::common::node;
 /// A topology in which partitions move.
 fn moving() -> Topology {
     let start = cluster(3, 8);
-    start.advance(&Facts { changes: vec![Change::Join(member(3, "here"))], ..all_done(&start) }).unwrap()
+    start.advance(&TopologyFacts { changes: vec![Change::Join(member(3, "here"))], ..all_done(&start) }).unwrap()
 }
 
 /// The error message for a damaged copy.

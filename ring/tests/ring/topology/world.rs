@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rondo_ring::topology::{Change, Copied, Facts, Role};
+use rondo_ring::topology::{Change, PartitionCopied, Role, TopologyFacts};
 use rondo_ring::{NodeId, PartitionId, Phase, Placement, Random, Topology};
 
 use super::member;
@@ -70,7 +70,7 @@ pub(crate) struct World {
     down: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
     changes: Vec<Change>,
-    complete: BTreeSet<Copied>,
+    complete: BTreeSet<PartitionCopied>,
     acknowledged: Vec<Write>,
     writes: usize,
 }
@@ -155,12 +155,12 @@ impl World {
 
     /// The voters decide on the next topology. Returns the previous one if there was anything to decide.
     pub(crate) fn decide(&mut self) -> Option<Arc<Topology>> {
-        let facts = Facts {
+        let facts = TopologyFacts {
             changes: std::mem::take(&mut self.changes),
             down: self.down.clone(),
             installed: self.nodes.iter().map(|(id, node)| (*id, node.installed.epoch())).collect(),
             complete: self.complete.clone(),
-            ..Facts::default()
+            ..TopologyFacts::default()
         };
         let next = Arc::new(self.topology.advance(&facts)?);
         let previous = std::mem::replace(&mut self.topology, next);
@@ -242,7 +242,7 @@ impl World {
                     self.copy_bucket((partition, bucket), id, sources.filter(|source| !silent.contains(source)));
                 }
                 self.nodes.get_mut(&id).unwrap().partial.extend(later.map(|it| (partition, it.n_without.get())));
-                self.complete.insert(Copied { receiver: id, partition, since });
+                self.complete.insert(PartitionCopied { receiver: id, partition, since });
             }
         }
     }

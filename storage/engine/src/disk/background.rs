@@ -9,7 +9,7 @@
 //! again when the thread next wakes. An erasure (`erasure.rs`) also rewrites tables, but on its caller's thread.
 //!
 //! A *keyspace* is one of the engine's four separate maps, and a *set* of memtables has one for each. The *active* set
-//! takes new rows, and full sets are *waiting* for the flush. `core.catalogue` is the engine's record of its memtables
+//! takes new rows, and full sets are *waiting* for the flush. `core.table_set` is the engine's record of its memtables
 //! and tables, which `now()` returns. `core.signal.request()` wakes the background threads.
 
 mod erasure;
@@ -31,14 +31,14 @@ use super::core::Core;
 use super::memtable::Memtables;
 use super::merge_iterator::MergeIterator;
 use super::signal::BackgroundWork;
-use super::spares::Demand;
+use super::spares::LogDemand;
 use super::table::{Codec, WriteBack};
 use crate::{EngineError, Keyspace};
 
 /// The body of the flush thread. Returns when the engine stops.
 pub(super) fn flush_loop(core: &Core) {
     // Predicts how many bytes the log will write soon.
-    let mut demand = Demand::new(Instant::now());
+    let mut demand = LogDemand::new(Instant::now());
     let mut requests_seen = 0;
 
     loop {
@@ -47,12 +47,12 @@ pub(super) fn flush_loop(core: &Core) {
             return;
         }
 
-        if !core.catalogue.now().waiting().is_empty() {
+        if !core.table_set.now().waiting().is_empty() {
             attempt_flush(core);
         }
         // If the store has accepted the loss of a damaged part of the log, this records it in the manifest, the file
         // that lists all tables.
-        if let Err(error) = core.catalogue.note_given_up() {
+        if let Err(error) = core.table_set.note_given_up() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
         release_log(core, &mut demand);
@@ -66,7 +66,7 @@ pub(super) fn flush_loop(core: &Core) {
 /// Flushes the waiting memtables, and tells the other threads how that has ended.
 fn attempt_flush(core: &Core) {
     // The reclaimer must know which table ids the running flush may use. `u64::MAX` means that no flush runs.
-    core.flushing_from.store(core.catalogue.next_id(), Ordering::SeqCst);
+    core.flushing_from.store(core.table_set.next_id(), Ordering::SeqCst);
     let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
     core.flushing_from.store(u64::MAX, Ordering::SeqCst);
 
@@ -84,7 +84,7 @@ fn attempt_flush(core: &Core) {
 /// batches without checking that their flush had room (E8).
 fn would_fit_with_later_writes(core: &Core) -> bool {
     let available = core.measure_space().available;
-    let contents = Arc::clone(&core.catalogue.now());
+    let contents = Arc::clone(&core.table_set.now());
 
     let bytes_with_active = flushed_bytes(&contents.memtables);
     let bytes_without_active = flushed_bytes(contents.waiting());
@@ -111,8 +111,8 @@ fn newest_rows(sets: &[Arc<Memtables>], keyspace: Keyspace) -> MergeIterator<'_>
 
 /// Takes the segments whose batches are in tables out of the log. Their files are kept for reuse as *spares*, but only
 /// as many as the log will soon need, and only while the disk has ample room.
-fn release_log(core: &Core, demand: &mut Demand) {
-    let last_batch_in_tables = core.catalogue.released.load(Ordering::Acquire);
+fn release_log(core: &Core, demand: &mut LogDemand) {
+    let last_batch_in_tables = core.table_set.released.load(Ordering::Acquire);
     core.log.release(last_batch_in_tables);
 
     let logged_bytes = core.log.bytes_total.load(Ordering::Relaxed);
@@ -124,7 +124,7 @@ fn release_log(core: &Core, demand: &mut Demand) {
 
 /// Writes the waiting memtables to one table for each keyspace. Large values go to separate *value tables*.
 fn flush(core: &Core) -> Result<(), EngineError> {
-    let waiting = core.catalogue.now().waiting().to_vec();
+    let waiting = core.table_set.now().waiting().to_vec();
 
     // Rows that are copied from another node may bypass the log. No later write is logged until they are flushed, so
     // such a flush has no syncs of the log to yield to, and should end soon.
@@ -143,7 +143,7 @@ fn flush(core: &Core) -> Result<(), EngineError> {
     if let Some(observer) = core.observer.get() {
         observer.flushing();
     }
-    new_tables.commit(|values| core.catalogue.commit_flush(waiting, tables, values))
+    new_tables.commit(|values| core.table_set.commit_flush(waiting, tables, values))
 }
 
 /// The body of a compaction thread, which serves these keyspaces. Returns when the engine stops.

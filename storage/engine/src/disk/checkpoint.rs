@@ -7,14 +7,14 @@
 //! in tables or closed segments, and no batch is written meanwhile.
 //!
 //! A *segment* is a file of the commit log. The *manifest* is the file that lists all tables, and the engine's
-//! *catalogue* maintains it. `Catalogue::link_into` links the tables and writes the copy's manifest; this file adds the
+//! *table set* maintains it. `TableSet::link_into` links the tables and writes the copy's manifest; this file adds the
 //! segments.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::catalogue::log_dir;
+use super::table_set::log_dir;
 use super::core::Core;
 use super::files::{sync_dir, sync_parent_dir};
 use super::segment;
@@ -28,9 +28,9 @@ pub(super) fn link(core: &Core, dir: &Path) -> io::Result<()> {
     fs::create_dir(dir)?;
     fs::create_dir(&copy_log_dir)?;
 
-    // The segments are linked while the catalogue is locked. A segment is removed only after a manifest that does not
+    // The segments are linked while the table set is locked. A segment is removed only after a manifest that does not
     // need it has been written, so the copy gets the current manifest together with all segments that it needs.
-    core.catalogue.link_into(dir, || link_closed_segments(core, &copy_log_dir))?;
+    core.table_set.link_into(dir, || link_closed_segments(core, &copy_log_dir))?;
 
     sync_parent_dir(dir)
 }

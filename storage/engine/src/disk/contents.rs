@@ -1,6 +1,6 @@
 //! The memtables and tables of the engine at one moment, and the lookups and scans across them.
 //!
-//! A reader takes the current [`Contents`] from the catalogue, without a lock. A flush or a merge does not change it,
+//! A reader takes the current [`Contents`] from the table set, without a lock. A flush or a merge does not change it,
 //! but installs a new one. The old one stays valid for its readers, because it keeps its memtables and tables alive.
 //!
 //! A key may have rows in several places, and the newest row counts. So a lookup searches the memtables from the newest

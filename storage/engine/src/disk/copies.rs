@@ -62,13 +62,13 @@ mod tests {
     use smallvec::SmallVec;
 
     use super::*;
-    use crate::disk::space::{Claim, Purpose};
+    use crate::disk::space::{SpaceClaim, BatchPurpose};
     use crate::{Durability, Write};
 
     fn queued(keyspace: Keyspace, is_copy: bool) -> QueuedBatch {
         let batch = SmallVec::from([Write { keyspace, key: Bytes::from_static(b"key"), value: None }]);
         let (durability, done) = (Durability::Interval, Box::new(|_| ()));
-        let claim = Claim::new(&batch, 2 << 20, Purpose::Values);
+        let claim = SpaceClaim::new(&batch, 2 << 20, BatchPurpose::Values);
         QueuedBatch { batch, generation: 0, durability, is_copy, bytes: 2 << 20, claim, done }
     }
 

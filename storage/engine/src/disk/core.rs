@@ -22,14 +22,14 @@ use parking_lot::Mutex;
 
 pub(super) use self::scan::ScanLimits;
 use super::background::Erasing;
-use super::catalogue::Catalogue;
+use super::table_set::TableSet;
 use super::contents::{Contents, RowLookup};
-use super::gaps::Gaps;
+use super::gaps::EmptyRanges;
 use super::log::LogShared;
 use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
-use super::space::{Room, Space};
+use super::space::{DiskRoom, Space};
 use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, PinnedObjects, Summarize, ValueOrSummary};
 
 /// How often a reader spins while it waits for a batch to be published, before it yields its CPU to the writer.
@@ -59,7 +59,7 @@ pub(super) struct Counters {
 pub(super) struct Core {
     pub(super) options: EngineOptions,
     /// The current memtables and tables.
-    pub(super) catalogue: Catalogue,
+    pub(super) table_set: TableSet,
     pub(super) log: Arc<LogShared>,
     /// Wakes the background threads, and lets the writer wait for them.
     pub(super) signal: Signal,
@@ -79,7 +79,7 @@ pub(super) struct Core {
     /// yet.
     pub(super) syncer_has_work: AtomicBool,
     /// Key ranges in which every row is removed, so that scans can skip them. Lock this before `snapshots`.
-    pub(super) gaps: Mutex<Gaps>,
+    pub(super) gaps: Mutex<EmptyRanges>,
     /// The sequence numbers of all live [`Snapshot`]s.
     pub(super) snapshots: Snapshots,
     /// The free disk space, and how much of it accepted batches have claimed.
@@ -108,17 +108,17 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(
         options: EngineOptions,
-        catalogue: Catalogue,
+        table_set: TableSet,
         log: Arc<LogShared>,
         published: u64,
         summarize: Summarize,
     ) -> Self {
-        let keeps_values_apart = AtomicBool::new(catalogue.now().values.is_used);
+        let keeps_values_apart = AtomicBool::new(table_set.now().values.is_used);
 
         Self {
             space: Space::new(log.dir(), &options),
             options,
-            catalogue,
+            table_set,
             log,
             signal: Signal::default(),
             counters: Counters::default(),
@@ -143,13 +143,13 @@ impl Core {
     }
 
     /// Asks the file system for its free space. Later batches are admitted against this measurement.
-    pub(super) fn measure_space(&self) -> Room {
-        self.space.measure(|| self.catalogue.now().memtable_bytes())
+    pub(super) fn measure_space(&self) -> DiskRoom {
+        self.space.measure(|| self.table_set.now().memtable_bytes())
     }
 
     /// Returns the work that must be done before another set of memtables may wait for the flush.
     pub(super) fn blocked_by(&self) -> Option<BackgroundWork> {
-        let contents = self.catalogue.now();
+        let contents = self.table_set.now();
         if contents.waiting().len() >= WAITING_MAX {
             return Some(BackgroundWork::Flush);
         }
@@ -166,7 +166,7 @@ impl Core {
     /// Returns how long the writer pauses before a group of batches, so that compaction can catch up. The pause grows
     /// with the square of the excess tables in level 0, so writes slow down for a while instead of stopping.
     pub(super) fn pause(&self) -> Duration {
-        let contents = self.catalogue.now();
+        let contents = self.table_set.now();
         let level_0_tables = contents.tables.iter().map(|levels| levels.fresh()).max().unwrap_or(0);
 
         let excess = level_0_tables.saturating_sub(LEVEL_0_TABLES_SLOW);
@@ -176,7 +176,7 @@ impl Core {
 
     /// Describes the current problem for the operator, if there is one.
     pub(super) fn trouble(&self) -> Option<String> {
-        let damages = self.catalogue.damages().len();
+        let damages = self.table_set.damages().len();
 
         if let Some(failure) = self.signal.failure() {
             return Some(format!("tables cannot be written: {failure}"));
@@ -192,7 +192,7 @@ impl Core {
     /// This needs no [`Snapshot`], because it reads only the newest row. If that row is not published yet, the writer
     /// has already logged it and is inserting the rest of its batch, so the reader waits for the batch to be published.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
-        match self.catalogue.now().get(keyspace, key, mode)? {
+        match self.table_set.now().get(keyspace, key, mode)? {
             RowLookup::InTables(value) => Ok(value),
             RowLookup::InMemtable(version) => {
                 self.wait_until_published(version.sequence);
@@ -203,7 +203,7 @@ impl Core {
 
     /// Like [`get`](Self::get) of an object, but returns the summary of a large value.
     pub(super) fn get_summary(&self, key: &[u8], mode: IoMode) -> Result<Option<ValueOrSummary>, ReadError> {
-        let contents = self.catalogue.now();
+        let contents = self.table_set.now();
         if let Some(version) = contents.get_from_memtables(Keyspace::Objects, key) {
             self.wait_until_published(version.sequence);
             return Ok(version.value.map(ValueOrSummary::Value));
@@ -233,7 +233,7 @@ impl Core {
 /// A memtable normally frees a row's old version when the row is written again. While a snapshot exists, its number is
 /// registered in [`Core::snapshots`], and the memtables keep the versions that were current at that number.
 ///
-/// `C` is `&Core` for a scan, and `Arc<Core>` for [`Pinned`].
+/// `C` is `&Core` for a scan, and `Arc<Core>` for [`PinnedSnapshot`].
 pub(super) struct Snapshot<C: Deref<Target = Core>> {
     pub(super) number: u64,
     keyspace: Keyspace,
@@ -247,7 +247,7 @@ impl<C: Deref<Target = Core>> Snapshot<C> {
         let mut registered = core.snapshots.lock();
         let number = core.published.load(Ordering::Acquire);
         registered[keyspace as usize].push(number);
-        let contents = Arc::clone(&core.catalogue.now());
+        let contents = Arc::clone(&core.table_set.now());
         drop(registered);
 
         (Self { number, keyspace, core }, contents)
@@ -267,19 +267,19 @@ impl<C: Deref<Target = Core>> Drop for Snapshot<C> {
 }
 
 /// The result of [`Engine::pin_objects`](crate::Engine::pin_objects): a snapshot of the objects that the caller keeps.
-pub(super) struct Pinned {
+pub(super) struct PinnedSnapshot {
     snapshot: Snapshot<Arc<Core>>,
     contents: Arc<Contents>,
 }
 
-impl Pinned {
+impl PinnedSnapshot {
     pub(super) fn take(core: Arc<Core>) -> Self {
         let (snapshot, contents) = Snapshot::take(core, Keyspace::Objects);
         Self { snapshot, contents }
     }
 }
 
-impl PinnedObjects for Pinned {
+impl PinnedObjects for PinnedSnapshot {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.contents.get_at(Keyspace::Objects, key, self.snapshot.number)?)
     }

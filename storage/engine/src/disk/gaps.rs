@@ -33,7 +33,7 @@ const RUN_ROWS_MIN: usize = 64;
 const RECENT_MAX: usize = 16 << 10;
 
 /// No key with `from <= key < to` has a value.
-pub(super) struct Gap {
+pub(super) struct EmptyRange {
     pub(super) from: Vec<u8>,
     pub(super) to: Vec<u8>,
     /// The number of the last scan that has used the gap.
@@ -42,9 +42,9 @@ pub(super) struct Gap {
 
 /// All known gaps. The writer holds the lock on this from before it inserts a batch until it has published the batch.
 #[derive(Default)]
-pub(super) struct Gaps {
+pub(super) struct EmptyRanges {
     /// In key order, and without overlaps. A scan keeps the list with which it began, so a change may copy the list.
-    known: Arc<Vec<Arc<Gap>>>,
+    known: Arc<Vec<Arc<EmptyRange>>>,
     /// The last keys that were set while scans ran, newest first.
     recent: VecDeque<Bytes>,
     /// The number of keys that were ever added to `recent`.
@@ -53,7 +53,7 @@ pub(super) struct Gaps {
     scans_total: u64,
 }
 
-impl Gaps {
+impl EmptyRanges {
     /// Notes that a key is set.
     pub(super) fn fill(&mut self, key: &Bytes) {
         self.split(key);
@@ -91,7 +91,7 @@ impl Gaps {
             joined_to = joined_to.max(&gap.to[..]);
         }
 
-        let joined = Gap { from: joined_from.into(), to: joined_to.into(), last_used: last_used.into() };
+        let joined = EmptyRange { from: joined_from.into(), to: joined_to.into(), last_used: last_used.into() };
         known.splice(touched_start..touched_end, [Arc::new(joined)]);
 
         if known.len() > GAPS_MAX {
@@ -100,7 +100,7 @@ impl Gaps {
     }
 }
 
-fn forget_least_recently_used(gaps: &mut Vec<Arc<Gap>>) {
+fn forget_least_recently_used(gaps: &mut Vec<Arc<EmptyRange>>) {
     let oldest = (0..gaps.len()).min_by_key(|&index| gaps[index].last_used.load(Ordering::Relaxed));
     if let Some(index) = oldest {
         gaps.remove(index);
@@ -117,11 +117,11 @@ struct RemovedRun {
 /// Accompanies one scan. It tells the scan which gaps it can jump over, and collects the runs of removed rows that the
 /// scan meets. These become gaps when the finder is dropped.
 pub(super) struct GapFinder<'a> {
-    gaps: &'a Mutex<Gaps>,
+    gaps: &'a Mutex<EmptyRanges>,
     /// The gaps at the time of the scan's snapshot.
-    known: Arc<Vec<Arc<Gap>>>,
+    known: Arc<Vec<Arc<EmptyRange>>>,
     scan_number: u64,
-    /// [`Gaps::recent_total`] at the time of the snapshot.
+    /// [`EmptyRanges::recent_total`] at the time of the snapshot.
     recent_total_at_start: u64,
     current_run: Option<RemovedRun>,
     long_runs: Vec<RemovedRun>,
@@ -130,7 +130,7 @@ pub(super) struct GapFinder<'a> {
 impl<'a> GapFinder<'a> {
     /// Begins a scan. `take_snapshot` is called under the lock, so no batch is published between the snapshot and the
     /// copy of the gaps.
-    pub(super) fn begin<S>(gaps: &'a Mutex<Gaps>, take_snapshot: impl FnOnce() -> S) -> (Self, S) {
+    pub(super) fn begin<S>(gaps: &'a Mutex<EmptyRanges>, take_snapshot: impl FnOnce() -> S) -> (Self, S) {
         let mut locked = gaps.lock();
         locked.scans_running += 1;
         locked.scans_total += 1;
@@ -151,7 +151,7 @@ impl<'a> GapFinder<'a> {
 
     /// Notes the next row of the scan. If the row is in a known gap, returns the gap, so that the scan can jump over
     /// it.
-    pub(super) fn meet(&mut self, key: &Bytes, is_removed: bool) -> Option<Arc<Gap>> {
+    pub(super) fn meet(&mut self, key: &Bytes, is_removed: bool) -> Option<Arc<EmptyRange>> {
         if !is_removed {
             self.end_run();
             return None;
@@ -215,7 +215,7 @@ impl Drop for GapFinder<'_> {
 }
 
 /// Returns the index of the gap that contains the key.
-fn position(gaps: &[Arc<Gap>], key: &[u8]) -> Option<usize> {
+fn position(gaps: &[Arc<EmptyRange>], key: &[u8]) -> Option<usize> {
     let index = gaps.partition_point(|gap| *gap.to <= *key);
     let gap = gaps.get(index)?;
     if *gap.from <= *key { Some(index) } else { None }

@@ -8,7 +8,7 @@
 //! that are to be compacted, and `planning.rs` and `tiers.rs` choose the next one. None of them writes a file.
 //!
 //! A *keyspace* is one of the engine's four separate maps. A *run* is a list of tables in key order that do not
-//! overlap, and a `Source` is an iterator over rows in key order.
+//! overlap, and a `RowSource` is an iterator over rows in key order.
 
 mod merge;
 mod planning;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 pub(super) use self::merge::{Merge, MergeStep};
 pub(super) use self::planning::{MergeLimits, MergeStyle};
-use super::row::{IoMode, ReadError, Row, Source};
+use super::row::{IoMode, ReadError, Row, RowSource};
 use super::table::{KeyHash, Table, TableInfo};
 use crate::Order;
 
@@ -89,7 +89,7 @@ impl Levels {
         from: &'a [u8],
         to: Option<&'a [u8]>,
         order: Order,
-    ) -> impl Iterator<Item = Source<'a>> {
+    ) -> impl Iterator<Item = RowSource<'a>> {
         let level_0 = self.0[0].iter().filter(move |table| is_in_range(table, from, to));
         let deeper = self.0[1..].iter().filter(|level| !level.is_empty());
 
@@ -159,7 +159,7 @@ fn is_in_range(table: &Table, from: &[u8], to: Option<&[u8]>) -> bool {
 }
 
 /// Returns the rows with `from <= key < to` of tables that follow each other in key order.
-fn rows_of_run<'a>(run: &'a [Arc<Table>], from: &'a [u8], to: Option<&'a [u8]>, order: Order) -> Source<'a> {
+fn rows_of_run<'a>(run: &'a [Arc<Table>], from: &'a [u8], to: Option<&'a [u8]>, order: Order) -> RowSource<'a> {
     let tables = run.iter().filter(move |table| is_in_range(table, from, to));
     match order {
         Order::Ascending => Box::new(tables.flat_map(move |table| table.rows(from, to, SCAN_READ_BYTES))),

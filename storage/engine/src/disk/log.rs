@@ -31,7 +31,7 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
 use super::call_timer::CallTimer;
-use super::catalogue::log_dir;
+use super::table_set::log_dir;
 use super::files::{end_process, retry_or_end};
 use super::record::{self, BatchNumbers, RecordPosition};
 use super::segment::{self, NewSegment, PAGE_BYTES, RECORDS_START, Segment};

@@ -27,7 +27,7 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
 use self::key::{AsMemKey, MemKey, MemKeyRef, head_of};
-use super::row::{Row, Source};
+use super::row::{Row, RowSource};
 use crate::{Keyspace, Order, Write};
 
 /// Number of key bits that select the part, if the keys are spread evenly.
@@ -133,12 +133,12 @@ impl Memtable {
     }
 
     /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`. Removed rows are included.
-    pub(super) fn source<'a>(&'a self, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> Source<'a> {
+    pub(super) fn source<'a>(&'a self, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> RowSource<'a> {
         self.source_in(Order::Ascending, from, to, snapshot)
     }
 
     /// Like [`source`](Self::source), in either order.
-    pub(super) fn source_in<'a>(&'a self, order: Order, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> Source<'a> {
+    pub(super) fn source_in<'a>(&'a self, order: Order, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> RowSource<'a> {
         let first_part = self.part_of(head_of(from));
         let end_part = match to {
             Some(to) => self.part_of(head_of(to)) + 1,

@@ -3,24 +3,24 @@
 
 use std::iter::Peekable;
 
-use super::row::{ReadError, Row, Source};
+use super::row::{ReadError, Row, RowSource};
 use crate::Order;
 
 /// Returns each key once. If several sources have a key, the row of the first source is used.
 pub(super) struct MergeIterator<'a> {
     /// Newest first.
-    sources: Vec<Peekable<Source<'a>>>,
+    sources: Vec<Peekable<RowSource<'a>>>,
     order: Order,
 }
 
 impl<'a> MergeIterator<'a> {
     /// Merges sources whose keys ascend. The newest source must come first.
-    pub(super) fn new(sources: impl IntoIterator<Item = Source<'a>>) -> Self {
+    pub(super) fn new(sources: impl IntoIterator<Item = RowSource<'a>>) -> Self {
         Self::in_order(Order::Ascending, sources)
     }
 
     /// Like [`new`](Self::new), for sources that all have this order.
-    pub(super) fn in_order(order: Order, sources: impl IntoIterator<Item = Source<'a>>) -> Self {
+    pub(super) fn in_order(order: Order, sources: impl IntoIterator<Item = RowSource<'a>>) -> Self {
         Self { sources: sources.into_iter().map(Iterator::peekable).collect(), order }
     }
 
@@ -73,7 +73,7 @@ mod tests {
         Ok(Row::new(Bytes::from(key), Some(Bytes::from(value))))
     }
 
-    fn source(rows: &[(&'static str, &'static str)]) -> Source<'static> {
+    fn source(rows: &[(&'static str, &'static str)]) -> RowSource<'static> {
         Box::new(rows.iter().map(|(key, value)| row(key, value)).collect::<Vec<_>>().into_iter())
     }
 

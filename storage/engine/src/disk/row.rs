@@ -57,7 +57,7 @@ pub(super) enum IoMode {
 }
 
 /// Rows in key order, each key once. After an error, the source continues after the rows that it could not read.
-pub(super) type Source<'a> = Box<dyn Iterator<Item = Result<Row, ReadError>> + 'a>;
+pub(super) type RowSource<'a> = Box<dyn Iterator<Item = Result<Row, ReadError>> + 'a>;
 
 /// Returns the lowest key that is greater than `key`.
 pub(super) fn key_after(key: &[u8]) -> Vec<u8> {

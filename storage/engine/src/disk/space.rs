@@ -10,7 +10,7 @@
 //! 2. The writer [settles](Space::settle) the claim when the batch is in the log and a memtable, or has failed.
 //! 3. The next [measurement](Space::measure) sees what the batch has really used, and the claim no longer counts.
 //!
-//! How much space a batch must leave free depends on its [`Purpose`]. New values are refused first, so that deletes
+//! How much space a batch must leave free depends on its [`BatchPurpose`]. New values are refused first, so that deletes
 //! still fit. The *reserve* is the free space below which the store, the engine's caller, stops accepting values by
 //! itself.
 //!
@@ -29,7 +29,7 @@ pub(super) const MEASUREMENTS_PER_MEMTABLE: u64 = 4;
 const ROW_OVERHEAD_BYTES: u64 = 128;
 /// A step of a merge needs room for this many tables.
 const WORKING_TABLES: u64 = 3;
-/// A batch up to this size that writes only the node's own metadata is [`Purpose::Bookkeeping`].
+/// A batch up to this size that writes only the node's own metadata is [`BatchPurpose::Bookkeeping`].
 const BOOKKEEPING_BYTES_MAX: u64 = 64 << 10;
 /// About what a delete claims.
 const DELETE_BYTES: u64 = 4 << 10;
@@ -57,7 +57,7 @@ pub(super) fn of_file_system(dir: &Path) -> Option<FileSystemSpace> {
 
 /// What a batch is for, which decides how much space it must leave free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum BatchPurpose {
     /// New values. They leave most of the reserve for the other purposes.
     Values,
     /// Deletes, and whatever else may use the reserve. They leave room for a merge if they can.
@@ -69,22 +69,22 @@ pub(super) enum Purpose {
 
 /// The space that a batch needs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Claim {
-    purpose: Purpose,
+pub(super) struct SpaceClaim {
+    purpose: BatchPurpose,
     /// For the log and a table together.
     pub(super) bytes: u64,
 }
 
-impl Claim {
+impl SpaceClaim {
     /// Returns the claim of a batch whose keys and values have `batch_bytes`. A small batch of metadata is
-    /// [`Purpose::Bookkeeping`], whatever `purpose` says.
-    pub(super) fn new(batch: &Batch, batch_bytes: u64, purpose: Purpose) -> Self {
+    /// [`BatchPurpose::Bookkeeping`], whatever `purpose` says.
+    pub(super) fn new(batch: &Batch, batch_bytes: u64, purpose: BatchPurpose) -> Self {
         let stored_bytes = batch_bytes + batch.len() as u64 * ROW_OVERHEAD_BYTES;
         let bytes = 2 * stored_bytes;
 
         let is_metadata = batch.iter().all(|write| write.keyspace == Keyspace::Meta);
         if is_metadata && batch_bytes <= BOOKKEEPING_BYTES_MAX {
-            return Self { purpose: Purpose::Bookkeeping, bytes };
+            return Self { purpose: BatchPurpose::Bookkeeping, bytes };
         }
 
         Self { purpose, bytes }
@@ -113,7 +113,7 @@ impl Space {
 
     /// Takes the space for a batch, or fails with [`EngineError::DiskFull`]. The caller must [`settle`](Self::settle)
     /// it.
-    pub(super) fn claim(&self, claim: Claim) -> Result<(), EngineError> {
+    pub(super) fn claim(&self, claim: SpaceClaim) -> Result<(), EngineError> {
         self.ledger.lock().claim(claim)
     }
 
@@ -125,7 +125,7 @@ impl Space {
 
     /// Asks the file system for its free space, and bases later decisions on the result. `memtable_bytes` returns the
     /// size of all memtables, which their flush will need on the disk.
-    pub(super) fn measure(&self, memtable_bytes: impl FnOnce() -> u64) -> Room {
+    pub(super) fn measure(&self, memtable_bytes: impl FnOnce() -> u64) -> DiskRoom {
         // A batch moves from the queue to a memtable, and from there to a table. The three places are read in that
         // order, so a batch that moves meanwhile counts twice. In any other order, it could be missed.
         let settled_total = self.ledger.lock().settled_total;
@@ -134,7 +134,7 @@ impl Space {
 
         let mut ledger = self.ledger.lock();
         ledger.note(Measurement { settled_total, memtable_bytes, available });
-        Room { available, spare: ledger.spare(), reserve: ledger.reserve_bytes }
+        DiskRoom { available, spare: ledger.spare(), reserve: ledger.reserve_bytes }
     }
 
     /// Notes whether the memtables were larger than the free space at the last measurement. Call this only while no
@@ -146,13 +146,13 @@ impl Space {
 
     /// True if not even a small new value fits.
     pub(super) fn is_short(&self) -> bool {
-        let small_value = Claim { purpose: Purpose::Values, bytes: DELETE_BYTES };
+        let small_value = SpaceClaim { purpose: BatchPurpose::Values, bytes: DELETE_BYTES };
         !self.ledger.lock().fits(small_value)
     }
 
     /// True if a delete would be accepted.
     pub(super) fn has_room_for_deletes(&self) -> bool {
-        let delete = Claim { purpose: Purpose::Upkeep, bytes: DELETE_BYTES };
+        let delete = SpaceClaim { purpose: BatchPurpose::Upkeep, bytes: DELETE_BYTES };
         let ledger = self.ledger.lock();
         ledger.fits(delete) || ledger.fits_last_half(delete.bytes)
     }
@@ -188,9 +188,9 @@ struct Ledger {
 }
 
 impl Ledger {
-    fn claim(&mut self, claim: Claim) -> Result<(), EngineError> {
+    fn claim(&mut self, claim: SpaceClaim) -> Result<(), EngineError> {
         if !self.fits(claim) {
-            let may_use_last_half = claim.purpose == Purpose::Upkeep && self.fits_last_half(claim.bytes);
+            let may_use_last_half = claim.purpose == BatchPurpose::Upkeep && self.fits_last_half(claim.bytes);
             if !may_use_last_half {
                 return Err(EngineError::DiskFull);
             }
@@ -202,11 +202,11 @@ impl Ledger {
     }
 
     /// True if the claim leaves as much space free as its purpose requires.
-    fn fits(&self, claim: Claim) -> bool {
+    fn fits(&self, claim: SpaceClaim) -> bool {
         let kept_free = match claim.purpose {
-            Purpose::Values => self.kept_from_values(),
-            Purpose::Upkeep => WORKING_TABLES * self.table_bytes,
-            Purpose::Bookkeeping => return true,
+            BatchPurpose::Values => self.kept_from_values(),
+            BatchPurpose::Upkeep => WORKING_TABLES * self.table_bytes,
+            BatchPurpose::Bookkeeping => return true,
         };
         self.spare() >= kept_free.saturating_add(claim.bytes)
     }
@@ -257,7 +257,7 @@ impl Ledger {
 
 /// The disk space in bytes, as the background threads need it to plan their work.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct DiskRoom {
     /// The free space of the file system.
     pub(super) available: u64,
     /// The part of `available` that stays free when all accepted batches are written.
@@ -266,7 +266,7 @@ pub(super) struct Room {
     pub(super) reserve: u64,
 }
 
-impl Room {
+impl DiskRoom {
     /// Returns the bytes that may be used without coming near the reserve. A store that has stopped accepting values
     /// resumes only when 5/4 of the reserve is free, so this leaves 3/2 of it.
     pub(super) fn ample(self) -> u64 {
@@ -285,9 +285,9 @@ mod tests {
     }
 
     /// Claims 10 bytes at a time, and returns how many were granted.
-    fn exhaust(ledger: &mut Ledger, purpose: Purpose) -> u64 {
+    fn exhaust(ledger: &mut Ledger, purpose: BatchPurpose) -> u64 {
         let mut granted = 0;
-        while ledger.claim(Claim { purpose, bytes: 10 }).is_ok() {
+        while ledger.claim(SpaceClaim { purpose, bytes: 10 }).is_ok() {
             granted += 10;
         }
         granted
@@ -296,15 +296,15 @@ mod tests {
     #[test]
     fn values_leave_room_for_deletes_and_deletes_leave_room_for_the_flush() {
         let mut ledger = ledger(10_000, 1_000);
-        assert_eq!(exhaust(&mut ledger, Purpose::Values), 10_000 - 1_000 - 1_500);
-        assert_eq!(exhaust(&mut ledger, Purpose::Upkeep), 1_500 - 300 / 2);
-        assert_eq!(ledger.claim(Claim { purpose: Purpose::Bookkeeping, bytes: 10 }), Ok(()));
+        assert_eq!(exhaust(&mut ledger, BatchPurpose::Values), 10_000 - 1_000 - 1_500);
+        assert_eq!(exhaust(&mut ledger, BatchPurpose::Upkeep), 1_500 - 300 / 2);
+        assert_eq!(ledger.claim(SpaceClaim { purpose: BatchPurpose::Bookkeeping, bytes: 10 }), Ok(()));
     }
 
     #[test]
     fn a_measurement_ends_only_the_claims_that_were_settled_before_it() {
         let mut ledger = ledger(10_000, 0);
-        ledger.claim(Claim { purpose: Purpose::Values, bytes: 6_000 }).unwrap();
+        ledger.claim(SpaceClaim { purpose: BatchPurpose::Values, bytes: 6_000 }).unwrap();
 
         ledger.note(Measurement { settled_total: 0, memtable_bytes: 0, available: 10_000 });
         assert_eq!(ledger.spare(), 4_000, "queued");
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn deletes_get_half_of_a_disk_that_has_no_room_for_the_memtables() {
         let mut ledger = Ledger { is_overdrawn: true, ..ledger(200, 5_000) };
-        assert_eq!(exhaust(&mut ledger, Purpose::Values), 0);
-        assert_eq!(exhaust(&mut ledger, Purpose::Upkeep), 100);
+        assert_eq!(exhaust(&mut ledger, BatchPurpose::Values), 0);
+        assert_eq!(exhaust(&mut ledger, BatchPurpose::Upkeep), 100);
     }
 }

@@ -3,7 +3,7 @@
 //! The log is a sequence of files, the *segments*. Syncs are cheaper in a file whose blocks already exist, so a new
 //! file is first filled with zeros. Reusing an old file saves that work. When all batches of a segment are in tables,
 //! the flush thread therefore keeps its file as a *spare*, and the log takes a spare when it needs another segment.
-//! [`Demand`] estimates how many spares are worth keeping.
+//! [`LogDemand`] estimates how many spares are worth keeping.
 //!
 //! Spares wait in their own directory, and get their new header there. So each name in the log's directory has one
 //! header for its whole life, and a start never reads a spare, not even the start of an earlier release.
@@ -142,7 +142,7 @@ pub(super) fn remove(path: &Path) {
 /// Checking whether the node writes at all would not be enough, because a node is rarely without any writes. But
 /// reaping, the renewals of a lock or one slow client would take hours to fill a segment.
 #[derive(Debug)]
-pub(super) struct Demand {
+pub(super) struct LogDemand {
     /// Oldest first, and never empty. Only the first can be older than [`RATE_WINDOW`].
     samples: VecDeque<Sample>,
 }
@@ -154,7 +154,7 @@ struct Sample {
     at: Instant,
 }
 
-impl Demand {
+impl LogDemand {
     pub(super) fn new(now: Instant) -> Self {
         Self { samples: VecDeque::from([Sample { logged_bytes: 0, at: now }]) }
     }
@@ -189,7 +189,7 @@ mod tests {
     /// Returns the demand after each second, given the bytes logged in it.
     fn demands(seconds: &[u64]) -> Vec<u64> {
         let mut now = Instant::now();
-        let mut demand = Demand::new(now);
+        let mut demand = LogDemand::new(now);
         let mut logged_bytes = 0;
         let after = |bytes: &u64| {
             now += Duration::from_secs(1);

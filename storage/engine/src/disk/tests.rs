@@ -53,7 +53,7 @@ fn e6_the_writer_fails_a_batch_that_was_queued_before_a_failure() {
     let done: BatchCallback = Box::new(move |outcome| done.send(outcome).unwrap());
     engine.core.generation.fetch_add(1, Ordering::SeqCst);
     let pending = QueuedBatch {
-        claim: Claim::new(&Batch::new(), 0, Purpose::Upkeep),
+        claim: SpaceClaim::new(&Batch::new(), 0, BatchPurpose::Upkeep),
         batch: batch("stale", "value"),
         generation: 0,
         durability: Durability::Fsync,

@@ -1,7 +1,7 @@
 //! Keeps large values of objects apart from their keys, so that merges do not copy them (WiscKey: Lu and others, 2016;
 //! `docs/decisions/0075-value-tables.md`). This file has the list of the tables with such values, and reads from them.
 //!
-//! A **value table** is a table with one value in each block. The key's row in the levels holds a [`Reference`] to the
+//! A **value table** is a table with one value in each block. The key's row in the levels holds a [`ValueReference`] to the
 //! value, and a **summary**: a short extract, such as the object's digest, that saves many readers from reading it.
 //!
 //! A reference names the value's **origin**: the id of the value table to which it was first written. When neighbouring
@@ -29,14 +29,14 @@ pub(super) const APART_BYTES_MIN: usize = 2 << 10;
 
 /// What a row in the levels has in place of a large value. The value's summary follows it in the row.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Reference {
+pub(super) struct ValueReference {
     /// The id of the value table to which the value was first written.
     pub(super) origin: u64,
     /// The value's block in that table. After a rewrite, the value must be looked up by its key instead.
     pub(super) place: BlockHandle,
 }
 
-impl Reference {
+impl ValueReference {
     pub(super) fn into_row(self, key: Bytes, summary: &[u8]) -> Row {
         let mut value = postcard::to_vec(&self).expect("invariant: writing to a vector cannot fail");
         value.extend_from_slice(summary);
@@ -156,7 +156,7 @@ impl Values {
     /// Returns the approximate length of a row's value without reading it, or `None` if that fails.
     /// `size_in` extracts the length from a summary, if the summary states it.
     pub(super) fn size(&self, row: &Row, size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
-        let Some((reference, summary)) = Reference::of(row).ok()? else {
+        let Some((reference, summary)) = ValueReference::of(row).ok()? else {
             return Some(row.value.as_ref().map_or(0, Bytes::len));
         };
         if let Some(size) = size_in(&summary) {
@@ -172,7 +172,7 @@ impl Values {
 
     /// Returns the value of a row, which must be the newest of its key. Returns `None` if the key has no value.
     pub(super) fn read(&self, row: Row, mode: IoMode) -> Result<Option<Bytes>, ReadError> {
-        let Some((reference, _)) = Reference::of(&row)? else { return Ok(row.value) };
+        let Some((reference, _)) = ValueReference::of(&row)? else { return Ok(row.value) };
 
         let value = match self.table_of(reference) {
             Some(table) if table.info.id == reference.origin => {
@@ -192,7 +192,7 @@ impl Values {
     pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<ValueOrSummary>, ReadError> {
         // The summary of a lost value must not be used. This node's Merkle tree would then equal those of the other
         // replicas, and they would not send the value again.
-        if let Some((reference, summary)) = Reference::of(&row)?
+        if let Some((reference, summary)) = ValueReference::of(&row)?
             && !summary.is_empty()
             && self.is_presumed_intact(&row.key, reference)
         {
@@ -204,21 +204,21 @@ impl Values {
     }
 
     /// Returns the table that has the value now.
-    pub(super) fn table_of(&self, reference: Reference) -> Option<&Table> {
+    pub(super) fn table_of(&self, reference: ValueReference) -> Option<&Table> {
         let index = self.tables.partition_point(|values| *values.origins.end() < reference.origin);
         let values = self.tables.get(index)?;
         if values.origins.contains(&reference.origin) { Some(&values.table) } else { None }
     }
 
     /// True if no known damage can have affected the value.
-    fn is_presumed_intact(&self, key: &[u8], reference: Reference) -> bool {
+    fn is_presumed_intact(&self, key: &[u8], reference: ValueReference) -> bool {
         if self.may_be_lost(key, reference) {
             return false;
         }
         self.table_of(reference).is_some_and(|table| !table.has_damage())
     }
 
-    fn may_be_lost(&self, key: &[u8], reference: Reference) -> bool {
+    fn may_be_lost(&self, key: &[u8], reference: ValueReference) -> bool {
         let Some(lost) = &self.lost else { return false };
 
         let predates_loss = reference.origin < lost.before;

@@ -34,7 +34,7 @@ use super::files::write_error;
 use super::log::Log;
 use super::memtable::Memtables;
 use super::record;
-use super::space::{Claim, MEASUREMENTS_PER_MEMTABLE};
+use super::space::{SpaceClaim, MEASUREMENTS_PER_MEMTABLE};
 use crate::{Batch, BatchCallback, Durability, EngineError, Keyspace, Write, stale};
 
 /// Maximum number of batches in a group.
@@ -92,13 +92,13 @@ pub(super) struct QueuedBatch {
     /// The size of the keys and values.
     pub(super) bytes: u64,
     /// The disk space that was set aside for the batch when it was accepted.
-    pub(super) claim: Claim,
+    pub(super) claim: SpaceClaim,
     pub(super) done: BatchCallback,
 }
 
 /// The state of the writer thread.
 pub(super) struct Writer {
-    /// The state that all threads of the engine share. Its `catalogue` lists the current memtables and tables, and is
+    /// The state that all threads of the engine share. Its `table_set` lists the current memtables and tables, and is
     /// unrelated to the cluster's catalogue.
     core: Arc<Core>,
     log: Log,
@@ -124,7 +124,7 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(core: Arc<Core>, log: Log, receiver: Receiver<Command>) -> Self {
         Self {
-            active: Arc::clone(core.catalogue.now().active()),
+            active: Arc::clone(core.table_set.now().active()),
             copies: CopyRun::new(&core.options),
             core,
             log,
@@ -145,7 +145,7 @@ impl Writer {
         // `has_log` is true if the commit log is damaged.
         // A flush lets the old segments be removed. It also records damage to the log in the manifest.
         let has_many_segments = self.core.log.closed.lock().len() > SEGMENTS_AT_START_MAX;
-        if has_many_segments || self.core.catalogue.shared.damages.has_log() {
+        if has_many_segments || self.core.table_set.shared.damages.has_log() {
             self.rotate_memtables();
         }
 
@@ -371,9 +371,9 @@ impl Writer {
         // A segment is removed when the tables have reached its last sequence number. But an empty batch leaves no
         // trace in a memtable. If the last batch was empty, a row without any effect carries its number into the flush.
         let last_batch = self.published();
-        let last_in_memtables = self.core.catalogue.now().memtables.iter().map(|set| set.highest_sequence()).max();
+        let last_in_memtables = self.core.table_set.now().memtables.iter().map(|set| set.highest_sequence()).max();
         // Every batch up to `released` is in tables.
-        let last_in_tables = self.core.catalogue.released.load(Ordering::Acquire);
+        let last_in_tables = self.core.table_set.released.load(Ordering::Acquire);
         let last_with_rows = last_in_memtables.unwrap_or(0).max(last_in_tables);
         if last_with_rows < last_batch {
             let no_op = Write { keyspace: Keyspace::Meta, key: UNUSED_KEY.into(), value: None };

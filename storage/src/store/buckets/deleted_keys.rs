@@ -12,7 +12,7 @@ use crate::engine::Keyspace;
 use crate::store::reclaim::reap::AFTER_ALL_TOKENS;
 use crate::store::rows::index::{dead_row, row_of_dead};
 use crate::store::rows::prefetch::prefetch;
-use crate::store::{Buckets, RowPart, StoreError, Stored};
+use crate::store::{Buckets, RowPart, StoreError, StoredKey};
 use crate::versions::Object;
 
 /// The number of dead rows, of all buckets, that one page covers.
@@ -52,9 +52,9 @@ impl Buckets<'_> {
         // Load the rows into the page cache together, so that the reads below do not each wait for the disk.
         prefetch(&*store.engine, keys.iter().map(Key::row), RowPart::Whole);
         keys.retain(|key| match store.read_uncached(key) {
-            Stored::Missing => false,
-            Stored::Found(envelope) => Object::decode(&envelope).is_ok_and(|object| object.awaits_retry(at_us)),
-            Stored::Unknown(_) => true,
+            StoredKey::Missing => false,
+            StoredKey::Found(envelope) => Object::decode(&envelope).is_ok_and(|object| object.awaits_retry(at_us)),
+            StoredKey::Unknown(_) => true,
         });
 
         Ok(DeletedKeys { rows: keys.iter().map(|key| key.row().clone()).collect(), through })

@@ -59,7 +59,7 @@ pub struct SizeReport {
     pub sizes: BTreeMap<String, u64>,
     /// Whether it has all buckets, changed or not.
     pub is_whole: bool,
-    /// The stamp to pass as `since` for the next [report](Sizes::report).
+    /// The stamp to pass as `since` for the next [report](QuotaSizes::report).
     pub next: u64,
 }
 
@@ -102,19 +102,19 @@ pub(in crate::store) struct SizeTable {
 }
 
 /// The sizes of the buckets with a quota.
-pub struct Sizes<'a> {
+pub struct QuotaSizes<'a> {
     table: &'a SizeTable,
     core: &'a Arc<StoreCore>,
 }
 
 impl Store {
-    /// See [`Sizes`].
-    pub fn sizes(&self) -> Sizes<'_> {
-        Sizes { table: &self.core.buckets.sizes, core: &self.core }
+    /// See [`QuotaSizes`].
+    pub fn sizes(&self) -> QuotaSizes<'_> {
+        QuotaSizes { table: &self.core.buckets.sizes, core: &self.core }
     }
 }
 
-impl Sizes<'_> {
+impl QuotaSizes<'_> {
     /// Keeps the sizes of these buckets from now on, and of no others.
     pub fn follow(&self, wanted: BTreeMap<String, Footprint>) {
         let table = self.table;

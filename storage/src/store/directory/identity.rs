@@ -8,7 +8,7 @@ use rondo_ring::NodeId;
 use rondo_simulation::mutant;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::starts::{Start, StartHistory};
+use super::starts::{NodeStart, StartHistory};
 use crate::store::DirectoryError;
 use crate::store::recovery::read_eligibility::UntrustedPartitions;
 use crate::versions::ActorId;
@@ -62,7 +62,7 @@ impl Identity {
 
     /// Continues this start with another instance. `served` says whether that instance has begun to serve requests.
     pub(in crate::store) fn set_instance(&mut self, instance: ActorId, served: bool) {
-        self.starts.push(Start { counter: self.starts.counter(), instance }, served);
+        self.starts.push(NodeStart { counter: self.starts.counter(), instance }, served);
     }
 }
 

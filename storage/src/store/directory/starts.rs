@@ -19,7 +19,7 @@ use crate::versions::ActorId;
 
 /// One start of a node, as it reports it to its peers and as they remember it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct NodeStart {
     /// The number of the start: 1 for the first start of a directory, then one more for each.
     pub counter: u64,
     /// The storage instance with which the start began to serve.
@@ -30,7 +30,7 @@ pub struct Start {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedDisk {
     /// The last start that the other node reported.
-    pub start: Start,
+    pub start: NodeStart,
     /// The highest sequence number of that start's engine that the other node reported as on disk.
     pub durable: u64,
 }
@@ -54,7 +54,7 @@ pub enum StartVerdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct RecordedStart {
     #[serde(flatten)]
-    start: Start,
+    start: NodeStart,
     /// The start began to serve, so writes may have been acknowledged.
     served: bool,
     /// The engine's sequence number when this start opened it. Every earlier write on disk has at most this number.
@@ -85,7 +85,7 @@ impl StartHistory {
     }
 
     /// This start; `None` before the first.
-    pub fn last(&self) -> Option<Start> {
+    pub fn last(&self) -> Option<NodeStart> {
         self.entries.last().map(|entry| entry.start)
     }
 
@@ -106,7 +106,7 @@ impl StartHistory {
 
     /// Adds a start that has not served yet.
     pub fn count(&mut self, instance: ActorId) {
-        self.push(Start { counter: self.counter() + 1, instance }, false);
+        self.push(NodeStart { counter: self.counter() + 1, instance }, false);
     }
 
     /// Records the engine's highest sequence number when it was opened.
@@ -120,12 +120,12 @@ impl StartHistory {
     pub fn serve(&mut self, verdict: StartVerdict, instance: ActorId) {
         match verdict {
             StartVerdict::Confirmed | StartVerdict::Unconfirmed => {
-                self.push(Start { counter: self.counter(), instance }, true);
+                self.push(NodeStart { counter: self.counter(), instance }, true);
             }
             StartVerdict::Stale { highest_seen } => {
                 // The counter continues above all that the peers have seen, so that the next start can be confirmed.
                 let counter = self.counter().max(highest_seen.saturating_add(1));
-                self.push(Start { counter, instance }, true);
+                self.push(NodeStart { counter, instance }, true);
                 self.admit_loss();
             }
         }
@@ -142,7 +142,7 @@ impl StartHistory {
 
     /// Adds a start, or another instance of the current start. If the counter and the instance are both unchanged, only
     /// `served` is updated.
-    pub(in crate::store) fn push(&mut self, start: Start, served: bool) {
+    pub(in crate::store) fn push(&mut self, start: NodeStart, served: bool) {
         match self.entries.last_mut() {
             Some(last) if last.start == start => last.served |= served,
             // A new instance of the same start uses the engine that this start has opened.
@@ -168,7 +168,7 @@ impl StartHistory {
     }
 
     /// Whether `start` was made by another copy of this directory: the history goes back far enough, but lacks it.
-    fn is_of_another_copy(&self, start: Start) -> bool {
+    fn is_of_another_copy(&self, start: NodeStart) -> bool {
         let is_known = self.entries.iter().any(|entry| entry.start == start);
         !is_known && !self.has_forgotten(start.counter)
     }
@@ -224,8 +224,8 @@ mod tests {
     const B: ActorId = ActorId(0xb);
     const C: ActorId = ActorId(0xc);
 
-    fn start(counter: u64, instance: ActorId) -> Start {
-        Start { counter, instance }
+    fn start(counter: u64, instance: ActorId) -> NodeStart {
+        NodeStart { counter, instance }
     }
 
     fn seen(counter: u64, instance: ActorId) -> Option<ReportedDisk> {

@@ -6,10 +6,10 @@
 //!
 //! A reader must also learn when the feed is incomplete. The ledger distinguishes two kinds of loss:
 //!
-//! - Entries are missing on this disk only, so another replica may still have them. See [`Stamps::damaged_upto`] and
+//! - Entries are missing on this disk only, so another replica may still have them. See [`FeedStamps::damaged_upto`] and
 //!   [`Record::since`].
 //! - The writes themselves may be lost on so many replicas that keys have gone back to an earlier state. That is a
-//!   *gap*, and the client is told of it. See [`Gaps`] and [`Stamps::gap_upto`].
+//!   *gap*, and the client is told of it. See [`FeedGaps`] and [`FeedStamps::gap_upto`].
 //!
 //! A *period* is the time from when a bucket's `keep_changes` is turned on until it is turned off. It is identified by
 //! its beginning, `began_us`.
@@ -56,8 +56,8 @@ pub(in crate::store) struct Ledger {
 /// The part of the [`Ledger`] that is behind its lock.
 #[derive(Default)]
 pub(super) struct LedgerState {
-    pub(super) stamps: Stamps,
-    gaps: Gaps,
+    pub(super) stamps: FeedStamps,
+    gaps: FeedGaps,
     /// The engine's generation when the ledger's rows were last read or queued. A failed write changes the generation
     /// and may lose queued rows (E6), so they are then written again.
     generation: u64,
@@ -76,11 +76,11 @@ type Period = (String, u64);
 
 /// For each bucket, the stamp up to which a quorum of replicas may have lost writes. A gap is kept here until the
 /// bucket's rule in the catalogue covers it.
-pub type Gaps = BTreeMap<String, u64>;
+pub type FeedGaps = BTreeMap<String, u64>;
 
 /// The stored stamps that apply to all buckets.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Stamps {
+pub(super) struct FeedStamps {
     /// No page was read beyond this stamp.
     promised: u64,
     /// Entries up to this stamp may be lost on this disk.
@@ -120,11 +120,11 @@ fn put_record(bucket: &str, record: &Record) -> Write {
     put_encoded(BucketEntries::of(bucket).record_row(), record)
 }
 
-fn decode_ledger(row: &[u8]) -> Result<(Stamps, Gaps), DeserializerError<UnexpectedEnd, Infallible>> {
+fn decode_ledger(row: &[u8]) -> Result<(FeedStamps, FeedGaps), DeserializerError<UnexpectedEnd, Infallible>> {
     let (stamps, rest) = postcard::take_from_bytes(row)?;
 
     // Release 0.3.0 writes no gaps after the stamps, and ignores any that it finds.
-    let gaps = if rest.is_empty() { Gaps::new() } else { postcard::from_bytes(rest)? };
+    let gaps = if rest.is_empty() { FeedGaps::new() } else { postcard::from_bytes(rest)? };
     Ok((stamps, gaps))
 }
 
@@ -141,11 +141,11 @@ fn has_feed(rules: &BucketRules, bucket: &str) -> bool {
 impl Ledger {
     /// Reads the ledger when the store opens. If its row is unreadable, all entries so far count as lost.
     pub(in crate::store) fn load(engine: &dyn Engine, clock: &dyn WallClock) -> Self {
-        let unreadable = || Stamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 };
+        let unreadable = || FeedStamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 };
         let (stamps, gaps, has_stamps) = match engine.get(Keyspace::Names, LEDGER_ROW) {
-            Ok(None) => (Stamps::default(), Gaps::new(), false),
+            Ok(None) => (FeedStamps::default(), FeedGaps::new(), false),
             Ok(Some(row)) if let Ok((stamps, gaps)) = decode_ledger(&row) => (stamps, gaps, true),
-            Ok(Some(_)) | Err(_) => (unreadable(), Gaps::new(), false),
+            Ok(Some(_)) | Err(_) => (unreadable(), FeedGaps::new(), false),
         };
 
         let generation = engine.generation();
@@ -302,7 +302,7 @@ impl ChangeFeed<'_> {
     }
 
     /// Returns the gaps that the rules of their buckets do not cover yet, and forgets the others.
-    pub fn unshared_gaps(&self) -> Gaps {
+    pub fn unshared_gaps(&self) -> FeedGaps {
         let mut state = self.core.buckets.ledger.state.lock();
         let rules = self.core.buckets.rules();
 

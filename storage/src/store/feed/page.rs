@@ -89,7 +89,7 @@ pub struct FeedPage {
 
 /// The promise that no later entry gets a certain stamp or a lower one (S11).
 #[derive(Clone, Copy, Debug)]
-pub struct Promise {
+pub struct StampPromise {
     /// The page can be read once these writes [are done](crate::store::Store::are_done).
     pub earlier: EarlierWrites,
     /// The promised stamp.
@@ -115,7 +115,7 @@ struct FirstRows {
 
 impl ChangeFeed<'_> {
     /// Chooses the stamp up to which the page for a request will be complete. May wait for the disk.
-    pub fn promise(&self, request: &FeedRequest) -> Result<Promise, StoreError> {
+    pub fn promise(&self, request: &FeedRequest) -> Result<StampPromise, StoreError> {
         let core = self.core;
         let ledger = &core.buckets.ledger;
         let retention = self.retention(request)?;
@@ -142,12 +142,12 @@ impl ChangeFeed<'_> {
 
         // A write is in flight before it takes its stamp, so these include all unfinished writes with a lower stamp.
         let earlier = core.writes.in_flight.earlier();
-        Ok(Promise { earlier, upto, generation })
+        Ok(StampPromise { earlier, upto, generation })
     }
 
     /// Reads the page for a request. It reads only entries after the request's stamp, and no objects. Waits for the
     /// disk.
-    pub fn page(&self, request: &FeedRequest, promise: Promise) -> Result<FeedPage, StoreError> {
+    pub fn page(&self, request: &FeedRequest, promise: StampPromise) -> Result<FeedPage, StoreError> {
         let core = self.core;
         if !core.writes.in_flight.are_done(promise.earlier) || core.engine.generation() != promise.generation {
             return Err(EngineError::Write("the stamp of the page is not on the disk".into()).into());

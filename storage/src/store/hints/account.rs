@@ -1,4 +1,4 @@
-//! Enforces the limit on the size of all hints (H3), and shares the [`Ledger`] of their sizes and ages between threads.
+//! Enforces the limit on the size of all hints (H3), and shares the [`HintTotals`] of their sizes and ages between threads.
 //!
 //! A new hint is [admitted](HintAccount::admit) before it is queued, and [taken back](HintAccount::take_back) if it is
 //! not written. A removed hint counts until its [removal is durable](HintAccount::finish_removal).
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{NodeId, PartitionCount, PartitionId};
 
-use super::ledger::{HintEntry, Ledger};
+use super::ledger::{HintEntry, HintTotals};
 use super::omissions::Omissions;
 use super::{HintCount, HintRow, QueuedHint, ROWS_AT_ONCE, row};
 use crate::engine::{Engine, EngineError, Keyspace};
@@ -24,7 +24,7 @@ use crate::store::status::add_one;
 /// The ledger, limit and counters of a store's hints.
 pub(in crate::store) struct HintAccount {
     bytes_max: u64,
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<HintTotals>,
     /// True if the ledger matches the stored hints.
     is_certain: AtomicBool,
     /// True if no hint is admitted. It is read while the ledger is locked.
@@ -197,8 +197,8 @@ impl HintAccount {
 }
 
 /// Counts the hints up to the first error.
-fn count(engine: &dyn Engine) -> (Ledger, Result<(), EngineError>) {
-    let mut ledger = Ledger::default();
+fn count(engine: &dyn Engine) -> (HintTotals, Result<(), EngineError>) {
+    let mut ledger = HintTotals::default();
     let mut from = Vec::new();
     loop {
         let rows = match engine.scan(Keyspace::Hints, &from, None, ROWS_AT_ONCE) {

@@ -62,7 +62,7 @@ struct Slice {
 
 /// The totals of all hints.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct HintTotals {
     targets: BTreeMap<NodeId, TargetTotals>,
     slices: BTreeMap<u16, Slice>,
     bytes: i64,
@@ -76,7 +76,7 @@ pub(super) struct Ledger {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IdleMoment(u64);
 
-impl Ledger {
+impl HintTotals {
     /// Call this before a hint's row is written or removed, or before the ledger is changed for it.
     pub(super) fn begin(&mut self) {
         self.writing += 1;
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn what_is_added_and_removed_is_counted() {
-        let mut ledger = Ledger::default();
+        let mut ledger = HintTotals::default();
         ledger.add(entry(1, 0, 100, 3));
         ledger.add(entry(1, u64::MAX, 50, 7));
         ledger.add(entry(2, 0, 7, 5));
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn failures_come_in_any_order() {
         let (first, second) = (entry(1, 0, 100, 3), entry(1, 0, 80, 4));
-        let mut ledger = Ledger::default();
+        let mut ledger = HintTotals::default();
         ledger.add(first);
         ledger.remove(first);
         ledger.add(second);
@@ -231,12 +231,12 @@ mod tests {
     #[test]
     fn the_oldest_of_a_partition_is_never_too_young() {
         let partitions = PartitionCount::new(4).unwrap();
-        let mut ledger = Ledger::default();
+        let mut ledger = HintTotals::default();
         assert_eq!(ledger.oldest(partitions, None), None);
         ledger.add(entry(1, 0, 1, 9));
         ledger.add(entry(1, 1 << 62, 1, 4));
         ledger.add(entry(2, 1, 1, 6));
-        let oldest = |ledger: &Ledger, partition| ledger.oldest(partitions, partition).map(|us| us / SECOND);
+        let oldest = |ledger: &HintTotals, partition| ledger.oldest(partitions, partition).map(|us| us / SECOND);
         assert_eq!(oldest(&ledger, None), Some(4));
         assert_eq!(oldest(&ledger, Some(PartitionId(0))), Some(6));
         assert_eq!(oldest(&ledger, Some(PartitionId(1))), Some(4));

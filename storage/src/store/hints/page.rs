@@ -12,7 +12,7 @@ use rondo_ring::{Epoch, NodeId, Token};
 use super::{Hint, HintPage, KeyHints, ROWS_AT_ONCE, row};
 use crate::Key;
 use crate::engine::Keyspace;
-use crate::store::{Hints, StoreError, Stored};
+use crate::store::{Hints, StoreError, StoredKey};
 use crate::versions::Object;
 
 impl Hints<'_> {
@@ -138,9 +138,9 @@ impl Hints<'_> {
         }
 
         let stored = match envelope {
-            _ if lacks_some => Stored::Unknown(envelope),
-            Some(envelope) => Stored::Found(envelope),
-            None => Stored::Missing,
+            _ if lacks_some => StoredKey::Unknown(envelope),
+            Some(envelope) => StoredKey::Found(envelope),
+            None => StoredKey::Missing,
         };
         KeyHints { stored, targets }
     }

@@ -16,11 +16,11 @@ use super::{ListPage, ListRange, NAMES_MAX};
 use crate::Key;
 use crate::index::Search;
 use crate::store::indexes::Departure;
-use crate::store::{IndexId, Store, StoreCore, Stored};
+use crate::store::{IndexId, Store, StoreCore, StoredKey};
 
 /// The keys that had a position within a page, and have been written since they had it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Departed {
+pub struct DepartedKeys {
     /// The first such position of each key, in the order of the listing. They come without rows, because a frequently
     /// written key has old positions in many pages, and the coordinator needs its row only once.
     pub positions: Vec<String>,
@@ -58,7 +58,7 @@ impl StoreCore {
         let trusted = range.partitions.iter().filter(|partition| !page.untrusted.contains(*partition));
         let known_since = complete_since.max(self.indexes.departures.last_copy(trusted));
         let looked_back = look_back.min(began.saturating_sub(known_since));
-        let mut departed = Departed { positions: Vec::new(), looked_back };
+        let mut departed = DepartedKeys { positions: Vec::new(), looked_back };
 
         let mut bytes = 0;
         for (examined, position) in (1..).zip(positions) {
@@ -116,7 +116,7 @@ impl StoreCore {
     fn may_still_match(&self, range: &ListRange, search: &Search, position: &str) -> bool {
         let Ok(key) = Key::new(&range.bucket, search.key_of(position)) else { return false };
         let stored = self.read_uncached(&key);
-        if stored == Stored::Missing {
+        if stored == StoredKey::Missing {
             return false;
         }
 

@@ -7,7 +7,7 @@
 //! - For a query, the name is an entry of a secondary index. The prefix identifies the index and ends with a *stem*,
 //!   the values of the fields that the query fixes. The position has the values of the other fields, and the key.
 //!
-//! A plain listing has one range of names. A query can have several, and the [`Walk`] merges them by position. A walk
+//! A plain listing has one range of names. A query can have several, and the [`MergedRanges`] merges them by position. A walk
 //! can also jump past a folder without reading the rest of it.
 //!
 //! A *folder* is the keys that are equal up to the listing's delimiter; the client sees it as one item.
@@ -40,7 +40,7 @@ pub(super) enum WalkStep {
 }
 
 /// The positions in all ranges of a listing, merged.
-pub(super) struct Walk<'a> {
+pub(super) struct MergedRanges<'a> {
     order: Order,
     ranges: Vec<MergedRange<'a>>,
 }
@@ -52,7 +52,7 @@ struct MergedRange<'a> {
     peeked: Option<WalkStep>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> MergedRanges<'a> {
     pub(super) fn new(engine: &'a dyn Engine, listing: &ListRange) -> Self {
         let selection = &listing.selection;
         let order = selection.order;

@@ -17,9 +17,9 @@ use super::nominations::Nominations;
 use super::{ListRange, Listed};
 use crate::Key;
 use crate::store::partitions::summary::Head;
-use crate::store::rows::heads::Found;
+use crate::store::rows::heads::HeadRead;
 use crate::store::rows::prefetch::prefetch;
-use crate::store::{IoMode, RowPart, StoreCore, Stored};
+use crate::store::{IoMode, RowPart, StoreCore, StoredKey};
 use crate::versions::Object;
 
 /// The approximate size of one version in a summary.
@@ -93,8 +93,8 @@ impl<'a> RowReader<'a> {
 
         let key = self.key_at(position)?;
         match self.fetch(&key, upcoming) {
-            Found::InSummary(head) => Some(self.row_of_head(position, head)),
-            Found::Row(stored) => self.range.row_at(position, stored, nominations),
+            HeadRead::InSummary(head) => Some(self.row_of_head(position, head)),
+            HeadRead::Row(stored) => self.range.row_at(position, stored, nominations),
         }
     }
 
@@ -103,7 +103,7 @@ impl<'a> RowReader<'a> {
     }
 
     /// Returns the key's row or its head, and waits for the disk if it must.
-    fn fetch<'p>(&mut self, key: &Key, upcoming: impl FnOnce(usize) -> Vec<&'p str>) -> Found<Head> {
+    fn fetch<'p>(&mut self, key: &Key, upcoming: impl FnOnce(usize) -> Vec<&'p str>) -> HeadRead<Head> {
         if self.prefetched == 0 {
             if let Some(found) = self.look_up(key, IoMode::NonBlocking) {
                 return found;
@@ -117,23 +117,23 @@ impl<'a> RowReader<'a> {
         }
 
         self.prefetched -= 1;
-        self.look_up(key, IoMode::Blocking).unwrap_or(Found::Row(Stored::Unknown(None)))
+        self.look_up(key, IoMode::Blocking).unwrap_or(HeadRead::Row(StoredKey::Unknown(None)))
     }
 
     /// Returns the row or its head, or `None` if that needs the disk and `mode` forbids waiting. It bypasses the cache
     /// of recent values, so that a listing does not push frequently read values out of it.
-    fn look_up(&self, key: &Key, mode: IoMode) -> Option<Found<Head>> {
+    fn look_up(&self, key: &Key, mode: IoMode) -> Option<HeadRead<Head>> {
         let store = self.store;
         // `head_for_request` and `stored_as` decide what the data counts as in a quorum. A row that is damaged, or of a
-        // partition that may lack writes, becomes `Stored::Unknown`.
+        // partition that may lack writes, becomes `StoredKey::Unknown`.
         let found = match self.part {
-            RowPart::Whole => Found::Row(store.row(key, mode)?),
+            RowPart::Whole => HeadRead::Row(store.row(key, mode)?),
             RowPart::Head => store.summary_or_row(key, mode, |summary| store.head_for_request(key, summary))?,
         };
 
         match found {
-            Found::InSummary(head) => Some(Found::InSummary(head)),
-            Found::Row(row) => Some(Found::Row(store.stored_as(key, row))),
+            HeadRead::InSummary(head) => Some(HeadRead::InSummary(head)),
+            HeadRead::Row(row) => Some(HeadRead::Row(store.stored_as(key, row))),
         }
     }
 
@@ -159,15 +159,15 @@ impl ListRange {
     pub(super) fn row_at(
         &self,
         position: &str,
-        stored: Stored,
+        stored: StoredKey,
         nominations: Option<&mut Nominations>,
     ) -> Option<SizedRow> {
         let selection = &self.selection;
         let (object, envelope) = match stored {
-            Stored::Missing => return None,
-            Stored::Found(envelope) if let Ok(object) = Object::decode(&envelope) => (object, envelope),
+            StoredKey::Missing => return None,
+            StoredKey::Found(envelope) if let Ok(object) = Object::decode(&envelope) => (object, envelope),
             // A row without a summary tells the coordinator that this replica cannot vouch for the key.
-            Stored::Found(_) | Stored::Unknown(_) => return Some(SizedRow::new(position, None, None, 0)),
+            StoredKey::Found(_) | StoredKey::Unknown(_) => return Some(SizedRow::new(position, None, None, 0)),
         };
 
         let (summary, field_bytes) = match &selection.search {

@@ -15,7 +15,7 @@ use crate::store::partitions::summary::Head;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{PendingWrite, StoredState, digest_of};
 use crate::versions::ConcurrentDots;
-use crate::versions::row::{Merged, Row, Sender};
+use crate::versions::row::{MergeSender, MergedRow, Row};
 
 /// What the store needs of the row that a merge replaces.
 pub(super) struct OldRow {
@@ -74,16 +74,16 @@ impl MergedObject {
     /// Encodes the result of the merge rules. Returns `None` if the key has no row afterwards either.
     ///
     /// `incoming` is the envelope that `sender` has sent, if it may be stored as it is instead of being encoded again.
-    pub(super) fn new(old: OldRow, merged: Merged, incoming: Option<&Bytes>, sender: Sender) -> Option<Self> {
+    pub(super) fn new(old: OldRow, merged: MergedRow, incoming: Option<&Bytes>, sender: MergeSender) -> Option<Self> {
         let (object, after, concurrent, effect) = match merged {
-            Merged::Missing => return None,
-            Merged::Unchanged { concurrent } => {
+            MergedRow::Missing => return None,
+            MergedRow::Unchanged { concurrent } => {
                 let entries = old.entries.clone().expect("invariant: only a row that was found has all of an object");
                 let envelope = old.envelope.expect("invariant: a head is used only if the merge replaces its versions");
                 (envelope, entries, concurrent, MergeEffect::AlreadyStored { queued_write: old.queued_write })
             }
             // The incoming object takes the row's place. `is_as_sent` means that nothing was removed from it.
-            Merged::Replaced { ref row, is_as_sent } => {
+            MergedRow::Replaced { ref row, is_as_sent } => {
                 let envelope = match incoming {
                     Some(incoming) if is_as_sent => in_own_buffer(incoming, sender),
                     _ => row.encode(),
@@ -91,7 +91,7 @@ impl MergedObject {
                 (envelope, IndexEntries::of(row), None, MergeEffect::Changed)
             }
             // Each of the two had something that the other lacked.
-            Merged::Joined { ref row, concurrent } => {
+            MergedRow::Joined { ref row, concurrent } => {
                 (row.encode(), IndexEntries::of(row), concurrent, MergeEffect::Changed)
             }
         };
@@ -118,8 +118,8 @@ impl MergedObject {
 }
 
 /// Returns the envelope in a buffer that holds nothing else, so that storing it keeps no other memory in use.
-fn in_own_buffer(envelope: &Bytes, sender: Sender) -> Bytes {
-    // The rows in a page of a partition transfer (`Sender::Source`) have their own buffers. Other envelopes are slices
+fn in_own_buffer(envelope: &Bytes, sender: MergeSender) -> Bytes {
+    // The rows in a page of a partition transfer (`MergeSender::Source`) have their own buffers. Other envelopes are slices
     // of a large network buffer.
-    if sender == Sender::Source { envelope.clone() } else { Bytes::copy_from_slice(envelope) }
+    if sender == MergeSender::Source { envelope.clone() } else { Bytes::copy_from_slice(envelope) }
 }

@@ -205,7 +205,7 @@ impl StoreCore {
 
 #[cfg(test)]
 mod tests {
-    use rondo_ring::topology::{Change, Copied, Facts, Role};
+    use rondo_ring::topology::{Change, PartitionCopied, Role, TopologyFacts};
     use rondo_ring::{ReplicationFactor, TopologyMember};
 
     use super::*;
@@ -223,13 +223,17 @@ mod tests {
         let next = |now: &Topology| {
             let copied = |partition| {
                 let since = now.placement(partition, n).since;
-                now.handovers(partition).into_iter().map(move |h| Copied { receiver: h.receiver, partition, since })
+                now.handovers(partition).into_iter().map(move |h| PartitionCopied {
+                    receiver: h.receiver,
+                    partition,
+                    since,
+                })
             };
-            now.advance(&Facts {
+            now.advance(&TopologyFacts {
                 changes: vec![Change::Join(member(5))],
                 installed: now.members().iter().map(|member| (member.id, now.epoch())).collect(),
                 complete: (0..Q).map(PartitionId).flat_map(copied).collect(),
-                ..Facts::default()
+                ..TopologyFacts::default()
             })
         };
         std::iter::successors(Some(bootstrapped), next).take(100).collect()

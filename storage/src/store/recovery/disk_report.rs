@@ -2,18 +2,18 @@
 //! the sender remembers of the receiver's disk. From these reports a node can learn that it has started on an old copy
 //! of its disk. This file has the format, and `peer_disks.rs` produces and evaluates the reports.
 //!
-//! Progress consists of two numbers. A `Start` identifies one run of a node, by a counter and a storage instance. The
+//! Progress consists of two numbers. A `NodeStart` identifies one run of a node, by a counter and a storage instance. The
 //! engine gives each write a *sequence number*. If a peer remembers write 70 as durable, and the disk ends at write 60,
 //! the disk is an old copy.
 
-use crate::store::directory::starts::{ReportedDisk, Start};
+use crate::store::directory::starts::{NodeStart, ReportedDisk};
 use crate::versions::ActorId;
 
 /// How far a node's disk is, as the node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskProgress {
     /// The start since which the node serves.
-    pub start: Start,
+    pub start: NodeStart,
     /// The highest sequence number of the engine that is on disk.
     pub durable: u64,
     /// The number of this report. It increases with each report.
@@ -61,7 +61,7 @@ impl DiskReport {
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Self {
         let (fields, _) = bytes.as_chunks::<8>();
         let field = |at: usize| u64::from_le_bytes(fields[at]);
-        let start = |at| Start { counter: field(at), instance: ActorId(field(at + 1)) };
+        let start = |at| NodeStart { counter: field(at), instance: ActorId(field(at + 1)) };
 
         let sender = DiskProgress { start: start(0), durable: field(2), turn: field(3), over: field(4) };
         let receiver = ReportedDisk { start: start(5), durable: field(7) };
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn words_come_back_as_they_were() {
-        let start = Start { counter: 7, instance: ActorId(u64::MAX) };
+        let start = NodeStart { counter: 7, instance: ActorId(u64::MAX) };
         let sender = Some(DiskProgress { start, durable: 1 << 40, turn: 3, over: 2 });
         let receiver = Some(ReportedDisk { start, durable: 9 });
         for report in [

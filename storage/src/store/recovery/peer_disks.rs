@@ -334,12 +334,12 @@ impl DiskRecords<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Start;
+    use crate::store::NodeStart;
     use crate::versions::ActorId;
 
     #[test]
     fn a_peer_that_never_calls_its_writes_durable_has_to_be_refilled() {
-        let start = Start { counter: 1, instance: ActorId(1) };
+        let start = NodeStart { counter: 1, instance: ActorId(1) };
         let mut peer = PeerDisk::default();
         peer.on_progress(DiskProgress { start, durable: 5, turn: 0, over: 0 });
         (0..UNCONFIRMED_MAX as u64).for_each(|token| peer.note_write(Token(token)));
@@ -349,7 +349,7 @@ mod tests {
             (peer.reported, peer.unconfirmed.len()),
             (Some(ReportedDisk { start, durable: u64::MAX }), UNCONFIRMED_MAX)
         );
-        let next = Start { counter: 2, ..start };
+        let next = NodeStart { counter: 2, ..start };
         peer.on_progress(DiskProgress { start: next, durable: 6, turn: 3, over: 4 });
         assert_eq!((peer.reported, peer.unconfirmed.len()), (Some(ReportedDisk { start: next, durable: 6 }), 0));
     }

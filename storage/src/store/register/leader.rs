@@ -18,7 +18,7 @@ use rondo_ring::Epoch;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::{LocalCopy, MajorityRead, Proposal, Proposed};
+use super::{LeaderRequest, LeaderResponse, LocalCopy, MajorityRead};
 use crate::store::buckets::generations::Writer;
 use crate::store::facts::KeyKnowledge;
 use crate::store::rows::index::{IndexChange, IndexEntries};
@@ -26,7 +26,7 @@ use crate::store::rows::large_json::WriteInput;
 use crate::store::status::add_one;
 use crate::store::write::{Cause, KeyAccess, QueuedRow};
 use crate::store::{IoMode, Registers, StoreCore, StoreError, WriteCallback};
-use crate::versions::row::register::{Kept, Verdict, evaluate};
+use crate::versions::row::register::{RegisterVerdict, UnchangedRegister, evaluate};
 use crate::versions::{ActorId, Dot, Object, Round};
 
 /// What the leader knows when it touches a key for the first time in its round.
@@ -56,12 +56,12 @@ impl Registers<'_> {
     /// call [`lead`](Self::lead).
     pub fn propose(
         &self,
-        proposal: &Proposal,
+        proposal: &LeaderRequest,
         consulted: Option<&MajorityRead>,
         planned: Epoch,
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
-    ) -> Result<Proposed, StoreError> {
+    ) -> Result<LeaderResponse, StoreError> {
         let core = self.core;
         let key = &proposal.key;
         core.check_space(proposal.room())?;
@@ -119,12 +119,12 @@ impl StoreCore {
     fn decide(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
-        proposal: &Proposal,
+        proposal: &LeaderRequest,
         round: Round,
         local: LocalCopy,
         first_touch: Option<FirstTouch<'_>>,
         claim: impl FnOnce() -> Option<WriteCallback>,
-    ) -> Result<Proposed, StoreError> {
+    ) -> Result<LeaderResponse, StoreError> {
         let skips_majority = mutant("judges alone");
         let knows_latest = first_touch.is_some() || local.round() == Some(round);
         assert!(
@@ -149,7 +149,7 @@ impl StoreCore {
             // A transaction may be told that the key is locked, so that a request that has waited longer goes first.
             self.registers.waiters.arbitrate(proposal, verdict, || self.clock.steady())
         } else {
-            Verdict::READ
+            RegisterVerdict::READ
         };
         let done = claim().ok_or(StoreError::GivenUp)?;
 
@@ -159,36 +159,36 @@ impl StoreCore {
         let is_decided = !has_earlier_attempt && first_touch.is_some_and(FirstTouch::is_unanimous);
 
         let next = match verdict {
-            Verdict::Write(next) => next,
+            RegisterVerdict::Write(next) => next,
             // A majority holds exactly the version on which the request was evaluated.
-            Verdict::Keep(kept) if is_decided => {
+            RegisterVerdict::Keep(kept) if is_decided => {
                 done(Ok(()));
-                return Ok(Proposed::decided(kept.outcome, local.envelope, round));
+                return Ok(LeaderResponse::decided(kept.outcome, local.envelope, round));
             }
             // The version is of this round, but a majority still has to confirm that it has it.
-            Verdict::Keep(Kept { outcome, .. }) if first_touch.is_none() => {
+            RegisterVerdict::Keep(UnchangedRegister { outcome, .. }) if first_touch.is_none() => {
                 let kept = local.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
                 let object = self.make_durable(access, &proposal.key, proposal.durability(), local, done)?;
-                return Ok(Proposed { outcome, object: Some(object), is_decided: false, kept, round });
+                return Ok(LeaderResponse { outcome, object: Some(object), is_decided: false, kept, round });
             }
             // No replica in the majority has a version.
-            Verdict::Keep(kept) if current.register().is_none() && !has_earlier_attempt => {
+            RegisterVerdict::Keep(kept) if current.register().is_none() && !has_earlier_attempt => {
                 done(Ok(()));
-                return Ok(Proposed::decided(kept.outcome, None, round));
+                return Ok(LeaderResponse::decided(kept.outcome, None, round));
             }
             // An earlier leader may not have got the version to a majority, so it is written again in this round.
-            Verdict::Keep(kept) => kept.write_again(&current),
+            RegisterVerdict::Keep(kept) => kept.write_again(&current),
         };
 
         let dot = self.next_dot(proposal, round, &current)?;
         let outcome = next.write(&mut current, dot);
         let object = self.write_version(access, proposal, &local, &current, done)?;
-        Ok(Proposed { outcome, object: Some(object), is_decided: false, kept: None, round })
+        Ok(LeaderResponse { outcome, object: Some(object), is_decided: false, kept: None, round })
     }
 
     /// Returns the dot for the version after `current`. It is above the stable context, and above `current` even if
     /// replicas with old disks have given this round to another leader as well (L7).
-    fn next_dot(&self, proposal: &Proposal, round: Round, current: &Object) -> Result<Dot, StoreError> {
+    fn next_dot(&self, proposal: &LeaderRequest, round: Round, current: &Object) -> Result<Dot, StoreError> {
         let key = &proposal.key;
         let serving = self.serving()?;
 
@@ -210,7 +210,7 @@ impl StoreCore {
     fn write_version(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
-        proposal: &Proposal,
+        proposal: &LeaderRequest,
         local: &LocalCopy,
         object: &Object,
         done: WriteCallback,
@@ -240,7 +240,7 @@ impl StoreCore {
 /// Returns the latest version of the key: the local copy, or what a majority has reported if that is later.
 fn latest_version(
     access: &KeyAccess<'_>,
-    proposal: &Proposal,
+    proposal: &LeaderRequest,
     round: Round,
     local: &LocalCopy,
     first_touch: Option<FirstTouch<'_>>,
@@ -266,7 +266,7 @@ fn latest_version(
 }
 
 /// Whether the request sets a TTL, or changes a value that has one.
-fn depends_on_time(proposal: &Proposal, current: &Object) -> bool {
+fn depends_on_time(proposal: &LeaderRequest, current: &Object) -> bool {
     let Some(change) = proposal.change() else { return false };
 
     let value_has_ttl = current.register().is_some_and(|version| version.metadata.expires_us != 0);

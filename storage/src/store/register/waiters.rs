@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use rondo_simulation::{mutant, reached};
 
-use super::Proposal;
+use super::LeaderRequest;
 use crate::Key;
-use crate::versions::intent::{Lock, Prepare, Role, Serial};
-use crate::versions::row::register::{Kept, Operation, RegisterOutcome, Verdict};
+use crate::versions::intent::{IntentSerial, Lock, Prepare, Role};
+use crate::versions::row::register::{Operation, RegisterOutcome, RegisterVerdict, UnchangedRegister};
 
 /// The most keys whose waiters are remembered.
 const KEYS_MAX: usize = 1_000;
@@ -48,9 +48,9 @@ struct Requester {
 /// A request that was turned away.
 struct Waiter {
     request: Requester,
-    /// The latest intent that has blocked it. A `Serial` identifies an intent of a key, and later intents have higher
+    /// The latest intent that has blocked it. A `IntentSerial` identifies an intent of a key, and later intents have higher
     /// ones.
-    blocked_by: Serial,
+    blocked_by: IntentSerial,
     /// Whether another transaction has got the key while it waited. Only then is the key kept free for it, because a
     /// key that is kept free stands idle until the waiter polls.
     was_overtaken: bool,
@@ -65,13 +65,13 @@ impl Waiters {
     /// as it is (`Keep`). The steady clock is one that never jumps.
     pub(super) fn arbitrate<'a>(
         &self,
-        proposal: &Proposal,
-        verdict: Verdict<'a>,
+        proposal: &LeaderRequest,
+        verdict: RegisterVerdict<'a>,
         now: impl Fn() -> Duration,
-    ) -> Verdict<'a> {
+    ) -> RegisterVerdict<'a> {
         let Some(request) = Requester::of(proposal) else { return verdict };
 
-        if let Verdict::Keep(Kept { outcome: RegisterOutcome::Locked(lock), .. }) = &verdict {
+        if let RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Locked(lock), .. }) = &verdict {
             note_waiter(&mut self.queue_of(&proposal.key).lock(), request, lock.serial, now());
             return verdict;
         }
@@ -81,7 +81,7 @@ impl Waiters {
         let now = now();
 
         // An earlier attempt may have written the intent on other replicas. It must be completed, so it never waits.
-        let locks_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), Verdict::Write(_)));
+        let locks_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), RegisterVerdict::Write(_)));
         let may_wait = locks_key && proposal.attempted_after.is_none();
 
         if let Some(serial) = blocker_of_starving_waiter(&queue, request, now)
@@ -91,7 +91,7 @@ impl Waiters {
             note_waiter(&mut queue, request, serial, now);
 
             // The response names an intent that is gone, so an attempt to resolve it does nothing.
-            return Verdict::locked(Lock { serial, role: Role::Undecided });
+            return RegisterVerdict::locked(Lock { serial, role: Role::Undecided });
         }
 
         queue.retain(|waiter| waiter.request.write_id != request.write_id);
@@ -114,7 +114,7 @@ impl Waiters {
 
 impl Requester {
     /// `None` for a request that carries no change, such as a read.
-    fn of(proposal: &Proposal) -> Option<Self> {
+    fn of(proposal: &LeaderRequest) -> Option<Self> {
         // `Prepare` is a transaction's request to lock the key. A bit of its attempt number marks a retry after an
         // abort.
         let was_aborted = match &proposal.operation {
@@ -149,7 +149,7 @@ impl Waiter {
 }
 
 /// Notes that a request was turned away because of this intent, and forgets the waiters that have ended.
-fn note_waiter(queue: &mut Vec<Waiter>, request: Requester, blocked_by: Serial, now: Duration) {
+fn note_waiter(queue: &mut Vec<Waiter>, request: Requester, blocked_by: IntentSerial, now: Duration) {
     if let Some(waiter) = queue.iter_mut().find(|waiter| waiter.request.write_id == request.write_id) {
         if blocked_by > waiter.blocked_by {
             waiter.was_overtaken = true;
@@ -166,7 +166,7 @@ fn note_waiter(queue: &mut Vec<Waiter>, request: Requester, blocked_by: Serial, 
 }
 
 /// If a waiter ahead of this request is starving, returns the latest intent that has blocked that waiter.
-fn blocker_of_starving_waiter(queue: &[Waiter], request: Requester, now: Duration) -> Option<Serial> {
+fn blocker_of_starving_waiter(queue: &[Waiter], request: Requester, now: Duration) -> Option<IntentSerial> {
     let ahead = &queue[..request.position_in(queue)];
     let starving = ahead.iter().find(|waiter| waiter.is_starving() && waiter.is_present(now))?;
 

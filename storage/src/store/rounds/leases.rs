@@ -25,9 +25,9 @@ use std::time::Duration;
 use rondo_ring::{Epoch, ReplicationFactor};
 
 use super::latest::KnownVersion;
-use super::{Group, index_of};
+use super::{LeaderGroup, index_of};
 use crate::Key;
-use crate::store::{IoMode, Registers, StoreError, Stored};
+use crate::store::{IoMode, Registers, StoreError, StoredKey};
 use crate::versions::{Object, Round};
 
 /// How long a replica promises no new round, after it has granted a lease.
@@ -67,7 +67,7 @@ impl Leases {
     /// granted until the candidate has had the time to ask again.
     pub(super) fn check_none_granted(
         &self,
-        group: Group,
+        group: LeaderGroup,
         granted: &mut GrantedLeases,
         now: Duration,
     ) -> Result<(), StoreError> {
@@ -100,7 +100,7 @@ impl Registers<'_> {
     /// # Errors
     /// [`StoreError::NotPromised`] or [`StoreError::Outvoted`]: this replica does not follow the leader.
     /// [`StoreError::Leased`]: another node waits to lead.
-    pub fn grant_lease(&self, group: Group, round: Round, planned: Epoch) -> Result<(), StoreError> {
+    pub fn grant_lease(&self, group: LeaderGroup, round: Round, planned: Epoch) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
 
@@ -133,7 +133,7 @@ impl Registers<'_> {
     }
 
     /// Begins a lease that a majority has granted. `asked_at` is the steady time from before the leader asked for it.
-    pub fn begin_lease(&self, group: Group, round: Round, asked_at: Duration) {
+    pub fn begin_lease(&self, group: LeaderGroup, round: Round, asked_at: Duration) {
         let Some(serving) = self.core.serving.get() else { return };
         let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
         if let Some(leading) = &mut rounds.leading
@@ -144,7 +144,7 @@ impl Registers<'_> {
     }
 
     /// If this node leads the group, returns its round and the time that is left of its lease, which may be zero.
-    pub fn lease(&self, group: Group, planned: Epoch) -> Option<(Round, Duration)> {
+    pub fn lease(&self, group: LeaderGroup, planned: Epoch) -> Option<(Round, Duration)> {
         let serving = self.core.serving.get()?;
         let round = serving.rounds.led_round(group, planned, self.core.engine.generation()).ok()?;
         let leading = serving.rounds.get(group).leading.filter(|leading| leading.round == round)?;
@@ -163,7 +163,7 @@ impl Registers<'_> {
         }
 
         let stored = self.core.read(key, IoMode::NonBlocking)?;
-        let Ok(Stored::Found(envelope)) = self.core.unless_moved(key, planned, stored) else { return None };
+        let Ok(StoredKey::Found(envelope)) = self.core.unless_moved(key, planned, stored) else { return None };
         let object = Object::decode_verified(&envelope).ok()?;
 
         // A majority must have confirmed exactly this version in this round.
@@ -181,7 +181,7 @@ impl Registers<'_> {
     }
 
     /// The round in which this node leads the group, if its lease has not ended.
-    fn leased_round(&self, group: Group, planned: Epoch) -> Option<Round> {
+    fn leased_round(&self, group: LeaderGroup, planned: Epoch) -> Option<Round> {
         let (round, remaining) = self.lease(group, planned)?;
         if remaining.is_zero() { None } else { Some(round) }
     }

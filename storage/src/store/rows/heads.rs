@@ -16,12 +16,12 @@ use crate::Key;
 use crate::engine::{EngineError, ValueOrSummary};
 use crate::store::partitions::summary::{Head, Summary};
 use crate::store::write::KeyAccess;
-use crate::store::{IoMode, Store, StoreCore, StoreError, Stored};
+use crate::store::{IoMode, Store, StoreCore, StoreError, StoredKey};
 use crate::versions::{Generation, Object};
 
 /// The result of a read that may not need the values.
 #[derive(Debug)]
-pub enum Found<T, Row = Stored> {
+pub enum HeadRead<T, Row = StoredKey> {
     /// The summary of a large row was enough.
     InSummary(T),
     /// The row itself was read.
@@ -44,7 +44,7 @@ pub(in crate::store) enum OldValues<'a> {
 
 impl Store {
     /// Like [`read`](Self::read), for a request that needs only the row's digest.
-    pub fn read_digest(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<Found<u64>, StoreError> {
+    pub fn read_digest(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<HeadRead<u64>, StoreError> {
         let core = &self.core;
         let look_up = || core.summary_or_row(key, mode, |summary| core.digest_for_request(key, summary));
 
@@ -75,7 +75,7 @@ impl StoreCore {
         key: &Key,
         mode: IoMode,
         extract: impl FnOnce(&Bytes) -> Option<T>,
-    ) -> Option<Found<T, EngineRow>> {
+    ) -> Option<HeadRead<T, EngineRow>> {
         let scanned = match mode {
             IoMode::NonBlocking => self.engine.get_summary_from_memory(key.row())?,
             IoMode::Blocking => self.engine.get_summary(key.row()),
@@ -83,15 +83,15 @@ impl StoreCore {
 
         match scanned {
             Ok(Some(ValueOrSummary::Summary(summary))) => match extract(&summary) {
-                Some(extracted) => Some(Found::InSummary(extracted)),
-                None => self.row(key, mode).map(Found::Row),
+                Some(extracted) => Some(HeadRead::InSummary(extracted)),
+                None => self.row(key, mode).map(HeadRead::Row),
             },
             Ok(Some(ValueOrSummary::Value(envelope))) => {
                 self.recovery.troubled.note_read(&self.siblings, key, &envelope);
-                Some(Found::Row(Ok(Some(envelope))))
+                Some(HeadRead::Row(Ok(Some(envelope))))
             }
-            Ok(None) => Some(Found::Row(Ok(None))),
-            Err(error) => Some(Found::Row(Err(error))),
+            Ok(None) => Some(HeadRead::Row(Ok(None))),
+            Err(error) => Some(HeadRead::Row(Err(error))),
         }
     }
 
@@ -130,10 +130,10 @@ impl StoreCore {
         key: &Key,
         old_values: OldValues<'_>,
         mode: IoMode,
-    ) -> Option<Found<Head, EngineRow>> {
+    ) -> Option<HeadRead<Head, EngineRow>> {
         // To remove a key's entries from an index, a write must know the fields of the old values.
         if matches!(old_values, OldValues::Needed) || access.indexing.is_some() {
-            return self.row(key, mode).map(Found::Row);
+            return self.row(key, mode).map(HeadRead::Row);
         }
 
         self.summary_or_row(key, mode, |summary| {

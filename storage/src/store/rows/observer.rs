@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::Key;
 use crate::engine::Keyspace;
 use crate::store::rows::index::{expiry_row, row_expiring, time_of_expiry};
-use crate::store::{RowPart, Store, StoreError, Stored};
+use crate::store::{RowPart, Store, StoreError, StoredKey};
 
 /// The number of expiry times that are read at once.
 const PAGE_ROWS: usize = 1_024;
@@ -65,7 +65,7 @@ impl Store {
             // Load the rows together, so that the loop does not wait for the disk once for each key.
             self.prefetch(observed.iter().map(|(key, _)| key.row()), RowPart::Whole);
             for (key, at_us) in observed {
-                if let Stored::Found(envelope) = self.core.read_uncached(&key) {
+                if let StoredKey::Found(envelope) = self.core.read_uncached(&key) {
                     observer.expired(&key, &envelope, at_us);
                 }
             }

@@ -17,7 +17,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::engine::Durability;
-use crate::store::directory::starts::Start;
+use crate::store::directory::starts::NodeStart;
 use crate::store::recovery::disk_report::DiskProgress;
 
 /// Counts the writes that were begun, queued and synced.
@@ -129,7 +129,7 @@ impl SyncProgress {
     ///
     /// `start` identifies this run of the node. In the result, `turn` is the number of this report, and the writes that
     /// were sent with a report numbered below `over` are on disk.
-    pub(in crate::store) fn progress(&self, start: Start) -> DiskProgress {
+    pub(in crate::store) fn progress(&self, start: NodeStart) -> DiskProgress {
         // `durable` must cover the synced reports, so the two are read in the opposite order to that of `on_synced`.
         let reports_synced = self.reports_synced.load(Ordering::SeqCst);
         let durable = self.durable.load(Ordering::SeqCst);
@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn what_was_queued_before_a_word_is_over_with_the_next_write_that_is_done() {
-        let (sync_progress, start) = (SyncProgress::new(), Start { counter: 1, instance: crate::versions::ActorId(1) });
+        let (sync_progress, start) =
+            (SyncProgress::new(), NodeStart { counter: 1, instance: crate::versions::ActorId(1) });
         let before = sync_progress.sync_point();
         let earlier = sync_progress.progress(start);
         sync_progress.on_synced(before, 7);

@@ -18,7 +18,7 @@ use crate::store::buckets::generations::Gate;
 use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::indexes::Indexing;
 use crate::store::partitions::summary::Head;
-use crate::store::rows::heads::{Found, OldValues};
+use crate::store::rows::heads::{HeadRead, OldValues};
 use crate::store::rows::in_flight::EnteredWrite;
 use crate::store::rows::stripes::StripeGuard;
 use crate::store::{IoMode, Session, StoreCore, StoreError};
@@ -129,14 +129,14 @@ impl StoreCore {
         }
 
         match self.head_or_row_for_write(access, key, old_values, mode).ok_or(StoreError::NeedsDisk)? {
-            Found::InSummary(head) => {
+            HeadRead::InSummary(head) => {
                 access.stored_bytes.set(head.bytes);
                 Ok(StoredState::Head(head))
             }
-            Found::Row(Ok(Some(envelope))) => self.decode_state(access, envelope, None, Object::decode, mode),
-            Found::Row(Ok(None)) => Ok(StoredState::Nothing),
-            Found::Row(Err(EngineError::Damaged(_))) => self.unreadable(mode),
-            Found::Row(Err(error)) => Err(error.into()),
+            HeadRead::Row(Ok(Some(envelope))) => self.decode_state(access, envelope, None, Object::decode, mode),
+            HeadRead::Row(Ok(None)) => Ok(StoredState::Nothing),
+            HeadRead::Row(Err(EngineError::Damaged(_))) => self.unreadable(mode),
+            HeadRead::Row(Err(error)) => Err(error.into()),
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use rondo_storage::engine::Durability;
-use rondo_storage::store::Departed;
+use rondo_storage::store::DepartedKeys;
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn looking_back(time: Duration) -> Search {
     Search { look_back: Some(time), ..Search::new(fields(), &[], &Range::Between(None, None)) }
 }
 
-fn departed(store: &Store, look_back: Duration) -> Departed {
+fn departed(store: &Store, look_back: Duration) -> DepartedKeys {
     page(store, looking_back(look_back)).departed.unwrap()
 }
 
@@ -66,8 +66,8 @@ fn a_page_names_only_recent_positions_of_keys_that_are_still_in_the_index() {
     write(&store, &key("0002"), delete());
 
     clock.pass(SECOND);
-    assert_eq!(departed(&store, Duration::ZERO), Departed::default());
-    let expected = Departed { positions: vec!["tb\u{0}0001".into()], looked_back: 2 * SECOND };
+    assert_eq!(departed(&store, Duration::ZERO), DepartedKeys::default());
+    let expected = DepartedKeys { positions: vec!["tb\u{0}0001".into()], looked_back: 2 * SECOND };
     assert_eq!(departed(&store, 2 * SECOND), expected);
     assert_eq!(departed(&store, 60 * SECOND).looked_back, 11 * SECOND, "the index is no older");
 }

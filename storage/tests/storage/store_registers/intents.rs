@@ -1,6 +1,8 @@
 //! The intents of transactions in the store: what clients, watches, the reaper and a full disk make of them.
 
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Prepare, Purpose, Role, Serial, Step};
+use rondo_storage::versions::intent::{
+    Action, IntentAnswer, IntentId, IntentSerial, IntentStep, Prepare, PreparePurpose, Role,
+};
 use rondo_storage::versions::{Conflict, Generation, Object};
 
 use super::*;
@@ -8,9 +10,9 @@ use crate::store_space::open;
 use crate::store_support::object;
 
 const REQUEST: u64 = 7;
-const LAY: Purpose = Purpose::Lay { blocks_reads: true };
+const LAY: PreparePurpose = PreparePurpose::Lay { blocks_reads: true };
 
-fn evaluated(store: &Store, key: &Key, operation: Operation) -> Proposed {
+fn evaluated(store: &Store, key: &Key, operation: Operation) -> LeaderResponse {
     decide(store, &proposal(key, operation), 1, None)
 }
 
@@ -21,7 +23,7 @@ fn leader(clock: &Arc<TestClock>, key: &Key) -> Store {
 }
 
 fn primary() -> IntentId {
-    IntentId { key: key("apple"), serial: Serial { generation: Generation(3), counter: 5 } }
+    IntentId { key: key("apple"), serial: IntentSerial { generation: Generation(3), counter: 5 } }
 }
 
 fn prepare(change: Change, primary: Option<IntentId>) -> Operation {
@@ -33,13 +35,13 @@ fn prepare(change: Change, primary: Option<IntentId>) -> Operation {
     }))
 }
 
-fn laid(proposed: &Proposed) -> Serial {
+fn laid(proposed: &LeaderResponse) -> IntentSerial {
     let RegisterOutcome::Intent(IntentAnswer::Laid(serial)) = proposed.outcome else { panic!("{proposed:?}") };
     serial
 }
 
-fn step(serial: Serial, action: Action) -> Operation {
-    Operation::Resolve(Box::new(Step { serial, request: REQUEST, action }))
+fn step(serial: IntentSerial, action: Action) -> Operation {
+    Operation::Resolve(Box::new(IntentStep { serial, request: REQUEST, action }))
 }
 
 fn locked_keys(store: &Store) -> Vec<Key> {
@@ -110,11 +112,11 @@ fn a_row_is_not_reaped_while_it_has_an_intent() {
     evaluated(&store, &pear, step(serial, Action::Abort));
     settle(&store, &pear, later_us + 1, &[]);
     seconds(&store, 3);
-    assert_eq!((store.stored(&pear), locked_keys(&store)), (Stored::Missing, vec![]));
+    assert_eq!((store.stored(&pear), locked_keys(&store)), (StoredKey::Missing, vec![]));
     let commit = proposal(&pear, step(serial, Action::Commit(Vec::new())));
     assert_eq!(decide(&store, &commit, 1, None).outcome, RegisterOutcome::Intent(IntentAnswer::Gone));
     let consulted = MajorityRead { round: Round(1), greatest: None, agree_with: None };
-    let repeated = propose(&store, &Proposal { attempted_after: Some(0), ..commit }, Some(&consulted));
+    let repeated = propose(&store, &LeaderRequest { attempted_after: Some(0), ..commit }, Some(&consulted));
     assert_eq!(repeated.unwrap_err(), StoreError::OutcomeForgotten, "its receipt could have gone with the row");
 }
 
@@ -147,7 +149,7 @@ fn a_step_of_another_generation_leaves_an_intent_alone() {
     let pear = key("pear");
     let store = leader(&TestClock::at(NOW_US), &pear);
     let serial = laid(&evaluated(&store, &pear, prepare(put("new"), None)));
-    let other = Serial { generation: serial.generation.next(), ..serial };
+    let other = IntentSerial { generation: serial.generation.next(), ..serial };
     for action in [Action::Commit(Vec::new()), Action::Abort] {
         assert_eq!(evaluated(&store, &pear, step(other, action)).outcome, RegisterOutcome::Intent(IntentAnswer::Gone));
     }
@@ -159,7 +161,7 @@ fn a_nearly_full_replica_lays_no_intent_but_ends_those_that_it_has() {
     let (dir, engine, pear) = (tempfile::tempdir().unwrap(), Arc::new(MemoryEngine::new()), key("pear"));
     let (store, leading) = (open(dir.path(), &engine, 0).unwrap(), leader(&TestClock::at(NOW_US), &pear));
     let pending = evaluated(&leading, &pear, prepare(put("new"), None));
-    let learn = |store: &Store, proposed: &Proposed| {
+    let learn = |store: &Store, proposed: &LeaderResponse| {
         let done = || Some(WriteResults::default().done());
         store.merge_decided(&pear, proposed.object.as_ref().unwrap(), ANY, IoMode::Blocking, done).map(drop)
     };

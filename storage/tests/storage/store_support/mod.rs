@@ -104,7 +104,7 @@ pub(crate) fn put(value: &str) -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }

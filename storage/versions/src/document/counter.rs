@@ -86,12 +86,12 @@ impl Object {
 
 /// Identifies a run: the increments that one instance has added to one tally, from the dot counter `origin` on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Run {
+pub(super) struct RunId {
     actor: ActorId,
     origin: u64,
 }
 
-impl Run {
+impl RunId {
     /// The run's name in a client's seen fields, and in the receipt of a takeover (`legacy.rs`). Its top bit is clear,
     /// so it is never the id of a client's request.
     pub(super) fn id(self) -> u64 {
@@ -108,7 +108,7 @@ impl Run {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tally<'a> {
     entry: Entry<'a>,
-    pub(super) run: Run,
+    pub(super) run: RunId,
     pub(super) total: i64,
 }
 
@@ -116,7 +116,7 @@ impl<'a> Tally<'a> {
     pub(super) fn of(entry: Entry<'a>) -> Self {
         // `age` is the distance between the dot counters of the run's first and latest increments.
         let [age, total] = entry.numbers();
-        let run = Run { actor: entry.dot.actor, origin: entry.dot.counter.saturating_sub(age) };
+        let run = RunId { actor: entry.dot.actor, origin: entry.dot.counter.saturating_sub(age) };
         Self { entry, run, total: from_zigzag(total) }
     }
 }
@@ -125,7 +125,7 @@ impl<'a> Tally<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Taken<'a> {
     entry: Entry<'a>,
-    run: Run,
+    run: RunId,
     upto: u64,
     total: i64,
 }
@@ -133,7 +133,7 @@ struct Taken<'a> {
 impl<'a> Taken<'a> {
     fn of(entry: Entry<'a>) -> Self {
         let [actor, origin, upto, total] = entry.numbers();
-        Self { entry, run: Run { actor: ActorId(actor), origin }, upto, total: from_zigzag(total) }
+        Self { entry, run: RunId { actor: ActorId(actor), origin }, upto, total: from_zigzag(total) }
     }
 }
 
@@ -173,17 +173,17 @@ impl<'a> Counter<'a> {
     }
 
     /// Whether the run has a tally here.
-    fn has_run(&self, run: Run) -> bool {
+    fn has_run(&self, run: RunId) -> bool {
         self.tallies.iter().any(|tally| tally.run == run)
     }
 
     /// Whether the instance of a run is known to have begun another run since.
-    fn is_followed(&self, run: Run) -> bool {
+    fn is_followed(&self, run: RunId) -> bool {
         self.tallies.iter().any(|tally| tally.run.follows(run)) || self.taken.iter().any(|taken| taken.run.follows(run))
     }
 
     /// How much of a run has been removed. Of several notes, the one that reaches furthest counts.
-    fn taken_of(&self, run: Run) -> TakenPart {
+    fn taken_of(&self, run: RunId) -> TakenPart {
         let notes = self.taken.iter().filter(|taken| taken.run == run);
         match notes.max_by_key(|taken| (taken.upto, taken.entry.rank())) {
             Some(furthest) => TakenPart { upto: furthest.upto, total: furthest.total },
@@ -192,7 +192,7 @@ impl<'a> Counter<'a> {
     }
 
     /// The amounts of the void increments in a run that have not been taken.
-    fn void_amounts(&self, run: Run) -> impl Iterator<Item = i64> {
+    fn void_amounts(&self, run: RunId) -> impl Iterator<Item = i64> {
         self.voids.iter().filter(move |void| void.run == run && self.has(void)).map(|void| void.amount)
     }
 

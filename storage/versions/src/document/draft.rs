@@ -27,7 +27,7 @@ mod save;
 use rondo_simulation::{mutant, reached};
 
 use super::counter::Tally;
-use super::duplicates::{self, Trace};
+use super::duplicates::{self, AttemptExtent};
 use super::entries::{self, Entries, Entry, Kind, varints};
 use super::head::fields_dot;
 use super::life::Life;
@@ -68,7 +68,7 @@ pub(super) struct Draft<'a> {
     kept: Vec<bool>,
     added: Entries,
     /// How much the write has written, for its receipt.
-    pub(super) trace: Trace,
+    pub(super) trace: AttemptExtent,
     /// Set by an increment, for its receipt.
     pub(super) addition: Option<Addition>,
 }
@@ -114,7 +114,7 @@ impl<'a> Draft<'a> {
             spared_expired: Vec::new(),
             kept: vec![true; held.len()],
             added: Entries::default(),
-            trace: Trace::default(),
+            trace: AttemptExtent::default(),
             addition: None,
         }
     }

@@ -34,13 +34,13 @@ use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 /// Attempts can write different entries, depending on what their coordinators held. An entry that an attempt never
 /// wrote must not be mistaken for one that was replaced.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Trace {
+pub(super) struct AttemptExtent {
     /// The number of values. For an increment, it is instead the distance from the first dot counter of its tally.
     pub(super) extent: u64,
     pub(super) has_ttl_mark: bool,
 }
 
-impl Trace {
+impl AttemptExtent {
     pub(super) fn of(receipt: &Receipt) -> Self {
         Self { extent: receipt.trace >> 1, has_ttl_mark: receipt.trace & 1 == 1 }
     }
@@ -124,9 +124,9 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
 /// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side no longer has it.
 fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
     let was_written = match entry.kind {
-        Kind::TtlMark => Trace::of(duplicate).has_ttl_mark,
+        Kind::TtlMark => AttemptExtent::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
-        kind => kind.is_value() && Trace::of(duplicate).extent >= Trace::of(attempt).extent,
+        kind => kind.is_value() && AttemptExtent::of(duplicate).extent >= AttemptExtent::of(attempt).extent,
     };
     if !was_written {
         return false;

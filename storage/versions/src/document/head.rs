@@ -4,7 +4,7 @@
 //! has several heads only after concurrent writes, or while it keeps an expired predecessor.
 //!
 //! A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Each head
-//! says when its life began and when it expires (the [`Span`]), and which writes belong to it (the [`Lineage`]).
+//! says when its life began and when it expires (the [`LifeSpan`]), and which writes belong to it (the [`Lineage`]).
 //! `life.rs` combines the heads into the life that readers get.
 //!
 //! A head repeats the TTL and says when that TTL was set, so a patch does not undo a concurrent refresh. A refresh
@@ -25,7 +25,7 @@ const USUAL_BYTES: usize = 160;
 
 /// The time from the creation of a document to its expiry. Times are in µs since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct LifeSpan {
     pub(super) born_us: u64,
     /// The counter of the write that has created the document.
     pub(super) since: u64,
@@ -38,7 +38,7 @@ pub(super) struct Span {
     pub(super) ttl_mark: u64,
 }
 
-impl Span {
+impl LifeSpan {
     pub(super) fn has_ended(&self, now_us: u64) -> bool {
         self.expires_us != 0 && self.expires_us <= now_us
     }
@@ -52,7 +52,7 @@ pub(super) struct Head {
     pub(super) modified_us: u64,
     /// The id of the request, which all of its attempts share.
     pub(super) write_id: u64,
-    pub(super) span: Span,
+    pub(super) span: LifeSpan,
     /// Whether a concurrent write has replaced or deleted the TTL that this head repeats. It is derived, not stored.
     pub(super) is_orphan: bool,
     /// `None` before cluster version 8.
@@ -83,7 +83,7 @@ impl Head {
     pub(super) fn read(entry: Entry<'_>) -> Result<Self, EnvelopeError> {
         let mut reader = Reader::new(entry.data);
         let [modified_us, write_id, since, set_at, expires_us] = five_numbers(&mut reader)?;
-        let mut span = Span { born_us: since.min(modified_us), since, set_at, expires_us, ttl_mark: 0 };
+        let mut span = LifeSpan { born_us: since.min(modified_us), since, set_at, expires_us, ttl_mark: 0 };
 
         // A head from before cluster version 8 ends here.
         let mut lineage = None;
@@ -102,7 +102,7 @@ impl Head {
 
     /// Encodes the data of the head's entry.
     pub(super) fn data(&self) -> Vec<u8> {
-        let Span { born_us, since, set_at, expires_us, ttl_mark } = self.span;
+        let LifeSpan { born_us, since, set_at, expires_us, ttl_mark } = self.span;
         let mut data = Vec::with_capacity(USUAL_BYTES);
         for number in [self.modified_us, self.write_id, since, set_at, expires_us] {
             data.put_varint(number);
@@ -129,7 +129,7 @@ impl Head {
         let since = fields_dot(self.dot).counter;
         let expires_us = self.lineage.as_ref().map_or(0, |lineage| lineage.own_expires_us);
 
-        self.span = Span { born_us, since, expires_us, ..Span::default() };
+        self.span = LifeSpan { born_us, since, expires_us, ..LifeSpan::default() };
         self.is_orphan = true;
     }
 

@@ -8,7 +8,7 @@
 //! stays text.
 //!
 //! While the patch runs, the value is a `Tree`. Only the objects and arrays on the patch's paths are parsed, and
-//! everything else stays text (`Node::Text`). The tree also limits the bytes that a patch copies or compares: `charge`
+//! everything else stays text (`TreeNode::Text`). The tree also limits the bytes that a patch copies or compares: `charge`
 //! counts a text against that limit. *Canonical* JSON has no white space, sorted members and the fewest escapes.
 
 mod arithmetic;
@@ -25,7 +25,7 @@ use super::json::{Cursor, Name};
 use super::{DocumentError, Fields, Path, json, spelling};
 use arithmetic::Arithmetic;
 use decimal::{DIGITS_MAX, Decimal};
-use tree::{Node, Tree};
+use tree::{Tree, TreeNode};
 
 /// The maximum number of operations in a patch.
 pub(super) const OPERATIONS_MAX: usize = 1_000;
@@ -153,17 +153,17 @@ impl Operation {
                 tree.remove(path)?.ok_or(failed(Mismatch::Path))?;
                 return Ok(());
             }
-            Verb::Add(value) => Node::Text(value.clone()),
+            Verb::Add(value) => TreeNode::Text(value.clone()),
             Verb::Replace(value) => {
                 tree.remove(path)?.ok_or(failed(Mismatch::Path))?;
-                Node::Text(value.clone())
+                TreeNode::Text(value.clone())
             }
-            Verb::Copy(from) => Node::Text(tree.text_at(from)?.ok_or(failed(Mismatch::From))?),
+            Verb::Copy(from) => TreeNode::Text(tree.text_at(from)?.ok_or(failed(Mismatch::From))?),
             Verb::Move(from) => {
                 let node = tree.remove(from)?.ok_or(failed(Mismatch::From))?;
                 // A node that moves deeper becomes text, which adds no level to the tree. Otherwise a series of moves
                 // could nest nodes until the stack overflows.
-                if path.len() > from.len() { Node::Text(tree.charge(node.text())?) } else { node }
+                if path.len() > from.len() { TreeNode::Text(tree.charge(node.text())?) } else { node }
             }
             Verb::Number(arithmetic) => self.calculate(arithmetic, index, tree)?,
         };
@@ -172,7 +172,7 @@ impl Operation {
     }
 
     /// Takes the number at the operation's path out of the tree, and returns the one that replaces it.
-    fn calculate(&self, arithmetic: &Arithmetic, index: u16, tree: &mut Tree) -> Result<Node> {
+    fn calculate(&self, arithmetic: &Arithmetic, index: u16, tree: &mut Tree) -> Result<TreeNode> {
         tree.make_objects_above(&self.path)?;
         let stored = tree.remove(&self.path)?.map(|node| node.text());
 
@@ -183,7 +183,7 @@ impl Operation {
         }
 
         let result = arithmetic.applied_to(stored).map_err(|why| DocumentError::PatchFailed(index, why))?;
-        Ok(Node::Text(result))
+        Ok(TreeNode::Text(result))
     }
 }
 

@@ -21,7 +21,7 @@
 use std::cmp::Reverse;
 
 use super::entries::{Entry, Kind};
-use super::head::{Head, Span};
+use super::head::{Head, LifeSpan};
 use crate::{CausalContext, Dot};
 
 /// The last life of a key, and the heads of the lives before it.
@@ -29,7 +29,7 @@ use crate::{CausalContext, Dot};
 pub(super) struct Life {
     /// When the life began (`born_us`), the counter of the write that began it (`since`), and when it expires
     /// (`expires_us`, 0 for never).
-    pub(super) span: Span,
+    pub(super) span: LifeSpan,
     /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
     /// If the life has a head without a lineage, all writes from this counter on belong to it as well.
@@ -94,7 +94,7 @@ impl Life {
             if !has_ended {
                 let born_us = heads[0].span.born_us.max(self.earliest_us());
                 let since = heads.iter().fold(span.since, |since, head| since.min(head.span.since));
-                self.span = Span { born_us, since, ..span };
+                self.span = LifeSpan { born_us, since, ..span };
                 return;
             }
 
@@ -225,7 +225,7 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
 /// 2. Bob sets a TTL of an hour at a replica that is cut off, and patches the document there two minutes later.
 /// 3. If his patch began another life, that life would have the old fields, except for those that were replaced on
 ///    Ann's side. Readers would get only a part of an object (D5).
-fn outlasting_head(heads: &[Head], span: Span) -> Option<&Head> {
+fn outlasting_head(heads: &[Head], span: LifeSpan) -> Option<&Head> {
     let is_after_expiry = |head: &Head| span.has_ended(head.written_us());
 
     let continues_life = |later: &&Head| {

@@ -30,7 +30,7 @@ use super::counter::{self, Tally};
 use super::entries::{self, Entry, Kind};
 use super::life::Life;
 use super::path;
-use super::shown::{self, Node, leaves};
+use super::shown::{self, ShownNode, leaves};
 use crate::wire::{self, Reader, Sink, from_zigzag, zigzag};
 use crate::{CausalContext, Metadata};
 pub(super) use hashes::ValueChange;
@@ -142,7 +142,7 @@ pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext
 }
 
 fn encode(
-    nodes: &[Node<'_>],
+    nodes: &[ShownNode<'_>],
     notes: impl Iterator<Item = (u64, i64)>,
     last_life: Option<&CausalContext>,
     budget: HashBudget,
@@ -302,7 +302,7 @@ impl SeenFields {
 
     /// Tells for each value of a PUT whether the client has changed it. `intact` has the stored nodes that the client
     /// has seen, and that no write has changed since.
-    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<ValueChange> {
+    pub(super) fn compare(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>]) -> Vec<ValueChange> {
         self.hashes.compare(sent, intact)
     }
 }

@@ -23,7 +23,7 @@ use crate::wire::Sink;
 
 /// What readers get at one path.
 #[derive(Debug)]
-pub(super) struct Node<'a> {
+pub(super) struct ShownNode<'a> {
     pub(super) path: &'a [u8],
     /// JSON text. `None` for an object.
     pub(super) value: Option<Cow<'a, [u8]>>,
@@ -32,14 +32,14 @@ pub(super) struct Node<'a> {
 }
 
 /// The nodes of a document, sorted by path. An object with members may have no node of its own.
-pub(super) fn nodes<'a>(entries: &[Entry<'a>]) -> Vec<Node<'a>> {
+pub(super) fn nodes<'a>(entries: &[Entry<'a>]) -> Vec<ShownNode<'a>> {
     let life = Life::of(entries.iter().copied());
     nodes_where(entries, |entry| life.shows(entry))
 }
 
 /// The nodes that a document would have with only the entries for which `counts` holds.
-pub(super) fn nodes_where<'a>(entries: &[Entry<'a>], counts: impl Fn(&Entry<'_>) -> bool) -> Vec<Node<'a>> {
-    let mut nodes = Vec::<Node<'a>>::with_capacity(entries.len());
+pub(super) fn nodes_where<'a>(entries: &[Entry<'a>], counts: impl Fn(&Entry<'_>) -> bool) -> Vec<ShownNode<'a>> {
+    let mut nodes = Vec::<ShownNode<'a>>::with_capacity(entries.len());
 
     // Members sort after their object, so going backwards shows whether a path has any.
     for at_path in entries.chunk_by(|one, other| one.path == other.path).rev() {
@@ -54,7 +54,7 @@ pub(super) fn nodes_where<'a>(entries: &[Entry<'a>], counts: impl Fn(&Entry<'_>)
 }
 
 /// The nodes without members: the values and the empty objects.
-pub(super) fn leaves<'a, 'b>(nodes: &'b [Node<'a>]) -> impl Iterator<Item = &'b Node<'a>> {
+pub(super) fn leaves<'a, 'b>(nodes: &'b [ShownNode<'a>]) -> impl Iterator<Item = &'b ShownNode<'a>> {
     let has_members = |index: usize| nodes.get(index + 1).is_some_and(|next| next.path.starts_with(nodes[index].path));
     (0..nodes.len()).filter(move |index| !has_members(*index)).map(|index| &nodes[index])
 }
@@ -66,7 +66,7 @@ pub(super) fn node<'a>(
     at_path: &[Entry<'a>],
     has_members: bool,
     counts: impl Fn(&Entry<'_>) -> bool,
-) -> Option<Node<'a>> {
+) -> Option<ShownNode<'a>> {
     let path = at_path.iter().find(|entry| counts(entry))?.path;
     let has = |kind| at_path.iter().any(|entry| entry.kind == kind && counts(entry));
 
@@ -98,7 +98,7 @@ pub(super) fn node<'a>(
     let is_object = has_members || has(Kind::Object);
     let mut values = values.into_iter();
     let value = if is_object { None } else { values.next() };
-    Some(Node { path, value, conflicts: values.collect() })
+    Some(ShownNode { path, value, conflicts: values.collect() })
 }
 
 /// Reads a JSON value that is a whole number.
@@ -126,7 +126,7 @@ impl<'a> ShownField<'a> {
         }
 
         match node(&entries[at_path], false, |entry| life.shows(entry)) {
-            Some(Node { value: Some(text), .. }) => Self::Value(text),
+            Some(ShownNode { value: Some(text), .. }) => Self::Value(text),
             Some(_) => Self::Object,
             None => Self::Missing,
         }
@@ -152,10 +152,10 @@ pub(super) fn number_at(entries: &[Entry<'_>], path: &Path) -> Result<Option<i12
 }
 
 /// Writes the JSON of a document. Without nodes, it writes nothing.
-pub(super) fn render(nodes: &[Node<'_>], sink: &mut impl Sink) {
+pub(super) fn render(nodes: &[ShownNode<'_>], sink: &mut impl Sink) {
     match nodes {
         [] => return,
-        [Node { path: [], value: Some(text), .. }] => return sink.put(text),
+        [ShownNode { path: [], value: Some(text), .. }] => return sink.put(text),
         _ => sink.put_u8(b'{'),
     }
 
@@ -211,8 +211,8 @@ pub(super) fn render(nodes: &[Node<'_>], sink: &mut impl Sink) {
 pub struct Conflicts(pub Vec<(String, Vec<Vec<u8>>)>);
 
 impl Conflicts {
-    pub(super) fn of(nodes: &[Node<'_>]) -> Self {
-        let values = |node: &Node<'_>| node.conflicts.iter().map(|value| value.to_vec()).collect();
+    pub(super) fn of(nodes: &[ShownNode<'_>]) -> Self {
+        let values = |node: &ShownNode<'_>| node.conflicts.iter().map(|value| value.to_vec()).collect();
         let conflicting = nodes.iter().filter(|node| !node.conflicts.is_empty());
         Self(conflicting.map(|node| (path::pointer(node.path), values(node))).collect())
     }

@@ -4,15 +4,15 @@
 //! `docs/internals/formats.md` has the byte table.
 //!
 //! An `Intent` has a `Lock`, the number of the attempt that stored it, the receipt that it leaves if it is applied, and
-//! its `Effect` on the register. The lock has a `Serial`, which tells the intent from the others of its key, and its
-//! `Role` as a primary or a secondary. An `IntentId` is a key and a serial. A `Step` is a request to act on one intent,
+//! its `IntentEffect` on the register. The lock has a `IntentSerial`, which tells the intent from the others of its key, and its
+//! `Role` as a primary or a secondary. An `IntentId` is a key and a serial. A `IntentStep` is a request to act on one intent,
 //! for example to commit it.
 
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::{Action, Effect, Intent, IntentId, KEYS_MAX, Lock, Role, Serial, Step};
+use super::{Action, Intent, IntentEffect, IntentId, IntentSerial, IntentStep, KEYS_MAX, Lock, Role};
 use crate::envelope::{VersionLocation, put_sibling, read_sibling};
 use crate::wire::{Reader, Sink};
 use crate::{ActorId, Dot, EnvelopeError, Generation, Key, Receipt, Round, Series};
@@ -75,7 +75,7 @@ impl Encoded for Lock {
     }
 }
 
-impl Encoded for Step {
+impl Encoded for IntentStep {
     fn encode(&self) -> Vec<u8> {
         encoded(self, put_step)
     }
@@ -91,9 +91,9 @@ pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
     put_receipt(sink, &intent.receipt);
 
     let (kind, version) = match &intent.effect {
-        Effect::Nothing => (EFFECT_NOTHING, None),
-        Effect::Write(version) => (EFFECT_WRITE, Some(version)),
-        Effect::Renewal(version) => (EFFECT_RENEWAL, Some(version)),
+        IntentEffect::Nothing => (EFFECT_NOTHING, None),
+        IntentEffect::Write(version) => (EFFECT_WRITE, Some(version)),
+        IntentEffect::Renewal(version) => (EFFECT_RENEWAL, Some(version)),
     };
     let blocks_reads = if intent.blocks_reads { BLOCKS_READS } else { 0 };
     sink.put_u8(kind | blocks_reads);
@@ -113,15 +113,15 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
     // The version in an intent stores no dot, because it has the counter of the intent's serial.
     let dot = Dot { actor: ActorId::REGISTER, counter: lock.serial.counter };
     let effect = match kind & !BLOCKS_READS {
-        EFFECT_NOTHING => Effect::Nothing,
-        EFFECT_WRITE => Effect::Write(read_sibling(reader, dot, whole, VersionLocation::Intent)?),
-        EFFECT_RENEWAL => Effect::Renewal(read_sibling(reader, dot, whole, VersionLocation::Intent)?),
+        EFFECT_NOTHING => IntentEffect::Nothing,
+        EFFECT_WRITE => IntentEffect::Write(read_sibling(reader, dot, whole, VersionLocation::Intent)?),
+        EFFECT_RENEWAL => IntentEffect::Renewal(read_sibling(reader, dot, whole, VersionLocation::Intent)?),
         _ => return Err(EnvelopeError::Content("an unknown effect of an intent")),
     };
 
     // A register's version lists the write that made it as its last *past write*. Applying the intent stores the dot by
     // which clients know the version there, so there must be one.
-    if matches!(&effect, Effect::Write(version) if version.metadata.past_writes.is_empty()) {
+    if matches!(&effect, IntentEffect::Write(version) if version.metadata.past_writes.is_empty()) {
         return Err(EnvelopeError::Content("an intent whose version names no write"));
     }
     Ok(Intent { lock, attempt, receipt, effect, blocks_reads: kind & BLOCKS_READS != 0 })
@@ -187,7 +187,7 @@ fn read_lock(reader: &mut Reader<'_>) -> Result<Lock> {
     Ok(Lock { serial, role })
 }
 
-fn put_step(sink: &mut impl Sink, step: &Step) {
+fn put_step(sink: &mut impl Sink, step: &IntentStep) {
     put_serial(sink, step.serial);
     sink.put_u64(step.request);
     match &step.action {
@@ -202,7 +202,7 @@ fn put_step(sink: &mut impl Sink, step: &Step) {
     }
 }
 
-fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
+fn read_step(reader: &mut Reader<'_>) -> Result<IntentStep> {
     let serial = read_serial(reader)?;
     let request = reader.u64()?;
 
@@ -214,7 +214,7 @@ fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
         4 => Action::Recall,
         _ => return Err(EnvelopeError::Content("an unknown step of a transaction")),
     };
-    Ok(Step { serial, request, action })
+    Ok(IntentStep { serial, request, action })
 }
 
 fn put_secondaries(sink: &mut impl Sink, secondaries: &[IntentId]) {
@@ -244,13 +244,13 @@ fn read_id(reader: &mut Reader<'_>) -> Result<IntentId> {
     Ok(IntentId { key, serial: read_serial(reader)? })
 }
 
-fn put_serial(sink: &mut impl Sink, serial: Serial) {
+fn put_serial(sink: &mut impl Sink, serial: IntentSerial) {
     sink.put_varint(serial.generation.0.into());
     sink.put_u64(serial.counter);
 }
 
-fn read_serial(reader: &mut Reader<'_>) -> Result<Serial> {
+fn read_serial(reader: &mut Reader<'_>) -> Result<IntentSerial> {
     let generation =
         u32::try_from(reader.varint()?).map_err(|_| EnvelopeError::Content("a generation out of range"))?;
-    Ok(Serial { generation: Generation(generation), counter: reader.u64()? })
+    Ok(IntentSerial { generation: Generation(generation), counter: reader.u64()? })
 }

@@ -3,7 +3,7 @@
 //! The row is still stored and sent to the other replicas, because the client needs their acknowledgements, and they
 //! may lack the first attempt.
 //!
-//! The request is a `Change`, and the response an `Updated`. A change with `beside` stores further versions as siblings
+//! The request is a `Change`, and the response an `Updated`. A change with `further_versions` stores further versions as siblings
 //! of its own, each under its own write id. The context in a response covers the write and what its client had seen,
 //! but no concurrent version that the client has not seen. `Object::answer_context` computes it for plain values, and
 //! `Object::context_of_retry` for documents.
@@ -17,7 +17,7 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
     let metadata = Metadata { modified_us: earlier.at_us, expires_us, ..Metadata::default() };
     let stand_in = Sibling { dot: earlier.dot, value: None, metadata };
 
-    if change.beside.is_some() {
+    if change.further_versions.is_some() {
         let context = context_of_all(row, change, earlier);
         return Updated { context, ..of_version(row, change, &stand_in, now_us) };
     }
@@ -44,7 +44,7 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
 /// never seen.
 fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalContext {
     let receipts = row.receipts();
-    let other_ids = change.beside.iter().flatten().map(|version| version.metadata.write_id);
+    let other_ids = change.further_versions.iter().flatten().map(|version| version.metadata.write_id);
 
     if !row.is_document() {
         let other_versions = other_ids.filter_map(|id| row.written_as(id));

@@ -6,10 +6,10 @@
 //!
 //! An edit stores *entries*, small parts of the write such as one field's value, and a *head*, the entry that stands
 //! for the whole write. Two less common cases are here too. `write_all` handles a write that brings several versions
-//! (`Change::beside`). `may_have_duplicate` keeps the receipt of an increment for longer while a replica is
+//! (`Change::further_versions`). `may_have_duplicate` keeps the receipt of an increment for longer while a replica is
 //! unreachable.
 
-use super::{Facts, Refusal, RequestHistory};
+use super::{Refusal, RequestHistory, WriteFacts};
 use crate::document::{Action, Author, Edit, ReplicaAssumptions};
 use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
@@ -18,7 +18,7 @@ const UNCONFIRMED_INCREMENTS_MAX: usize = 384;
 
 /// Refuses an edit that needs what the other replicas hold, unless the coordinator has already tried to get it
 /// (`is_final`). After `Refusal::Behind`, the coordinator reads those replicas and tries again.
-pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>) -> Result<(), Refusal> {
+pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> Result<(), Refusal> {
     let Some(edit) = &change.edit else { return Ok(()) };
     if change.findings.is_final {
         return Ok(());
@@ -52,9 +52,9 @@ pub(super) fn write(
     change: &Change,
     edit: &Edit,
     history: Option<RequestHistory>,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) -> Result<Updated, Refusal> {
-    let Facts { now_us, knows_after, stable, .. } = *facts;
+    let WriteFacts { now_us, knows_after, stable, .. } = *facts;
 
     // An edit takes two consecutive dots: `dot` for the entries that it writes, and `head` for the document's head.
     let first = facts.fresh_dot(row, change.context.as_ref().unwrap_or(&CausalContext::default()))?;
@@ -108,8 +108,8 @@ pub(super) fn write(
 }
 
 /// Replaces the document with the merge of all versions of the write, as if they were concurrent.
-pub(super) fn write_all(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
-    let own_version = Change { beside: None, ..change.clone() };
+pub(super) fn write_all(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Updated, Refusal> {
+    let own_version = Change { further_versions: None, ..change.clone() };
 
     let mut written: Option<Updated> = None;
     for version in change.writes_beside().chain([own_version]) {

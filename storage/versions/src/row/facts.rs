@@ -1,7 +1,7 @@
 //! What the rules for a write need to know about the node: the time, its storage instance, and what all replicas have
 //! seen.
 //!
-//! The rules in [`row`](super) are pure functions, so the store collects these [`Facts`] and passes them with each
+//! The rules in [`row`](super) are pure functions, so the store collects these [`WriteFacts`] and passes them with each
 //! write. This file also creates the write's dot from them.
 
 use super::Refusal;
@@ -14,7 +14,7 @@ const DRIFT_US_MAX: u64 = 60_000_000;
 
 /// What the node that carries out a write knows at that moment.
 #[derive(Clone, Copy)]
-pub struct Facts<'a> {
+pub struct WriteFacts<'a> {
     /// The time in µs since 1970.
     pub now_us: u64,
     /// The storage instance under which the node makes dots.
@@ -35,11 +35,11 @@ pub struct Facts<'a> {
     /// Whether the node has every write of the key that it once acknowledged.
     pub is_trusted: bool,
     /// The facts that are looked up only on demand.
-    pub node: &'a dyn Node,
+    pub node: &'a dyn LazyFacts,
 }
 
 /// The facts for which the store must take a lock or read a clock. The rules ask for them only if a write needs them.
-pub trait Node {
+pub trait LazyFacts {
     /// A counter for a new dot: above `above` and all earlier ones, and near `now_us` if that is higher. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64>;
 
@@ -72,7 +72,7 @@ pub trait Node {
     }
 }
 
-impl Facts<'_> {
+impl WriteFacts<'_> {
     /// Whether a write to this row leaves a receipt, as it does from cluster version 8 on.
     ///
     /// The row itself can show that the cluster is that far, because another replica may have learnt of the version

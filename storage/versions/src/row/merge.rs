@@ -16,7 +16,7 @@
 use rondo_ring::ReplicationFactor;
 use rondo_simulation::mutant;
 
-use super::{Facts, Refusal};
+use super::{Refusal, WriteFacts};
 use crate::{ConcurrentDots, Object, Round, StableContext};
 
 /// What a replica has of a key.
@@ -33,7 +33,7 @@ pub enum Row {
 
 /// Who sends an object to be merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sender {
+pub enum MergeSender {
     /// A coordinator, a node with a hint, or a repair.
     Any,
     /// The replica from which this node copies the partition.
@@ -51,7 +51,7 @@ pub enum Sender {
 
 /// The row to which the coordinator applied the write that produced the incoming object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Base {
+pub enum BaseRow {
     /// Nothing is known about that row.
     Unknown,
     /// It is the row that this replica holds, and the object [includes its receipts](super::Applied::includes_old_receipts).
@@ -60,7 +60,7 @@ pub enum Base {
 
 /// The row after a merge.
 #[derive(Clone, Debug)]
-pub enum Merged {
+pub enum MergedRow {
     /// The key still has no row: every version that has arrived was replaced.
     Missing,
     /// The row already had all of it.
@@ -91,12 +91,12 @@ pub enum Merged {
 pub fn merge(
     mut row: Row,
     mut incoming: Object,
-    sender: Sender,
-    base: Base,
+    sender: MergeSender,
+    base: BaseRow,
     stable: &StableContext,
     expected: Option<&StableContext>,
-) -> Result<Merged, Refusal> {
-    let may_be_late = matches!(sender, Sender::Any | Sender::Witness);
+) -> Result<MergedRow, Refusal> {
+    let may_be_late = matches!(sender, MergeSender::Any | MergeSender::Witness);
     if may_be_late && may_be_replaced(&incoming, row.object(), expected) {
         return Err(Refusal::Late);
     }
@@ -105,36 +105,36 @@ pub fn merge(
     let is_as_sent = !trimmed.incoming;
 
     let mut held = match row {
-        Row::Missing if incoming.dots().next().is_none() => return Ok(Merged::Missing),
-        Row::Missing | Row::Unreadable => return Ok(Merged::Replaced { row: incoming, is_as_sent }),
+        Row::Missing if incoming.dots().next().is_none() => return Ok(MergedRow::Missing),
+        Row::Missing | Row::Unreadable => return Ok(MergedRow::Replaced { row: incoming, is_as_sent }),
         Row::Found(held) => held,
     };
 
     // A row that was trimmed has changed, even if the incoming object brings nothing new.
     if !trimmed.row && held.dominates(&incoming) {
-        return Ok(Merged::Unchanged { concurrent: held.concurrent_with(&incoming) });
+        return Ok(MergedRow::Unchanged { concurrent: held.concurrent_with(&incoming) });
     }
     if replaces(&incoming, &held, base) {
-        return Ok(Merged::Replaced { row: incoming, is_as_sent });
+        return Ok(MergedRow::Replaced { row: incoming, is_as_sent });
     }
 
     held.merge(incoming.clone());
     debug_assert!(held.generation > incoming.generation || held.context.covers(&incoming.context));
     let concurrent = held.concurrent_with(&incoming);
-    Ok(Merged::Joined { row: held, concurrent })
+    Ok(MergedRow::Joined { row: held, concurrent })
 }
 
 /// Whether the incoming object has all that the row has.
-fn replaces(incoming: &Object, held: &Object, base: Base) -> bool {
+fn replaces(incoming: &Object, held: &Object, base: BaseRow) -> bool {
     match base {
-        Base::Unknown => incoming.dominates(held),
-        Base::HeldRow => incoming.dominates_its_base(held),
+        BaseRow::Unknown => incoming.dominates(held),
+        BaseRow::HeldRow => incoming.dominates_its_base(held),
     }
 }
 
 /// Before a client's write, merges what its coordinator has read from the other replicas. Returns whether any of it was
 /// new.
-pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Result<bool, Refusal> {
+pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &WriteFacts<'_>) -> Result<bool, Refusal> {
     // The bucket has changed its mode since the read. Nothing of another generation may get into the row.
     if learnt.generation != row.generation {
         return Ok(false);
@@ -181,7 +181,7 @@ struct Trimmed {
 /// 2. A hint or an old disk brings the value back.
 /// 3. Only the stable context still shows that this replica has seen the value. Without it, clients would read the
 ///    value again.
-fn drop_settled(row: &mut Row, incoming: &mut Object, sender: Sender, stable: &StableContext) -> Trimmed {
+fn drop_settled(row: &mut Row, incoming: &mut Object, sender: MergeSender, stable: &StableContext) -> Trimmed {
     if mutant("takes what was replaced") {
         return Trimmed::default();
     }
@@ -189,10 +189,10 @@ fn drop_settled(row: &mut Row, incoming: &mut Object, sender: Sender, stable: &S
     // Whether a version must have been replaced if the stable context covers it and the row lacks it.
     let absent_means_replaced = match (&*row, sender) {
         // This node has lost writes, or has yet to get them. It would drop acknowledged ones.
-        (Row::Unreadable, _) | (_, Sender::Source) => false,
+        (Row::Unreadable, _) | (_, MergeSender::Source) => false,
         // Of two versions of a register, the merge keeps the greater one by itself.
-        (Row::Found(held), Sender::Leader { .. } | Sender::Witness) => held.register().is_none(),
-        (Row::Found(_), Sender::Any) | (Row::Missing, _) => true,
+        (Row::Found(held), MergeSender::Leader { .. } | MergeSender::Witness) => held.register().is_none(),
+        (Row::Found(_), MergeSender::Any) | (Row::Missing, _) => true,
     };
 
     let mut trimmed = Trimmed::default();

@@ -2,7 +2,7 @@
 //!
 //! The store first makes sure that this node leads the key and has its latest version. Then:
 //!
-//! 1. [`evaluate`] returns a [`Verdict`]: either the register stays as it is, or it gets a [`NextVersion`].
+//! 1. [`evaluate`] returns a [`RegisterVerdict`]: either the register stays as it is, or it gets a [`NextVersion`].
 //! 2. For a next version, the store chooses a dot, and [`NextVersion::write`] puts the version into the register.
 //!
 //! A leader sometimes writes the present value again under a new dot, for example to have a majority accept it in its
@@ -12,7 +12,7 @@
 //! that is applied leaves a receipt, and `RequestHistory` holds the row's decoded receipts. A later attempt that finds
 //! the receipt gets the first outcome again. One that finds none is refused if the row may have forgotten it.
 //!
-//! A write is described by a `Change`. Its `attempt.is_repeated` marks a retry, and `attempt.asked_us` is the
+//! A write is described by a `Change`. Its `attempt.is_retry` marks a retry, and `attempt.asked_us` is the
 //! *request's time*: when the node that the client asked began it, or 0 if that is not known.
 //!
 //! `register/operation.rs` has the requests, `register/new_version.rs` computes the value that a write stores, and
@@ -28,7 +28,7 @@ use rondo_simulation::mutant;
 use new_version::{ValueError, new_value, new_version};
 pub use operation::Operation;
 
-use super::{Facts, Refusal, RequestHistory, retry};
+use super::{Refusal, RequestHistory, WriteFacts, retry};
 use crate::document::DocumentError;
 use crate::intent::{IntentAnswer, Lock};
 use crate::{ActorId, CausalContext, Change, Conflict, Dot, ETag, Metadata, Object, Receipt, Round, Sibling};
@@ -75,16 +75,16 @@ pub enum RegisterOutcome {
 /// What a request does to the register.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "one value lives on the stack of a request for a short time")]
-pub enum Verdict<'a> {
+pub enum RegisterVerdict<'a> {
     /// The present version stays.
-    Keep(Kept),
+    Keep(UnchangedRegister),
     /// The register gets another version.
     Write(NextVersion<'a>),
 }
 
 /// The decision on a request that leaves the register as it is.
 #[derive(Debug)]
-pub struct Kept {
+pub struct UnchangedRegister {
     /// The response.
     pub outcome: RegisterOutcome,
     /// The receipts to store if the version is [written again](Self::write_again).
@@ -113,17 +113,17 @@ enum Origin<'a> {
     Intent(Box<intents::Completion>),
 }
 
-impl Verdict<'_> {
+impl RegisterVerdict<'_> {
     /// The verdict on a request that has to wait for this intent.
     pub fn locked(lock: Lock) -> Self {
-        Self::Keep(Kept { outcome: RegisterOutcome::Locked(Box::new(lock)), history: None })
+        Self::Keep(UnchangedRegister { outcome: RegisterOutcome::Locked(Box::new(lock)), history: None })
     }
 
     /// The verdict on an operation that does not write. It needs no facts.
-    pub const READ: Self = Self::Keep(Kept { outcome: RegisterOutcome::Read, history: None });
+    pub const READ: Self = Self::Keep(UnchangedRegister { outcome: RegisterOutcome::Read, history: None });
 }
 
-impl Kept {
+impl UnchangedRegister {
     /// The present version once more, so that a majority accepts it in this round. A register that was never written gets a
     /// version without a value.
     pub fn write_again(self, current: &Object) -> NextVersion<'static> {
@@ -182,11 +182,11 @@ pub fn evaluate<'a>(
     current: &Object,
     operation: &'a Operation,
     attempted_after: Option<u64>,
-    facts: &Facts<'_>,
-) -> Result<Verdict<'a>, Refusal> {
+    facts: &WriteFacts<'_>,
+) -> Result<RegisterVerdict<'a>, Refusal> {
     let change: &Change = match operation {
         // `Settle` is a read for anti-entropy, which also brings the replicas up to date.
-        Operation::Read | Operation::Settle => return Ok(Verdict::READ),
+        Operation::Read | Operation::Settle => return Ok(RegisterVerdict::READ),
         Operation::Prepare(prepare) => return intents::prepare(current, prepare, facts),
         Operation::Resolve(step) => return intents::resolve(current, step, attempted_after.is_some(), facts),
         Operation::Write(change) | Operation::Add(.., change) | Operation::Check(change) => change,
@@ -197,7 +197,7 @@ pub fn evaluate<'a>(
         // This refusal becomes an outcome, so that a majority confirms it. The later line of the batch may be on this
         // leader's disk alone, while the other replicas have applied this line.
         Err(Refusal::Overtaken) => {
-            return Ok(Verdict::Keep(Kept { outcome: RegisterOutcome::Overtaken, history: None }));
+            return Ok(RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Overtaken, history: None }));
         }
         earlier => earlier?,
     };
@@ -220,7 +220,7 @@ pub fn evaluate<'a>(
 }
 
 /// `None` before cluster version 8, when a row has no receipts and the version itself lists the past writes.
-fn history_to_store(history: RequestHistory, current: &Object, facts: &Facts<'_>) -> Option<RequestHistory> {
+fn history_to_store(history: RequestHistory, current: &Object, facts: &WriteFacts<'_>) -> Option<RequestHistory> {
     if facts.keeps_receipts(current) { Some(history) } else { None }
 }
 
@@ -231,8 +231,8 @@ fn replay(
     earlier: Receipt,
     attempted_after: Option<u64>,
     mut history: RequestHistory,
-    facts: &Facts<'_>,
-) -> Verdict<'static> {
+    facts: &WriteFacts<'_>,
+) -> RegisterVerdict<'static> {
     // A renewal has kept the name of the version that it renewed. That is the present one, if it is no later than the
     // receipt.
     let dot = match current.register() {
@@ -247,15 +247,19 @@ fn replay(
 
     // A majority must learn that the request was retried, so that its receipt outlasts a further attempt. For that, the
     // present version is written again with the updated receipts.
-    if change.attempt.is_repeated
+    if change.attempt.is_retry
         && let Some(version) = current.register()
     {
         history.record_retry(earlier);
         let history = history_to_store(history, current, facts);
-        return Verdict::Write(NextVersion { version: version.clone(), origin: Origin::Present(outcome), history });
+        return RegisterVerdict::Write(NextVersion {
+            version: version.clone(),
+            origin: Origin::Present(outcome),
+            history,
+        });
     }
 
-    Verdict::Keep(Kept { outcome, history: history_to_store(history, current, facts) })
+    RegisterVerdict::Keep(UnchangedRegister { outcome, history: history_to_store(history, current, facts) })
 }
 
 /// Decides on a request that was not applied before, and whose key is not locked by a transaction.
@@ -264,10 +268,10 @@ fn evaluate_anew<'a>(
     operation: &Operation,
     change: &'a Change,
     history: Option<RequestHistory>,
-    facts: &Facts<'_>,
-) -> Verdict<'a> {
-    let keep = |outcome, history| Verdict::Keep(Kept { outcome, history });
-    let write = |version, origin, history| Verdict::Write(NextVersion { version, origin, history });
+    facts: &WriteFacts<'_>,
+) -> RegisterVerdict<'a> {
+    let keep = |outcome, history| RegisterVerdict::Keep(UnchangedRegister { outcome, history });
+    let write = |version, origin, history| RegisterVerdict::Write(NextVersion { version, origin, history });
 
     if !is_as_expected(current, change, facts.now_us) {
         let etag = current.etag(facts.now_us, Conflict::Siblings);
@@ -307,7 +311,7 @@ fn find_earlier_attempt(
     current: &Object,
     change: &Change,
     attempted_after: Option<u64>,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) -> Result<Option<Receipt>, Refusal> {
     let id = change.metadata.write_id;
 

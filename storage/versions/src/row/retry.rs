@@ -20,7 +20,7 @@
 //!
 //! The write is a `Change`. Its `attempt` has these fields, among others:
 //!
-//! - `is_repeated` marks a retry by a client or a node, and `is_resent` one by the client itself.
+//! - `is_retry` marks a retry by a client or a node, and `is_client_retry` one by the client itself.
 //! - `since_us` is the earliest time at which the first attempt can have begun.
 //! - `asked_us`, for a register, is when the node that the client asked began the request, or 0.
 //! - `position` is the place of a line in its batch. The lines on one key must take effect in their order, so a line is
@@ -43,7 +43,7 @@ pub(super) use content::{has_only_id_of, under_stored_id, would_write};
 pub(super) use progress::renews_again;
 use progress::{RequestProgress, progress};
 
-use super::{Facts, Refusal, answer};
+use super::{Refusal, WriteFacts, answer};
 use crate::document::Action;
 use crate::{Attempt, BatchProgress, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
@@ -59,18 +59,18 @@ pub(super) struct RequestHistory {
     /// Every replica has seen what was written before this time.
     settled_us: u64,
     /// The counter up to which this node, if it is a fallback, may have forgotten its own writes
-    /// ([`Facts::knows_after`]). 0 while the cluster version does not let receipts store it.
+    /// ([`WriteFacts::knows_after`]). 0 while the cluster version does not let receipts store it.
     knows_after: u64,
 }
 
 impl RequestHistory {
     /// Loads the receipts that the row still remembers at this time.
-    pub(super) fn of(row: &Object, facts: &Facts<'_>) -> Self {
+    pub(super) fn of(row: &Object, facts: &WriteFacts<'_>) -> Self {
         Self::load(None, row, facts)
     }
 
     /// Like [`of`](Self::of), but `None` if the row has no receipts and the write will add none.
-    pub(super) fn if_needed(row: &Object, change: &Change, facts: &Facts<'_>) -> Option<Self> {
+    pub(super) fn if_needed(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> Option<Self> {
         let brings_receipts = !change.attempt.citations.is_empty();
         let leaves_receipt = change.request_id().is_some() && facts.keeps_receipts(row);
         if !row.has_receipts() && !brings_receipts && !leaves_receipt {
@@ -80,7 +80,7 @@ impl RequestHistory {
     }
 
     /// Decodes the row's receipts, and forgets those that are due. `change` is the write that follows, if it is known.
-    fn load(change: Option<&Change>, row: &Object, facts: &Facts<'_>) -> Self {
+    fn load(change: Option<&Change>, row: &Object, facts: &WriteFacts<'_>) -> Self {
         let now_us = facts.now_us;
         let settled_us = facts.stable.expired_us;
 
@@ -113,7 +113,7 @@ impl RequestHistory {
     ///
     /// Fails if the `Idempotency-Key` was used for another request, or if the request is known to be over although its
     /// receipt is gone. It does not look at the horizon.
-    pub(super) fn find_receipt(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
+    pub(super) fn find_receipt(&self, change: &Change, facts: &WriteFacts<'_>) -> Result<Option<Receipt>, Refusal> {
         let Some(id) = change.request_id() else { return Ok(None) };
         let Attempt { series, position, fingerprint, .. } = change.attempt;
 
@@ -158,7 +158,7 @@ impl RequestHistory {
     ///
     /// Beyond [`find_receipt`](Self::find_receipt), it refuses a retry that might count twice (V12), and a line of a
     /// batch that would take effect after a later line (V16).
-    pub(super) fn check_attempt(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
+    pub(super) fn check_attempt(&self, change: &Change, facts: &WriteFacts<'_>) -> Result<Option<Receipt>, Refusal> {
         let Some(id) = change.request_id() else { return Ok(None) };
         if mutant("recalls no request") {
             return Ok(None);
@@ -168,7 +168,7 @@ impl RequestHistory {
         let is_next_line = earlier.is_none() && self.check_batch_line(id, change)?;
 
         // The remaining rules apply only to an attempt that is marked as a retry.
-        if !change.attempt.is_repeated {
+        if !change.attempt.is_retry {
             return Ok(earlier);
         }
 
@@ -194,7 +194,7 @@ impl RequestHistory {
     /// earlier line and has forgotten nothing later, because this line's receipt would have outlasted that one. So the
     /// retry of a long batch can go on where the first attempt stopped.
     fn check_batch_line(&self, id: u64, change: &Change) -> Result<bool, Refusal> {
-        let Attempt { is_resent, since_us, position, .. } = change.attempt;
+        let Attempt { is_client_retry: is_resent, since_us, position, .. } = change.attempt;
         let Some(line) = position else { return Ok(false) };
 
         match self.receipts.batch_progress(line) {
@@ -218,7 +218,7 @@ impl RequestHistory {
 
     /// Whether the row may once have had the receipt of a request that began at this time. A retry would then bring back a value
     /// that another client has replaced, or add to a counter twice.
-    fn may_have_forgotten(&self, id: u64, since_us: u64, facts: &Facts<'_>) -> bool {
+    fn may_have_forgotten(&self, id: u64, since_us: u64, facts: &WriteFacts<'_>) -> bool {
         if self.receipts.may_lack_since(id, since_us) {
             return true;
         }
@@ -245,7 +245,7 @@ impl RequestHistory {
     /// 2. She gives up, and retries through another node. The retry is applied.
     /// 3. The row forgets the receipt of the retry.
     /// 4. The first attempt gets its turn. It is not marked as a retry, and would be applied too.
-    pub(super) fn may_lack_retry(&self, change: &Change, facts: &Facts<'_>) -> bool {
+    pub(super) fn may_lack_retry(&self, change: &Change, facts: &WriteFacts<'_>) -> bool {
         let id = change.metadata.write_id;
         let asked_us = change.attempt.asked_us;
         if asked_us == 0 || !Metadata::is_chosen_by_client(id) {
@@ -264,8 +264,8 @@ impl RequestHistory {
     }
 
     /// Whether the row would still have the receipt of any other attempt of the write.
-    pub(super) fn would_remember(&self, change: &Change, facts: &Facts<'_>) -> bool {
-        let Attempt { is_repeated, since_us, .. } = change.attempt;
+    pub(super) fn would_remember(&self, change: &Change, facts: &WriteFacts<'_>) -> bool {
+        let Attempt { is_retry: is_repeated, since_us, .. } = change.attempt;
         if is_repeated && self.may_have_forgotten(change.metadata.write_id, since_us, facts) {
             return false;
         }
@@ -291,8 +291,8 @@ impl RequestHistory {
         assert_eq!(receipt.id, id, "invariant: a write leaves its own receipt");
 
         let attempt = &change.attempt;
-        receipt.is_retried |= attempt.is_repeated;
-        receipt.is_resent = attempt.is_resent;
+        receipt.is_retried |= attempt.is_retry;
+        receipt.is_resent = attempt.is_client_retry;
         receipt.series = attempt.series;
         receipt.fingerprint = attempt.fingerprint;
         receipt.position = attempt.position;
@@ -349,7 +349,7 @@ impl RequestHistory {
         &mut self,
         row: &mut Object,
         change: &Change,
-        facts: &Facts<'_>,
+        facts: &WriteFacts<'_>,
     ) -> Result<Option<Updated>, Refusal> {
         let earlier = self.check_attempt(change, facts)?;
         // A receipt usually means that the request is done. The exceptions are an overwrite that must be written again
@@ -374,9 +374,9 @@ impl RequestHistory {
             self.receipts = row.receipts();
         }
 
-        if change.attempt.is_repeated {
-            // A write that stores several versions (`beside`) has a receipt for each.
-            for version in change.beside.iter().flatten() {
+        if change.attempt.is_retry {
+            // A write that stores several versions (`further_versions`) has a receipt for each.
+            for version in change.further_versions.iter().flatten() {
                 if let Some(receipt) = self.receipts.of(version.metadata.write_id) {
                     self.record_retry(receipt);
                 }
@@ -399,6 +399,6 @@ impl RequestHistory {
 /// a merge would bring it back as a duplicate of the new one.
 fn adds_only_new_receipt(change: &Change, receipts: &Receipts) -> bool {
     let Attempt { citations, inherited, .. } = &change.attempt;
-    let brings_others = change.beside.is_some() || !citations.is_empty() || !inherited.is_empty();
+    let brings_others = change.further_versions.is_some() || !citations.is_empty() || !inherited.is_empty();
     !brings_others && receipts.iter().all(|receipt| receipt.id != change.metadata.write_id)
 }

@@ -10,7 +10,7 @@
 //!
 //! The write is a `Change`. Three less common kinds of write have their own rules here:
 //!
-//! - A write with `beside` stores further versions as siblings of its own, in the same step.
+//! - A write with `further_versions` stores further versions as siblings of its own, in the same step.
 //! - A plain overwrite that has missed a version at another replica is written again, to replace that version. This is
 //!   its *second round*, and `findings.first_round` has its first dot.
 //! - A retry must not undo later writes. So a write leaves a receipt in `history`, the row's decoded receipts, and also
@@ -18,7 +18,7 @@
 
 use rondo_simulation::{mutant, reached};
 
-use super::{Facts, Refusal, RequestHistory, answer};
+use super::{Refusal, RequestHistory, WriteFacts, answer};
 use crate::size::{ALONE_BYTES_MAX, siblings_bytes_max};
 use crate::{
     BlindPut, CausalContext, Change, Citations, Condition, Conflict, Dot, Metadata, Object, Receipt, Sibling, Updated,
@@ -35,7 +35,7 @@ pub(super) fn write(
     row: &mut Object,
     change: &Change,
     mut history: Option<RequestHistory>,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) -> Result<Updated, Refusal> {
     let now_us = facts.now_us;
 
@@ -68,7 +68,7 @@ pub(super) fn write(
     let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
     let version = Sibling { dot, value: change.value.clone(), metadata };
     row.update_knowing(facts.knows_after, &replaced, version);
-    if change.beside.is_some() {
+    if change.further_versions.is_some() {
         write_beside(row, change, dot, &mut history, facts);
     }
 
@@ -94,12 +94,18 @@ pub(super) fn write(
 
 /// How many versions the write stores beside its own.
 fn count_beside(change: &Change) -> usize {
-    change.beside.as_ref().map_or(0, |versions| versions.len())
+    change.further_versions.as_ref().map_or(0, |versions| versions.len())
 }
 
 /// Adds the versions that a write stores beside its own, which has the dot `last`. They get the counters just below
 /// `last`, so the response need not name them. In a last-writer-wins bucket, they only leave their receipts.
-fn write_beside(row: &mut Object, change: &Change, last: Dot, history: &mut Option<RequestHistory>, facts: &Facts<'_>) {
+fn write_beside(
+    row: &mut Object,
+    change: &Change,
+    last: Dot,
+    history: &mut Option<RequestHistory>,
+    facts: &WriteFacts<'_>,
+) {
     let lowest_counter = last.counter - count_beside(change) as u64;
 
     let mut versions = Vec::new();
@@ -123,7 +129,7 @@ fn write_beside(row: &mut Object, change: &Change, last: Dot, history: &mut Opti
 pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
     let mut seen = match (&change.context, change.conflict) {
         // The usual case: the write replaces exactly what its client has read.
-        (Some(context), Conflict::Siblings | Conflict::Merge) if change.beside.is_none() => context.clone(),
+        (Some(context), Conflict::Siblings | Conflict::Merge) if change.further_versions.is_none() => context.clone(),
 
         // An overwrite is written a second time, to replace versions that it had missed. It must not replace what has
         // arrived since its first round, which may be the write of a client that has read that round.
@@ -149,7 +155,7 @@ pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
 
 /// Whether a write without a context is concurrent with all versions.
 fn adds_sibling(change: &Change) -> bool {
-    if change.beside.is_some() || change.blind == BlindPut::Overwrite {
+    if change.further_versions.is_some() || change.blind == BlindPut::Overwrite {
         return false;
     }
 
@@ -164,7 +170,7 @@ fn adds_sibling(change: &Change) -> bool {
 
 /// Whether a client retries a request at a replica that may lack the receipt of its first attempt.
 fn may_miss_first_attempt(change: &Change) -> bool {
-    let client_retries = change.attempt.is_repeated && Metadata::is_chosen_by_client(change.metadata.write_id);
+    let client_retries = change.attempt.is_retry && Metadata::is_chosen_by_client(change.metadata.write_id);
     let has_read_majority = !change.findings.is_weak || change.condition.is_some();
     client_retries && !has_read_majority
 }
@@ -197,7 +203,7 @@ fn keep_cited(
     row: &Object,
     change: &Change,
     seen: &mut CausalContext,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) {
     if mutant("keeps no cited receipts") {
         return;
@@ -236,7 +242,7 @@ fn with_expired(
     mut replaced: CausalContext,
     row: &Object,
     change: &Change,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) -> Result<CausalContext, Refusal> {
     let is_full = row.siblings.len() >= usize::from(change.siblings_max);
     let needs_room = is_full || change.condition == Some(Condition::Absent);
@@ -265,7 +271,7 @@ fn with_expired(
 }
 
 /// Gives the version that readers get a new TTL (V9), and returns it.
-fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &Facts<'_>) -> Sibling {
+fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &WriteFacts<'_>) -> Sibling {
     // Of two TTLs of a version, a merge keeps the one with the higher `renewed_us`. With 0 here, that number simply
     // counts the renewals. A renewal has read a quorum, so counting orders it after all that were acknowledged. By the
     // clock, which is used before cluster version 8, an attempt that failed could win over a later renewal.
@@ -283,7 +289,7 @@ fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &F
 /// 3. Her coordinator writes the value again under a second dot, to replace the missed version.
 /// 4. Bob writes. His context has only the first dot, so her value would stay as a sibling unless it remembered that
 ///    dot.
-fn first_counter(row: &Object, change: &Change, facts: &Facts<'_>) -> u64 {
+fn first_counter(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> u64 {
     match change.findings.first_round {
         // After a failed commit, the node writes the second round under another storage instance.
         Some(first) if first.actor == facts.actor && facts.keeps_receipts(row) => first.counter,
@@ -299,7 +305,7 @@ fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, history: &mut Opti
 }
 
 /// The size of a key's values up to which a write may add a sibling.
-fn values_bytes_max(change: &Change, facts: &Facts<'_>) -> usize {
+fn values_bytes_max(change: &Change, facts: &WriteFacts<'_>) -> usize {
     let of_bucket = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
     let of_node = facts.node.siblings_bytes_max();
 
@@ -325,7 +331,7 @@ struct SizeBeforeWrite {
 }
 
 impl SizeBeforeWrite {
-    fn measure(row: &Object, change: &Change, facts: &Facts<'_>) -> Self {
+    fn measure(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> Self {
         let now_us = facts.now_us;
         let bytes_max = values_bytes_max(change, facts);
         let stored = row.siblings.len();

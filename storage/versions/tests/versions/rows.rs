@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use rondo_storage_engine::Durability;
-use rondo_storage_versions::row::{self, Base, Facts, Merged, Node, Row, Sender};
+use rondo_storage_versions::row::{self, BaseRow, LazyFacts, MergeSender, MergedRow, Row, WriteFacts};
 use rondo_storage_versions::{ActorId, BlindPut, Change, Conflict, Metadata, Object, StableContext};
 
 pub(crate) const SECOND: u64 = 1_000_000;
@@ -21,8 +21,8 @@ impl Instance {
     }
 
     /// The facts of a replica at the highest cluster version.
-    pub(crate) fn facts<'a>(&'a self, now_us: u64, stable: &'a StableContext) -> Facts<'a> {
-        Facts {
+    pub(crate) fn facts<'a>(&'a self, now_us: u64, stable: &'a StableContext) -> WriteFacts<'a> {
+        WriteFacts {
             now_us,
             actor: self.actor,
             knows_after: 0,
@@ -36,7 +36,7 @@ impl Instance {
     }
 }
 
-impl Node for Instance {
+impl LazyFacts for Instance {
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
         self.last.set((self.last.get().max(above) + 1).max(now_us));
         Some(self.last.get())
@@ -78,7 +78,7 @@ pub(crate) fn change(value: Option<&str>) -> Change {
         durability: Durability::Fsync,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
     }
 }
 
@@ -90,9 +90,9 @@ pub(crate) fn id_of_key(key: u64) -> u64 {
 /// The row after an object has arrived from another node. An empty object stands for a key without a row.
 pub(crate) fn received(held: &Object, incoming: Object, stable: &StableContext) -> Object {
     let row = if *held == Object::default() { Row::Missing } else { Row::Found(held.clone()) };
-    match row::merge(row, incoming, Sender::Any, Base::Unknown, stable, None).unwrap() {
-        Merged::Missing | Merged::Unchanged { .. } => held.clone(),
-        Merged::Replaced { row, .. } | Merged::Joined { row, .. } => row,
+    match row::merge(row, incoming, MergeSender::Any, BaseRow::Unknown, stable, None).unwrap() {
+        MergedRow::Missing | MergedRow::Unchanged { .. } => held.clone(),
+        MergedRow::Replaced { row, .. } | MergedRow::Joined { row, .. } => row,
     }
 }
 

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use rondo_simulation::Random;
 use rondo_storage_versions::document::{Action, Edit, Path};
 use rondo_storage_versions::register::Bounds;
-use rondo_storage_versions::row::register::{Operation, RegisterOutcome, Verdict, evaluate};
+use rondo_storage_versions::row::register::{Operation, RegisterOutcome, RegisterVerdict, evaluate};
 use rondo_storage_versions::row::{self, Refusal};
 use rondo_storage_versions::{Change, Conflict, Dot, Object, Receipts, Round, StableContext};
 
@@ -42,7 +42,7 @@ impl Replica {
         let mut write = change(Some("value"));
         write.metadata.write_id = id_of_key(request);
         write.attempt.fingerprint = NonZeroU64::new(request);
-        write.attempt.is_repeated = first_us.is_some();
+        write.attempt.is_retry = first_us.is_some();
         write.attempt.since_us = first_us.map_or(now_us, |first_us| first_us - TRANSIT_US);
 
         // The replicas agree once a minute, on what they had a minute before.
@@ -59,8 +59,8 @@ impl Replica {
                 self.versions += 1;
                 let addition = Operation::Add(1, Bounds::NONE, Box::new(write));
                 let outcome = match evaluate(&self.row, &addition, None, &facts)? {
-                    Verdict::Keep(kept) => kept.outcome,
-                    Verdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.versions)),
+                    RegisterVerdict::Keep(kept) => kept.outcome,
+                    RegisterVerdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.versions)),
                 };
                 let (RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. }) = outcome else {
                     panic!("{outcome:?}")

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use rondo_simulation::Random;
 use rondo_storage_versions::document::{Action, Edit, Path};
-use rondo_storage_versions::row::{self, Base, Facts, Merged, Row, Sender};
-use rondo_storage_versions::{Change, Conflict, Findings, Object, Series, StableContext};
+use rondo_storage_versions::row::{self, BaseRow, MergeSender, MergedRow, Row, WriteFacts};
+use rondo_storage_versions::{Change, Conflict, Object, ReadFindings, Series, StableContext};
 
 use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
@@ -21,8 +21,9 @@ fn the_other_replicas_store_the_row_of_a_numbered_write_as_it_was_sent() {
         write.metadata.write_id = id_of_key(place.into());
         write.attempt.series = Some(Series { name, number: NonZeroU32::new(place).unwrap() });
         let sent = row::apply(held.clone(), &write, &instance.facts(SECOND + u64::from(place), &stable)).unwrap().row;
-        let merged = row::merge(Row::Found(held), sent.clone(), Sender::Any, Base::Unknown, &stable, None).unwrap();
-        assert!(matches!(merged, Merged::Replaced { is_as_sent: true, .. }), "write {place}: {merged:?}");
+        let merged =
+            row::merge(Row::Found(held), sent.clone(), MergeSender::Any, BaseRow::Unknown, &stable, None).unwrap();
+        assert!(matches!(merged, MergedRow::Replaced { is_as_sent: true, .. }), "write {place}: {merged:?}");
         held = sent;
     }
 }
@@ -66,7 +67,7 @@ fn an_increment_that_one_fallback_applies_twice_counts_once() {
     let mut increment = Change { conflict: Conflict::Merge, edit: Some(Box::new(edit)), ..change(Some("")) };
     increment.metadata.write_id = id_of_key(1);
     let attempt = |now_us, knows_after| {
-        let facts = Facts { knows_after, ..fallback.facts(now_us, &stable) };
+        let facts = WriteFacts { knows_after, ..fallback.facts(now_us, &stable) };
         row::apply(Object::default(), &increment, &facts).unwrap().row
     };
     let (first, retry) = (attempt(SECOND, 0), attempt(3 * SECOND, 2 * SECOND));
@@ -86,8 +87,8 @@ fn an_overwrite_stays_if_its_fallback_hands_the_first_round_over_before_the_seco
     let first = row::apply(Object::default(), &overwrite, &fallback.facts(SECOND, &stable)).unwrap();
 
     overwrite.context = Some(first.updated.context);
-    overwrite.findings = Findings { first_round: Some(first.updated.dot), ..Findings::default() };
-    let facts = Facts { knows_after: 2 * SECOND, ..fallback.facts(3 * SECOND, &stable) };
+    overwrite.findings = ReadFindings { first_round: Some(first.updated.dot), ..ReadFindings::default() };
+    let facts = WriteFacts { knows_after: 2 * SECOND, ..fallback.facts(3 * SECOND, &stable) };
     let second = row::apply(Object::default(), &overwrite, &facts).unwrap();
 
     let other = row::apply(Object::default(), &change(Some("other")), &replica.facts(SECOND, &stable)).unwrap();
@@ -104,7 +105,7 @@ fn a_fallback_stores_what_it_has_forgotten_only_from_cluster_version_11_on() {
     write.metadata.write_id = id_of_key(1);
     for (has_fallback_receipts, stored) in [(false, 0), (true, SECOND)] {
         let fallback = Instance::new(1, 0);
-        let facts = Facts { knows_after: SECOND, has_fallback_receipts, ..fallback.facts(2 * SECOND, &stable) };
+        let facts = WriteFacts { knows_after: SECOND, has_fallback_receipts, ..fallback.facts(2 * SECOND, &stable) };
         let envelope = row::apply(Object::default(), &write, &facts).unwrap().updated.object;
         assert_eq!(Object::decode(&envelope).unwrap().receipts().of(id_of_key(1)).unwrap().knows_after, stored);
     }

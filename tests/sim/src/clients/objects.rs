@@ -204,7 +204,7 @@ impl World {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
-            beside: None,
+            further_versions: None,
             durability: if self.random.chance(100) { Durability::Interval } else { Durability::Fsync },
         }
     }

@@ -75,7 +75,7 @@ pub(crate) fn plain_change(condition: Option<Condition>, value: Option<&str>) ->
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }

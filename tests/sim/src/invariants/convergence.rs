@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rondo_storage::Key;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 use rondo_storage::versions::Object;
 
 use crate::history::{At, History};
@@ -12,13 +12,13 @@ use crate::history::{At, History};
 pub const NAME: &str = "replicas become equal";
 
 /// Checks what each replica holds at the end of the run. `held` has the replicas' indexes.
-pub fn in_the_end(history: &mut History, key: &Key, held: &[(usize, Stored)], at: At) {
-    let bytes = |stored: &Stored| match stored {
-        Stored::Found(envelope) => {
+pub fn in_the_end(history: &mut History, key: &Key, held: &[(usize, StoredKey)], at: At) {
+    let bytes = |stored: &StoredKey| match stored {
+        StoredKey::Found(envelope) => {
             Object::decode(envelope).ok().map(|object| if object.has_value() { object.encode() } else { Bytes::new() })
         }
-        Stored::Missing => Some(Bytes::new()),
-        Stored::Unknown(_) => None,
+        StoredKey::Missing => Some(Bytes::new()),
+        StoredKey::Unknown(_) => None,
     };
     let first = held.first().and_then(|(_, stored)| bytes(stored));
     for (node, stored) in held {

@@ -9,7 +9,7 @@ use rondo_ring::topology::{Change, Role};
 use rondo_server::Service;
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 
 use crate::exclusions::Extent;
 use crate::plan::setup::BucketPlan;
@@ -126,7 +126,7 @@ impl World {
     /// Damages two rows of one node. The refill of the first must wait for the member `absent`, that of the second must not.
     pub(crate) fn damage_twice_without(&mut self, absent: usize) -> bool {
         let Some(node) = self.any_answering().filter(|&node| node != absent) else { return false };
-        let is_held = |key: &Key| matches!(self.process(node).store.stored(key), Stored::Found(_));
+        let is_held = |key: &Key| matches!(self.process(node).store.stored(key), StoredKey::Found(_));
         let held = self.setup.keys().into_iter().filter(is_held);
         let (shared, other): (Vec<_>, Vec<_>) = held.partition(|key| self.replicas(key).contains(&absent));
         let (Some(first), Some(second)) = (shared.first(), other.first().cloned()) else { return false };

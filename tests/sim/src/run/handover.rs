@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_storage::Key;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 use serde_json::json;
 
 use crate::clients::ledger::EVENTUAL;
@@ -168,7 +168,7 @@ impl World {
         let lost = |world: &Self| {
             let is_stored = |key: &Key| {
                 let held = world.held(key);
-                held.iter().any(|(node, stored)| *node != LEAVER && matches!(stored, Stored::Found(_)))
+                held.iter().any(|(node, stored)| *node != LEAVER && matches!(stored, StoredKey::Found(_)))
             };
             Vec::from_iter(acknowledged.lock().iter().filter(|key| !is_stored(key)).cloned())
         };

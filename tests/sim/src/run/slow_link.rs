@@ -5,7 +5,7 @@ use std::time::Duration;
 use rondo_ring::Random;
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 
 use super::{Report, run_with};
 use crate::clients::ledger::EVENTUAL;
@@ -94,7 +94,7 @@ impl World {
     }
 
     fn is_on_all_replicas(&mut self, key: &Key) -> bool {
-        let copies = self.held(key).iter().filter(|(_, stored)| matches!(stored, Stored::Found(_))).count();
+        let copies = self.held(key).iter().filter(|(_, stored)| matches!(stored, StoredKey::Found(_))).count();
         copies == self.nodes.len()
     }
 }

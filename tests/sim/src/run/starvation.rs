@@ -5,7 +5,7 @@ use std::time::Duration;
 use rondo_config::Settings;
 use rondo_model::{Bucket, Kind, Workload};
 use rondo_storage::Key;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 
 use super::{Report, run_with};
 use crate::plan::faults::FaultPlan;
@@ -65,7 +65,7 @@ pub fn starve(seed: u64, is_shared: bool) -> Report {
             world.watch_clocks_for(WRITE_INTERVAL).await;
         }
         world.history.add("connections opened", world.traffic.since(before).connections as usize);
-        let (began, is_found) = (world.now, |(_, stored): &(usize, Stored)| matches!(stored, Stored::Found(_)));
+        let (began, is_found) = (world.now, |(_, stored): &(usize, StoredKey)| matches!(stored, StoredKey::Found(_)));
         while !keys.iter().all(|key| world.held(key).iter().all(is_found)) {
             assert!(world.now < began + CATCHING_UP, "the other regions do not catch up");
             world.watch_clocks_for(Duration::from_millis(500)).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_storage::Key;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 use serde_json::json;
 
 use super::sickness::AILMENTS;
@@ -168,7 +168,7 @@ impl World {
 
         while let Some((written_at, key)) = unreplicated.front().filter(|(at, _)| *at + MISSING_MAX < self.now) {
             let held = self.held(key);
-            if let Some((node, _)) = held.iter().find(|(_, stored)| *stored == Stored::Missing) {
+            if let Some((node, _)) = held.iter().find(|(_, stored)| *stored == StoredKey::Missing) {
                 let what = format!("node {node} lacks {key:?} of {written_at:?}, but the status is {status}");
                 return self.violated(REPLICATED, [what]);
             }

@@ -41,7 +41,7 @@ impl Node {
     }
 
     fn admit(&self, bytes: usize, timeout: Duration) -> Option<Admitted> {
-        self.backlog.admit(Work { bytes, now: self.now, deadline: self.now + timeout }, &Client::ANYONE)
+        self.backlog.admit(RequestWork { bytes, now: self.now, deadline: self.now + timeout }, &Client::ANYONE)
     }
 
     /// In each step of 10 ms, `arriving` writes arrive, and up to `capacity` are carried out.
@@ -66,7 +66,7 @@ impl Node {
         let late = self.queue.partition_point(|(arrived, _)| *arrived + TIMEOUT <= self.now);
         let mut count = 0;
         for write in self.queue.range_mut(..late).rev().map_while(|(_, write)| write.take()) {
-            write.end(Ending::Failed, self.now);
+            write.end(RequestOutcome::Failed, self.now);
             count += 1;
         }
 
@@ -80,7 +80,7 @@ impl Node {
         let ready = self.queue.partition_point(|(arrived, _)| *arrived + self.latency <= self.now);
         let mut count = 0;
         for write in self.queue.drain(..ready.min(capacity)).filter_map(|(_, write)| write) {
-            write.end(Ending::Completed, self.now);
+            write.end(RequestOutcome::Completed, self.now);
             count += 1;
         }
         count
@@ -130,7 +130,7 @@ fn an_impatient_client_keeps_no_other_one_out() {
     let mut node = Node { latency: Duration::from_secs(2), ..Node::new() };
     let impatient = node.admit(0, Duration::from_secs(1)).unwrap();
     node.run(1, 10, usize::MAX);
-    impatient.end(Ending::Failed, node.now);
+    impatient.end(RequestOutcome::Failed, node.now);
 
     assert!(node.admit(0, Duration::from_secs(1)).is_none());
     assert_eq!(node.run(10, 10, usize::MAX).refused, 0);
@@ -157,7 +157,7 @@ fn a_write_with_a_short_timeout_does_not_measure_the_pace() {
 
     let impatient = node.admit(0, TIMEOUT).unwrap();
     node.now += Duration::from_millis(300);
-    impatient.end(Ending::Failed, node.now);
+    impatient.end(RequestOutcome::Failed, node.now);
     assert!(node.admit(0, TIMEOUT).is_some());
 }
 
@@ -179,7 +179,7 @@ fn writes_that_hang_do_not_keep_out_fast_ones() {
 
         if second >= 4 {
             for write in hanging.pop_front().unwrap() {
-                write.end(Ending::Failed, node.now);
+                write.end(RequestOutcome::Failed, node.now);
             }
         }
     }

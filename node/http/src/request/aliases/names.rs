@@ -9,7 +9,7 @@ use http::{HeaderName, Method};
 ///
 /// The variants are in order of precedence: if two headers stand for the same option, the earlier variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Meaning<'a> {
+pub(super) enum HeaderMeaning<'a> {
     /// `X-Rondo-…`.
     Prefixed(&'a str),
     /// A read or write quorum.
@@ -27,7 +27,7 @@ pub(super) enum Meaning<'a> {
     CopySource,
 }
 
-impl<'a> Meaning<'a> {
+impl<'a> HeaderMeaning<'a> {
     /// Returns `None` for Rondo's own headers, and for those that resemble no option.
     ///
     /// Proxies and tracers add headers such as `X-Cloud-Trace-Context`. None of them may match, because a strict bucket
@@ -124,21 +124,21 @@ mod tests {
     #[test]
     fn guesses_are_recognized_and_the_headers_of_proxies_are_not() {
         for (meaning, names) in [
-            (Some(Meaning::Prefixed("quorum")), "X-Rondo-Quorum"),
-            (Some(Meaning::Prefixed("meta-a_b")), "X-Rondo-Meta-A_B"),
-            (Some(Meaning::Quorum("r")), "R X-R Read-Quorum X-Read-Consistency"),
-            (Some(Meaning::Quorum("w")), "X-W X-Write-Quorum write_quorum X-Rondo-Write-Quorum"),
-            (Some(Meaning::Level("w")), "Consistency X-Consistency-Level X-Quorum X-Rondo-Consistency"),
-            (Some(Meaning::Similar("ttl")), "TTL X-TTL X-TTL-Seconds X-Expires Expires-In X-Delete-After"),
-            (Some(Meaning::Similar("context")), "X-Riak-Vclock X-Context Vector-Clock"),
-            (Some(Meaning::Similar("w")), "X-Riak-W Rondo_W X-Ms-Consistency-Level X-Replicas"),
-            (Some(Meaning::Standard("idempotency-key")), "X-Idempotency-Key"),
+            (Some(HeaderMeaning::Prefixed("quorum")), "X-Rondo-Quorum"),
+            (Some(HeaderMeaning::Prefixed("meta-a_b")), "X-Rondo-Meta-A_B"),
+            (Some(HeaderMeaning::Quorum("r")), "R X-R Read-Quorum X-Read-Consistency"),
+            (Some(HeaderMeaning::Quorum("w")), "X-W X-Write-Quorum write_quorum X-Rondo-Write-Quorum"),
+            (Some(HeaderMeaning::Level("w")), "Consistency X-Consistency-Level X-Quorum X-Rondo-Consistency"),
+            (Some(HeaderMeaning::Similar("ttl")), "TTL X-TTL X-TTL-Seconds X-Expires Expires-In X-Delete-After"),
+            (Some(HeaderMeaning::Similar("context")), "X-Riak-Vclock X-Context Vector-Clock"),
+            (Some(HeaderMeaning::Similar("w")), "X-Riak-W Rondo_W X-Ms-Consistency-Level X-Replicas"),
+            (Some(HeaderMeaning::Standard("idempotency-key")), "X-Idempotency-Key"),
             (None, "Idempotency-Key If-Match If-None-Match"),
             (None, "Rondo-W Rondo-Meta-Ttl X-Rondo-Path Expires Cache-Control X-Forwarded-For X-Amz-Expires"),
             (None, "X-Cloud-Trace-Context Request-Context Correlation-Context X-Ot-Span-Context X-Throttle"),
         ] {
             for name in names.split(' ') {
-                assert_eq!(Meaning::of(&name.parse().unwrap(), &Method::PUT), meaning, "{name}");
+                assert_eq!(HeaderMeaning::of(&name.parse().unwrap(), &Method::PUT), meaning, "{name}");
             }
         }
     }

@@ -17,9 +17,9 @@ use std::time::Duration;
 use rondo_api::defaults::DefaultsChange;
 use rondo_coordinator::{ConsistencyLevel, Outcome};
 use rondo_ring::topology::{Change, Role};
-use rondo_ring::{Places, ReplicationFactor, Topology, TopologyMember, View};
+use rondo_ring::{ReplicaSlots, ReplicationFactor, Topology, TopologyMember, View};
 use rondo_server::health::is_serving;
-use rondo_server::{Defaults, Proposal, Resize, Service, SpaceCheck};
+use rondo_server::{Defaults, ProposedMove, Resize, Service, SpaceCheck};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -76,7 +76,7 @@ pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> Han
 async fn change_defaults(
     state: &HttpState,
     command: Command<Map<String, Value>>,
-    places: Places,
+    places: ReplicaSlots,
     space: SpaceCheck,
 ) -> HandlerResult {
     let service = state.service();
@@ -90,7 +90,7 @@ async fn change_defaults(
     let mut plan = describe_change(state, &view, &defaults, &places).await?;
 
     // This proposal does not go to the voters. It only describes the moves, for the forecast of disk space.
-    let mut proposal = Proposal { changes: Vec::new(), resize: Some(Resize::Defaults(defaults.clone())) };
+    let mut proposal = ProposedMove { changes: Vec::new(), resize: Some(Resize::Defaults(defaults.clone())) };
     if changes_places {
         proposal.changes.push(Change::Regions(places.clone()));
     }
@@ -127,7 +127,7 @@ async fn describe_change(
     state: &HttpState,
     view: &View,
     after: &Defaults,
-    places: &Places,
+    places: &ReplicaSlots,
 ) -> Result<DefaultsChange, Problem> {
     let service = state.service();
     let usage = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
@@ -149,7 +149,7 @@ async fn describe_change(
 }
 
 /// Refuses new replica slots while partitions are moving, or while members that the change depends on are down.
-fn check_places(view: &View, places: &Places) -> Result<(), Problem> {
+fn check_places(view: &View, places: &ReplicaSlots) -> Result<(), Problem> {
     let topology = view.topology();
     if topology.is_changing() {
         let detail = "the regions need more replica slots, but partitions are moving: wait for them with \

@@ -14,7 +14,7 @@ use rondo_coordinator::{Bucket, Outcome};
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
 use rondo_ring::{NodeId, Topology};
-use rondo_server::health::{Findings, Writes, lost_partitions};
+use rondo_server::health::{OwnFindings, Writes, lost_partitions};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -99,7 +99,7 @@ fn losses(
     lost: &BTreeSet<NodeId>,
     before: &Topology,
     writes: &Writes,
-    findings: &BTreeMap<NodeId, Findings>,
+    findings: &BTreeMap<NodeId, OwnFindings>,
     properties: impl Fn(&str) -> Arc<Bucket>,
 ) -> RecoveryLosses {
     let after = &recovery.topology;

@@ -4,7 +4,7 @@
 //! the next three in `us`. The request is handled like any other membership change, in `admin.rs`.
 
 use rondo_coordinator::{Bucket, ConsistencyLevel};
-use rondo_ring::Places;
+use rondo_ring::ReplicaSlots;
 use rondo_ring::regions::PlacesError;
 use rondo_ring::topology::Change;
 use rondo_server::Service;
@@ -41,7 +41,7 @@ impl ChangeBody for Regions {
     const ALLOWED: &'static str = r#"{"regions":[{"name":"eu","places":3},{"name":"us","places":3}]}"#;
 
     fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
-        // `Places` lists only the regions that have slots.
+        // `ReplicaSlots` lists only the regions that have slots.
         let mut with_slots = Vec::new();
         let mut without_slots = Vec::new();
         for region in &self.regions {
@@ -54,7 +54,7 @@ impl ChangeBody for Regions {
         }
 
         let invalid = |error: PlacesError| Problem::new(Kind::BadRequest, error.to_string());
-        let places = Places::try_from(with_slots).map_err(invalid)?;
+        let places = ReplicaSlots::try_from(with_slots).map_err(invalid)?;
 
         // `try_from` cannot notice a region that is listed once with slots and once without.
         if let Some(name) = without_slots.into_iter().find(|name| places.of(name) > 0) {

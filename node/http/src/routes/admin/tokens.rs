@@ -4,7 +4,7 @@
 //! catalogue stores only a hash of the secret, so only the response that creates a token contains the secret.
 //!
 //! A grant has *scopes*, which are the kinds of request that it allows (`read`, `write`, `admin` and `backup`), and the
-//! buckets to which they apply. A `Sender` is a stored token as the node knows it: its name and its grant.
+//! buckets to which they apply. A `RequestSender` is a stored token as the node knows it: its name and its grant.
 
 use std::num::NonZeroU64;
 
@@ -14,7 +14,7 @@ use rondo_api::{AccessToken, AccessTokens, NewAccessToken};
 use rondo_config::is_name;
 use rondo_coordinator::TrafficLimits;
 use rondo_ring::ClusterVersion;
-use rondo_server::{Grant, Scope, Sender};
+use rondo_server::{Grant, RequestSender, Scope};
 use rondo_storage::key::check_bucket;
 use rondo_storage::store::Ttl;
 use schemars::JsonSchema;
@@ -314,7 +314,7 @@ fn parse_ttl(value: &Value) -> Result<Ttl, Problem> {
     ttl.ok_or_else(|| Problem::parameter("expires", &value.to_string(), "a TTL such as 90d, or null for no expiry"))
 }
 
-fn describe_sender(sender: &Sender) -> AccessToken {
+fn describe_sender(sender: &RequestSender) -> AccessToken {
     described(sender.name.clone(), &sender.grant)
 }
 

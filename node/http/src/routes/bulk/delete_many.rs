@@ -33,7 +33,7 @@ use crate::router::Body;
 use crate::routes::Call;
 use crate::routes::bulk::listing::memory::value_memory;
 use crate::routes::bulk::listing::{ListingRequest, Paging, add_votes};
-use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
+use crate::routes::bulk::stream::{self, BodySender, StopReason, push_line};
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::write;
@@ -163,36 +163,36 @@ impl BulkDelete {
 
         let status = match &result {
             Ok(()) => Some(200),
-            Err(Stopped::Failed(problem)) => Some(problem.kind().status().as_u16()),
-            Err(Stopped::Gone) => None,
+            Err(StopReason::Failed(problem)) => Some(problem.kind().status().as_u16()),
+            Err(StopReason::Gone) => None,
         };
         record.end(&self.state, self.deleted as u64, status);
 
         let mut last_lines = Vec::new();
         match result {
             Ok(()) => push_line(&mut last_lines, &Progress { end: true, ..self.progress() }),
-            Err(Stopped::Failed(problem)) => {
+            Err(StopReason::Failed(problem)) => {
                 push_line(&mut last_lines, &self.progress());
                 stream::push_error(&mut last_lines, &problem, &request_id);
             }
-            Err(Stopped::Gone) => return,
+            Err(StopReason::Gone) => return,
         }
 
         // An error means that the client is gone.
         drop(self.pieces.send(last_lines.into()).await);
     }
 
-    async fn delete_all(&mut self, mut page: ListAnswer) -> Result<(), Stopped> {
+    async fn delete_all(&mut self, mut page: ListAnswer) -> Result<(), StopReason> {
         loop {
             self.delete_page(page.items).await?;
 
             let Some(after) = page.next else { return Ok(()) };
-            page = retried(|| self.listing.next_page(&self.state, &after)).await.map_err(Stopped::Failed)?;
+            page = retried(|| self.listing.next_page(&self.state, &after)).await.map_err(StopReason::Failed)?;
         }
     }
 
     /// Deletes these keys, several at a time.
-    async fn delete_page(&mut self, items: Vec<ListItem>) -> Result<(), Stopped> {
+    async fn delete_page(&mut self, items: Vec<ListItem>) -> Result<(), StopReason> {
         let mut items = items.into_iter().peekable();
         let mut running = JoinSet::new();
 
@@ -203,7 +203,7 @@ impl BulkDelete {
                 && let Some(memory) = self.listing.reserve_value(&self.state, value_memory(item) as u64, running.len())
             {
                 let ListingRequest { bucket, client, trace, .. } = &self.listing;
-                let key = Key::new(bucket, &item.key).map_err(|error| Stopped::Failed(path::refused(error)))?;
+                let key = Key::new(bucket, &item.key).map_err(|error| StopReason::Failed(path::refused(error)))?;
                 let delete = delete(self.state.clone(), client.clone(), key, self.options, trace.clone(), memory);
                 running.spawn(rondo_host::task(contained("a delete", delete)));
                 items.next();
@@ -215,7 +215,7 @@ impl BulkDelete {
                 Ok(Some(joined)) => {
                     let ended = joined.expect("a delete is contained and not cancelled");
                     let result = ended.unwrap_or_else(|panicked| Err(panicked.into()));
-                    let was_sloppy = result.map_err(Stopped::Failed)?;
+                    let was_sloppy = result.map_err(StopReason::Failed)?;
                     self.is_sloppy |= was_sloppy;
                     self.deleted += 1;
                 }
@@ -231,7 +231,7 @@ impl BulkDelete {
     }
 
     /// Sends a progress line if it is time for one.
-    fn report_if_due(&mut self) -> Result<(), Stopped> {
+    fn report_if_due(&mut self) -> Result<(), StopReason> {
         let is_due = self.deleted >= self.reported + LINE_KEYS || Instant::now() >= self.next_line_at;
         if !is_due {
             return Ok(());
@@ -245,7 +245,7 @@ impl BulkDelete {
         // If the client has not taken the previous line, this one is dropped, so that the deletes are not delayed.
         match self.pieces.try_send(line.into()) {
             Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
-            Err(TrySendError::Closed(_)) => Err(Stopped::Gone),
+            Err(TrySendError::Closed(_)) => Err(StopReason::Gone),
         }
     }
 }

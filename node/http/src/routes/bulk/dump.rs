@@ -35,7 +35,7 @@ use crate::request::path;
 use crate::request::retry::retried;
 use crate::routes::bulk::listing::ListingRequest;
 use crate::routes::bulk::listing::memory::value_memory;
-use crate::routes::bulk::stream::{self, BodySender, Stopped};
+use crate::routes::bulk::stream::{self, BodySender, StopReason};
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::{get, registers};
 use crate::state::HttpState;
@@ -106,7 +106,7 @@ pub(crate) async fn send(
     page: &ListAnswer,
     form: LineForm,
     pieces: &BodySender,
-) -> Result<(usize, Vec<u8>), Stopped> {
+) -> Result<(usize, Vec<u8>), StopReason> {
     let mut sender =
         PageSender { pieces, running: VecDeque::new(), running_bytes: 0, unsent: Vec::new(), line_count: 0 };
     let selection = Arc::new(listing.selection().clone());
@@ -118,7 +118,7 @@ pub(crate) async fn send(
 
         // A client that follows the change feed may only get values from a read that has waited for its repairs.
         let envelope = if listing.options.is_settled { None } else { page.envelopes.get(&item.key).cloned() };
-        let key = Key::new(&listing.bucket, &item.key).map_err(|error| Stopped::Failed(path::refused(error)))?;
+        let key = Key::new(&listing.bucket, &item.key).map_err(|error| StopReason::Failed(path::refused(error)))?;
 
         let reading = line_of(
             state.clone(),
@@ -148,7 +148,7 @@ impl PageSender<'_> {
         state: &HttpState,
         listing: &ListingRequest,
         bytes: u64,
-    ) -> Result<Reservation, Stopped> {
+    ) -> Result<Reservation, StopReason> {
         loop {
             // The window is how many bytes of values one request may work on at a time. A single value may exceed it.
             let fits_window =
@@ -165,20 +165,20 @@ impl PageSender<'_> {
     }
 
     /// Waits for the oldest read, and adds its line to the output.
-    async fn finish_oldest(&mut self) -> Result<(), Stopped> {
+    async fn finish_oldest(&mut self) -> Result<(), StopReason> {
         let Some(oldest) = self.running.front_mut() else { return Ok(()) };
         let is_sent_alone = oldest.has_large_siblings;
 
         let should_flush = self.unsent.len() >= PIECE_BYTES || is_sent_alone || !oldest.line.is_finished();
         if should_flush && !self.unsent.is_empty() {
             let piece = std::mem::take(&mut self.unsent);
-            self.pieces.send(piece.into()).await.map_err(|_| Stopped::Gone)?;
+            self.pieces.send(piece.into()).await.map_err(|_| StopReason::Gone)?;
         }
 
         // A read can wait a long time for the rate limits of its bucket or token, so notice a disconnect meanwhile.
         let line = tokio::select! {
-            line = &mut oldest.line => line.expect("a read is contained").map_err(Stopped::Failed)?,
-            () = self.pieces.closed() => return Err(Stopped::Gone),
+            line = &mut oldest.line => line.expect("a read is contained").map_err(StopReason::Failed)?,
+            () = self.pieces.closed() => return Err(StopReason::Gone),
         };
 
         // `finished` holds the read's memory until this function returns.

@@ -20,16 +20,16 @@ use crate::problem::{Kind, Problem};
 use crate::request::path;
 use crate::request::query::Query;
 use crate::routes::kv::operation::Operation;
-use crate::routes::kv::request::{Checked, KeyRequest, NodeFacts, Verb};
+use crate::routes::kv::request::{CheckedRequest, KeyRequest, NodeFacts, Verb};
 
 /// The bucket and the key of a line, as the client sent them.
 pub(crate) type ObjectName = (String, String);
 
 /// The result of [`Line::parse`]. `Ok(None)` is an `end` line, such as the last line of a dump, which has no effect.
-pub(crate) type Parsed = Result<Option<Line>, LineError>;
+pub(crate) type ParsedLine = Result<Option<Line>, LineError>;
 
 /// The bucket and the key of a line. `None` for an `end` line, and for a line that could not be parsed.
-pub(crate) fn name(parsed: &Parsed) -> Option<ObjectName> {
+pub(crate) fn name(parsed: &ParsedLine) -> Option<ObjectName> {
     let Ok(Some(line)) = parsed else { return None };
     Some((line.bucket.clone(), line.key.clone()))
 }
@@ -66,7 +66,7 @@ pub(crate) fn check_scopes(line: &Line, client: &Client) -> Result<(), Problem> 
 }
 
 /// What a checked line asks for.
-pub(crate) enum Task {
+pub(crate) enum LineTask {
     Get,
     Write(Operation),
     /// A put whose `expires` time has already passed.
@@ -81,35 +81,35 @@ pub(crate) fn check(
     client: &Client,
     line: &Line,
     value_bytes_max: usize,
-) -> Result<(Checked, Task), Problem> {
+) -> Result<(CheckedRequest, LineTask), Problem> {
     let operation = line.operation(value_bytes_max)?;
     let mut checked = check_options(node, client, line)?;
 
     let task = match operation {
-        LineOperation::Get => Task::Get,
+        LineOperation::Get => LineTask::Get,
         LineOperation::Put(Content { value, metadata, expiry }) => {
             let put = Operation::Put(value, metadata);
             let now_us = node.wall_us();
             if expiry.has_passed(now_us) {
-                Task::ExpiredPut(put)
+                LineTask::ExpiredPut(put)
             } else {
-                // `asked` is the checked request. A put can name the time at which it `expires`, which then decides its
+                // `request` is the checked request. A put can name the time at which it `expires`, which then decides its
                 // TTL.
-                checked.asked.options.ttl = expiry.expiration(checked.asked.options.ttl, now_us)?;
-                Task::Write(put)
+                checked.request.options.ttl = expiry.expiration(checked.request.options.ttl, now_us)?;
+                LineTask::Write(put)
             }
         }
-        LineOperation::Replace(versions) => Task::Replace(versions),
-        LineOperation::Patch(patch) => Task::Write(Operation::Patch(patch)),
-        LineOperation::JsonPatch(patch) => Task::Write(Operation::JsonPatch(patch)),
-        LineOperation::Add(increment) => Task::Write(Operation::Add(increment)),
-        LineOperation::Delete => Task::Write(Operation::Delete),
+        LineOperation::Replace(versions) => LineTask::Replace(versions),
+        LineOperation::Patch(patch) => LineTask::Write(Operation::Patch(patch)),
+        LineOperation::JsonPatch(patch) => LineTask::Write(Operation::JsonPatch(patch)),
+        LineOperation::Add(increment) => LineTask::Write(Operation::Add(increment)),
+        LineOperation::Delete => LineTask::Write(Operation::Delete),
     };
     Ok((checked, task))
 }
 
 /// Checks the key, the options and the conditions of a line. A transaction's `check` line consists of nothing else.
-pub(crate) fn check_options(node: &impl NodeFacts, client: &Client, line: &Line) -> Result<Checked, Problem> {
+pub(crate) fn check_options(node: &impl NodeFacts, client: &Client, line: &Line) -> Result<CheckedRequest, Problem> {
     let key = Key::new(&line.bucket, &line.key).map_err(path::refused)?;
     let options = line.options()?;
     KeyRequest::of_line(line, verb(line), key, &options, &Query::default()).check(node, client.clone())

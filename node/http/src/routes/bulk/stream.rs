@@ -32,7 +32,7 @@ pub(crate) const NDJSON: &str = "application/x-ndjson";
 pub(crate) type BodySender = mpsc::Sender<Bytes>;
 
 /// Why a response ends before it is complete.
-pub(crate) enum Stopped {
+pub(crate) enum StopReason {
     Failed(Problem),
     /// The client has disconnected.
     Gone,
@@ -94,14 +94,14 @@ fn with_commas(piece: Bytes) -> Bytes {
 }
 
 /// Sends one line that ends in a newline, and returns once the line has left this node's memory.
-pub(crate) async fn send_line_and_wait(pieces: &BodySender, mut line: Vec<u8>) -> Result<(), Stopped> {
+pub(crate) async fn send_line_and_wait(pieces: &BodySender, mut line: Vec<u8>) -> Result<(), StopReason> {
     // The newline is a piece of its own, so that `with_commas` need not copy the line.
     let newline = line.split_off(line.len().saturating_sub(1));
 
     let (on_drop, dropped) = oneshot::channel();
     let line = Bytes::from_owner(WatchedLine { line, _on_drop: on_drop });
     for piece in [line, newline.into()] {
-        pieces.send(piece).await.map_err(|_| Stopped::Gone)?;
+        pieces.send(piece).await.map_err(|_| StopReason::Gone)?;
     }
 
     // Nothing is ever sent on this channel. It closes when the line is dropped.

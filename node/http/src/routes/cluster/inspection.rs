@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use rondo_server::{Budget, Reservation};
+use rondo_server::{MemoryBudget, Reservation};
 
 use crate::admission::budget::reserve;
 use crate::auth::access::Client;
@@ -31,7 +31,7 @@ where
     ReadFuture: Future<Output = Result<Copies, Problem>>,
 {
     let memory = state.reservation(client);
-    let mut allowed_bytes = Budget::SMALL_BYTES;
+    let mut allowed_bytes = MemoryBudget::SMALL_BYTES;
 
     // The loop ends, because each attempt allows more bytes than the last, and the size of a row is limited.
     loop {

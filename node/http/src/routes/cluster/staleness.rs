@@ -2,12 +2,12 @@
 //!
 //! For each combination of R and W, the response estimates the probability that a read sees a write of a given age. It
 //! also says how long requests wait for their replicas. The service computes both from the latencies that this node has
-//! measured, and this file converts its [`Report`] into the API's form.
+//! measured, and this file converts its [`StalenessReport`] into the API's form.
 
 use rondo_api::{AgeProbability, Staleness, StalenessEstimate, TooFewSamples};
 use rondo_gossip::NodeInfo;
 use rondo_ring::ReplicationFactor;
-use rondo_server::{AGES_MS, Estimate, Report, SAMPLES_MIN};
+use rondo_server::{AGES_MS, Estimate, SAMPLES_MIN, StalenessReport};
 
 use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
@@ -42,7 +42,7 @@ fn parse_n(text: &str) -> Result<ReplicationFactor, Problem> {
     Err(Problem::parameter("n", text, "1 to 9"))
 }
 
-fn describe_report(report: &Report, members: &[NodeInfo]) -> Staleness {
+fn describe_report(report: &StalenessReport, members: &[NodeInfo]) -> Staleness {
     // These are the nodes for which there are too few measurements.
     let mut too_few = Vec::new();
     for &(id, samples) in &report.too_few {
@@ -90,7 +90,8 @@ mod tests {
         p_consistent[0] = 2.0 / 3.0;
         let estimate = Estimate { r: 1, w: 2, p_consistent, t_999_ms: 1.234_567 };
         let (window, too_few) = (Duration::from_millis(131_900), vec![(NodeId(1), 12)]);
-        let report = Report { n: 3, samples: 12, window, too_few, estimates: vec![estimate], waits: Vec::new() };
+        let report =
+            StalenessReport { n: 3, samples: 12, window, too_few, estimates: vec![estimate], waits: Vec::new() };
         let json = serde_json::to_value(describe_report(&report, &[])).unwrap();
         assert_eq!(json["estimates"][0]["p_consistent"][0], serde_json::json!({"t_ms": 0.0, "p": 0.6667}));
         assert_eq!((&json["estimates"][0]["t_999_ms"], &json["since_seconds"]), (&1.235.into(), &131.into()));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rondo_api::transfers::{MemberObstacle, MemberProgress, Transfer, Transfers};
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Topology};
-use rondo_server::{MemberTransfers, Obstacle, PartitionProgress, Progress};
+use rondo_server::{MemberTransfers, PartitionProgress, Progress, TransferObstacle};
 
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
@@ -89,12 +89,12 @@ fn common_fields(partition: &PartitionProgress) -> Transfer {
 
 /// The API's name for an obstacle. The other node does not answer, has not installed the topology that the move needs,
 /// or is being refilled itself (`Recovering`). With `Disk`, the reporting node cannot read or write its own rows.
-fn obstacle_name(obstacle: Obstacle) -> &'static str {
+fn obstacle_name(obstacle: TransferObstacle) -> &'static str {
     match obstacle {
-        Obstacle::NoAnswer => "no-answer",
-        Obstacle::NotInstalled => "not-installed",
-        Obstacle::Recovering => "recovering",
-        Obstacle::Disk => "disk",
+        TransferObstacle::NoAnswer => "no-answer",
+        TransferObstacle::NotInstalled => "not-installed",
+        TransferObstacle::Recovering => "recovering",
+        TransferObstacle::Disk => "disk",
     }
 }
 
@@ -242,7 +242,7 @@ fn count_moves(topology: &Topology) -> BTreeMap<NodeId, MemberProgress> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondo_ring::topology::{Change, Facts};
+    use rondo_ring::topology::{Change, TopologyFacts};
     use rondo_ring::{PartitionCount, ReplicationFactor, TopologyMember};
     use serde_json::json;
 
@@ -254,7 +254,7 @@ mod tests {
     fn growing() -> Topology {
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
         let three = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
-        three.advance(&Facts { changes: vec![Change::Join(member(4))], ..Facts::default() }).unwrap()
+        three.advance(&TopologyFacts { changes: vec![Change::Join(member(4))], ..TopologyFacts::default() }).unwrap()
     }
 
     fn copying(share: f64, bytes: u64) -> PartitionProgress {
@@ -265,7 +265,11 @@ mod tests {
     fn a_copy_and_a_removal_have_the_public_shape() {
         let progress = Progress {
             receiving: vec![copying(0.25, 1_000), copying(0.0, 0)],
-            leaving: vec![PartitionProgress { obstacle: Some(Obstacle::NoAnswer), peer: None, ..copying(0.5, 0) }],
+            leaving: vec![PartitionProgress {
+                obstacle: Some(TransferObstacle::NoAnswer),
+                peer: None,
+                ..copying(0.5, 0)
+            }],
             waiting: 3,
             bytes: 1_000,
             bytes_per_second: 100,
@@ -307,10 +311,10 @@ mod tests {
         let stopped =
             |peer, why| PartitionProgress { peer: Some(NodeId(peer)), obstacle: Some(why), ..copying(0.5, 1) };
         let receiving = vec![
-            stopped(2, Obstacle::NoAnswer),
+            stopped(2, TransferObstacle::NoAnswer),
             copying(0.5, 1),
-            stopped(2, Obstacle::NoAnswer),
-            stopped(3, Obstacle::Disk),
+            stopped(2, TransferObstacle::NoAnswer),
+            stopped(3, TransferObstacle::Disk),
         ];
         let progress = Progress { receiving, ..Progress::default() };
         let found = obstacles(NodeId(4), &progress, &BTreeMap::new(), &growing());

@@ -2,7 +2,7 @@
 //!
 //! All of them take the same steps:
 //!
-//! 1. Check the request, which yields `asked` (the key, its bucket and the options) and the condition, if there is one.
+//! 1. Check the request, which yields `request` (the key, its bucket and the options) and the condition, if there is one.
 //! 2. Reserve memory and read the body. Afterwards the access token is checked again, because it may have been revoked
 //!    during a long upload, and the timeout restarts, because the upload does not count towards it.
 //! 3. Turn an `If-Unmodified-Since` header into a condition, which takes a read of the key.
@@ -37,11 +37,11 @@ use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{path, unmodified_since};
 use crate::router::OBJECTS;
-use crate::routes::kv::majority::Need;
+use crate::routes::kv::majority::MajorityReason;
 use crate::routes::kv::objects::{ObjectRequest, failed, header_text};
 use crate::routes::kv::operation::{Operation, Write, how_to_convert};
 use crate::routes::kv::reply::Reply;
-use crate::routes::kv::request::{Checked, Verb};
+use crate::routes::kv::request::{CheckedRequest, Verb};
 use crate::routes::kv::{get, write};
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
@@ -64,7 +64,7 @@ pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
     let storing = {
         let key = path::key(call.rest)?;
         let query = Query::parse(call.parts.uri.query(), &PUT_PARAMS)?;
-        let checked = Checked::of_call(&call, Verb::Put, key, &query)?;
+        let checked = CheckedRequest::of_call(&call, Verb::Put, key, &query)?;
         store(checked, call)?
     };
     storing.await
@@ -79,7 +79,8 @@ pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     let chosen = derived.unwrap_or_else(|| key_by_time(&call));
 
     let key = Key::new(bucket, &chosen).map_err(path::refused)?;
-    let mut checked = Checked::of_call(&call, Verb::Put, key, &Query::parse(call.parts.uri.query(), &POST_PARAMS)?)?;
+    let mut checked =
+        CheckedRequest::of_call(&call, Verb::Put, key, &Query::parse(call.parts.uri.query(), &POST_PARAMS)?)?;
     if is_derived {
         create_only(&mut checked);
     }
@@ -118,23 +119,23 @@ fn key_by_time(call: &Call<'_>) -> String {
 
 /// Keeps a POST with a derived key from replacing an existing value. That could otherwise happen if a client uses an
 /// `Idempotency-Key` again after the key has forgotten its first use.
-fn create_only(checked: &mut Checked) {
-    let Checked { asked, condition, .. } = checked;
-    let RequestOptions { w, quorum, .. } = asked.options;
+fn create_only(checked: &mut CheckedRequest) {
+    let CheckedRequest { request, condition, .. } = checked;
+    let RequestOptions { w, quorum, .. } = request.options;
 
     let w_is_majority = match w {
         ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum | ConsistencyLevel::All => true,
-        ConsistencyLevel::Count(count) => count > asked.bucket.n.get() / 2,
+        ConsistencyLevel::Count(count) => count > request.bucket.n.get() / 2,
         ConsistencyLevel::One | ConsistencyLevel::LocalQuorum => false,
     };
     let needs_majority = w_is_majority && quorum != QuorumKind::Sloppy;
 
-    if needs_majority || asked.bucket.is_linearizable() {
+    if needs_majority || request.bucket.is_linearizable() {
         *condition = Some(Condition::Absent);
     } else {
         // A condition needs a majority, which would make this write less available than the client has asked for. With
         // an empty context it replaces nothing, and becomes concurrent with an existing value.
-        asked.context = Some(CausalContext::default());
+        request.context = Some(CausalContext::default());
     }
 }
 
@@ -149,29 +150,29 @@ fn already_created(key: &str) -> Problem {
 /// Reads the body of a PUT or a POST, and stores it as the key's value.
 ///
 /// This is not an `async fn`, because the future of one would keep a second copy of its arguments.
-fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = HandlerResult>, Problem> {
-    let Checked { mut asked, condition, .. } = checked;
+fn store(checked: CheckedRequest, call: Call<'_>) -> Result<impl Future<Output = HandlerResult>, Problem> {
+    let CheckedRequest { mut request, condition, .. } = checked;
     let Call { state, parts, rare, incoming, timing, .. } = call;
 
     let metadata = metadata(&parts.headers, rare)?;
     // Whether the client asks, with `Prefer`, to get the value back.
     let preferred = PreferredReturn::read(rare);
-    let mut upload_permit = state.admit(Class::Upload, &asked.client)?;
+    let mut upload_permit = state.admit(Class::Upload, &request.client)?;
 
     Ok(async move {
         // A write stores again every sibling that it does not replace, so it needs memory if the key has large ones.
         // Wait for that before reading the body. Writes that waited with their bodies would use up the upload limit.
-        let _memory = state.reserve_rewrite(&asked).await?;
+        let _memory = state.reserve_rewrite(&request).await?;
 
-        let value = body::collect(incoming, body_limits(state, &asked), &mut upload_permit).await;
-        timing.body = Some(asked.elapsed(state));
+        let value = body::collect(incoming, body_limits(state, &request), &mut upload_permit).await;
+        timing.body = Some(request.elapsed(state));
         let value = value?;
 
-        asked.client.confirm(state)?;
-        asked.restart_timeout(state);
+        request.client.confirm(state)?;
+        request.restart_timeout(state);
 
-        let condition = unmodified_since::condition(state, &mut asked, rare, condition, timing).await?;
-        let write = Write::of_body(state, &asked, Operation::Put(value, metadata), condition).await?;
+        let condition = unmodified_since::condition(state, &mut request, rare, condition, timing).await?;
+        let write = Write::of_body(state, &request, Operation::Put(value, metadata), condition).await?;
         write::answer(state, Write { preferred, ..write }, timing).await.map(Reply::into_response)
     })
 }
@@ -181,41 +182,41 @@ fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = Handle
 pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     let key = path::key(call.rest)?;
     let query = Query::parse(call.parts.uri.query(), &PATCH_PARAMS)?;
-    let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
+    let CheckedRequest { mut request, condition, .. } = CheckedRequest::of_call(&call, Verb::Edit, key, &query)?;
 
     let Call { state, parts, incoming, timing, .. } = call;
     let preferred = PreferredReturn::read(&parts.headers);
 
     // The permit is declared here, so that the body counts towards the upload limit until the request ends.
     let mut upload_permit;
-    let body = if asked.can_edit() {
-        upload_permit = state.admit(Class::Upload, &asked.client)?;
-        let body = body::collect(incoming, body_limits(state, &asked), &mut upload_permit).await?;
+    let body = if request.can_edit() {
+        upload_permit = state.admit(Class::Upload, &request.client)?;
+        let body = body::collect(incoming, body_limits(state, &request), &mut upload_permit).await?;
         if body.is_empty() { None } else { Some(body) }
     } else {
-        refuse_body(state, &asked, incoming).await?;
+        refuse_body(state, &request, incoming).await?;
         None
     };
 
     if body.is_none() {
-        check_renewal(&asked, &Preconditions::read(&parts.headers)?)?;
+        check_renewal(&request, &Preconditions::read(&parts.headers)?)?;
     }
     // Check that the access token was not revoked during the upload. A renewal uploads nothing, and skips this check
     // except in a bucket of documents.
-    if body.is_some() || asked.bucket.holds_documents() {
-        asked.client.confirm(state)?;
+    if body.is_some() || request.bucket.holds_documents() {
+        request.client.confirm(state)?;
     }
-    asked.restart_timeout(state);
+    request.restart_timeout(state);
 
     // However small an edit is, it rewrites the whole stored value, and needs memory for that.
-    let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
-    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    let _memory = state.reserve_edit(&request.client, &request.key, request.options.timeout).await?;
+    let condition = unmodified_since::condition(state, &mut request, &parts.headers, condition, timing).await?;
 
     let operation = match body {
         Some(body) => patch_operation(parts, body).await?,
         None => Operation::Renew,
     };
-    let write = Write::of_body(state, &asked, operation, condition).await?;
+    let write = Write::of_body(state, &request, operation, condition).await?;
     write::answer(state, Write { preferred, ..write }, timing).await.map(Reply::into_response)
 }
 
@@ -224,20 +225,20 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let key = path::key(call.rest)?;
     let query = Query::parse(call.parts.uri.query(), &ADD_PARAMS)?;
     let operation = Operation::Add(addition_of(&query)?);
-    let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
+    let CheckedRequest { mut request, condition, .. } = CheckedRequest::of_call(&call, Verb::Edit, key, &query)?;
 
     let Call { state, parts, timing, .. } = call;
-    let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
-    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    let _memory = state.reserve_edit(&request.client, &request.key, request.options.timeout).await?;
+    let condition = unmodified_since::condition(state, &mut request, &parts.headers, condition, timing).await?;
 
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
-        let noted = Box::pin(note_retry(state, &mut asked, context, timing)).await;
+        let noted = Box::pin(note_retry(state, &mut request, context, timing)).await;
         // If the check has failed for lack of a majority, the error says that `repeats` is what needs one.
-        noted.map_err(|problem| Need::Retry.explain(state, &asked, problem))?;
+        noted.map_err(|problem| MajorityReason::Retry.explain(state, &request, problem))?;
     }
 
-    let write = Write::new(state, &asked, operation, condition)?;
+    let write = Write::new(state, &request, operation, condition)?;
     write::answer(state, write, timing).await.map(Reply::into_response)
 }
 
@@ -257,30 +258,30 @@ fn addition_of(query: &Query<'_>) -> Result<Addition, Problem> {
 pub(crate) async fn delete(call: Call<'_>) -> HandlerResult {
     let key = path::key(call.rest)?;
     let query = Query::parse(call.parts.uri.query(), &DELETE_PARAMS)?;
-    let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Delete, key, &query)?;
+    let CheckedRequest { mut request, condition, .. } = CheckedRequest::of_call(&call, Verb::Delete, key, &query)?;
 
     let Call { state, parts, timing, .. } = call;
-    let _memory = state.reserve_rewrite(&asked).await?;
-    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    let _memory = state.reserve_rewrite(&request).await?;
+    let condition = unmodified_since::condition(state, &mut request, &parts.headers, condition, timing).await?;
 
-    let write = Write::new(state, &asked, Operation::Delete, condition)?;
+    let write = Write::new(state, &request, Operation::Delete, condition)?;
     write::answer(state, write, timing).await.map(Reply::into_response)
 }
 
-fn body_limits(state: &HttpState, asked: &ObjectRequest) -> BodyLimits {
-    BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() }
+fn body_limits(state: &HttpState, request: &ObjectRequest) -> BodyLimits {
+    BodyLimits { bytes_max: request.value_bytes_max(state), stall: state.limits().body_stall() }
 }
 
 /// Checks a PATCH without a body. It must set a TTL, and cannot have `If-None-Match` or `keep_ttl`.
-fn check_renewal(asked: &ObjectRequest, preconditions: &Preconditions<'_>) -> Result<(), Problem> {
+fn check_renewal(request: &ObjectRequest, preconditions: &Preconditions<'_>) -> Result<(), Problem> {
     // Called only because it refuses `If-None-Match`.
     preconditions.of_change()?;
 
-    if asked.document.keeps_ttl {
+    if request.document.keeps_ttl {
         return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
     }
 
-    if !asked.document.sets_ttl {
+    if !request.document.sets_ttl {
         let detail = "Rondo-Ttl is missing; a PATCH without a body changes a value's TTL";
         return Err(Problem::new(Kind::BadParameter, detail).naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
     }
@@ -321,7 +322,7 @@ async fn patch_operation(parts: &Parts, body: Bytes) -> Result<Operation, Proble
 }
 
 /// Refuses a PATCH with a body, in a bucket whose values cannot be patched.
-async fn refuse_body(state: &HttpState, asked: &ObjectRequest, incoming: &mut RequestBody) -> Result<(), Problem> {
+async fn refuse_body(state: &HttpState, request: &ObjectRequest, incoming: &mut RequestBody) -> Result<(), Problem> {
     // With a limit of zero, any body is too large.
     let limits = BodyLimits { bytes_max: 0, stall: state.limits().body_stall() };
 
@@ -331,7 +332,7 @@ async fn refuse_body(state: &HttpState, asked: &ObjectRequest, incoming: &mut Re
             let detail = format!(
                 "a PATCH in this bucket cannot have a body; a merge patch needs a linearizable bucket or \
                  conflict=merge, and a JSON Patch needs a linearizable bucket; {}",
-                how_to_convert(asked, "conflict=merge")
+                how_to_convert(request, "conflict=merge")
             );
             Err(Problem::new(Kind::BadRequest, detail))
         }
@@ -346,11 +347,11 @@ async fn refuse_body(state: &HttpState, asked: &ObjectRequest, incoming: &mut Re
 /// that for a document. For a register, the leader checks it.
 async fn note_retry(
     state: &HttpState,
-    asked: &mut ObjectRequest,
+    request: &mut ObjectRequest,
     context: &str,
     timing: &mut RequestTiming,
 ) -> Result<(), Problem> {
-    if asked.idempotency_key.is_none() {
+    if request.idempotency_key.is_none() {
         let allowed = "repeats together with the Idempotency-Key of the first attempt";
         return Err(Problem::parameter("repeats", context, allowed));
     }
@@ -358,20 +359,20 @@ async fn note_retry(
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
     // Authenticate and decode the client's `Rondo-Context` string. The second result, which describes the fields that
     // the client has seen of a document, is not needed here.
-    let (seen, _) = asked.tokens.open_with_seen_fields(&asked.key, context).map_err(refused)?;
+    let (seen, _) = request.tokens.open_with_seen_fields(&request.key, context).map_err(refused)?;
 
-    if asked.bucket.holds_documents() {
+    if request.bucket.holds_documents() {
         // Read a majority of all replicas, because the first attempt may have gone to another site.
-        asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, ConsistencyLevel::Quorum);
-        let read = get::fetch(state, asked, timing).await;
+        request.options.r = request.options.r.at_least_quorum(request.bucket.n, ConsistencyLevel::Quorum);
+        let read = get::fetch(state, request, timing).await;
         let read =
-            read.map_err(|failure| failed(state, failure, asked, RequestKind::Read).outcome(Outcome::Unknown))?;
+            read.map_err(|failure| failed(state, failure, request, RequestKind::Read).outcome(Outcome::Unknown))?;
 
         if read.object.may_forget_increments_after(&seen) {
-            return Err(failed(state, Failure::OutcomeForgotten, asked, RequestKind::Write));
+            return Err(failed(state, Failure::OutcomeForgotten, request, RequestKind::Write));
         }
     }
 
-    asked.document.repeats = Some(seen);
+    request.document.repeats = Some(seen);
     Ok(())
 }

@@ -28,11 +28,11 @@ pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflict
 /// value together with its conflicts. The caller then replies as if this were the stored value.
 pub(crate) async fn narrow(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     version: Sibling,
     object: &mut Object,
 ) -> Result<(), Problem> {
-    let DocumentOptions { field, wants_conflicts, .. } = &asked.document;
+    let DocumentOptions { field, wants_conflicts, .. } = &request.document;
     let dot = version.dot;
     // A version's name is the dot by which clients know it, and from which its ETag is made.
     let version_name = version.name();
@@ -43,7 +43,7 @@ pub(crate) async fn narrow(
     let select = move || document::select(&value, &field).map(|part| part.map(|part| value.slice_ref(part)));
 
     let Some(part) = aside(bytes, select).await? else {
-        let (_, token) = conflicts_and_token(state, asked, Box::new(object.clone())).await;
+        let (_, token) = conflicts_and_token(state, request, Box::new(object.clone())).await;
         return Err(no_such_field(token, ETag::of([version_name])));
     };
 
@@ -72,18 +72,18 @@ fn no_such_field(token: String, etag: Option<ETag>) -> Problem {
 /// the client, because a GET with the same pointer may well return a number.
 pub(super) async fn explain_not_a_number(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     problem: Problem,
     timing: &mut RequestTiming,
 ) -> Problem {
     // The pointer can only lead into an array if one of its names is an index, or `-` for the array's end.
-    let field = &asked.document.field;
+    let field = &request.document.field;
     let Some(first_index) = field.iter().position(|name| name == "-" || name.parse::<usize>().is_ok()) else {
         return problem;
     };
 
     // An object can have such names too, so only the stored value can tell.
-    let Ok(read) = get::fetch(state, asked, timing).await else { return problem };
+    let Ok(read) = get::fetch(state, request, timing).await else { return problem };
     let value = read.object.live(state.service().wall_us()).find_map(|version| version.value.clone());
     let value = value.unwrap_or_default();
 
@@ -129,11 +129,11 @@ fn conflict_member(pointer: &str, values: &[Vec<u8>]) -> Vec<u8> {
 /// Returns the number of the object's conflicts, and the context token for a client that has read the object.
 pub(super) async fn conflicts_and_token(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     object: Box<Object>,
 ) -> (usize, String) {
     let version = seen_fields_version(state);
-    let seen = asked.seen(&object).into_owned();
+    let seen = request.seen(&object).into_owned();
     let bytes = object.document_bytes();
 
     // The closure may run on another thread, so it takes ownership of `seen` and hands it back.
@@ -144,7 +144,7 @@ pub(super) async fn conflicts_and_token(
     };
     let (conflicts, seen_fields, seen) = aside(bytes, inspect).await;
 
-    let token = asked.tokens.seal_with_seen_fields(&asked.key, &seen, &seen_fields);
+    let token = request.tokens.seal_with_seen_fields(&request.key, &seen, &seen_fields);
     (conflicts, token)
 }
 

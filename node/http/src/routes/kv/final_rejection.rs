@@ -40,8 +40,8 @@ impl ExpectedETags {
             return None;
         }
 
-        let is_retry_with_age = write.asked.idempotency_key.is_some_and(|key| key.age().is_some());
-        if !write.asked.bucket.is_linearizable() || !is_retry_with_age {
+        let is_retry_with_age = write.request.idempotency_key.is_some_and(|key| key.age().is_some());
+        if !write.request.bucket.is_linearizable() || !is_retry_with_age {
             return None;
         }
 

@@ -5,9 +5,9 @@
 //!
 //! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first.
 //! This node remembers the keys on which it has met large siblings. Any other key is read without a reservation. If
-//! that read finds large siblings, it fails with [`NotRead::NeedsMemory`], and is repeated once the memory is reserved.
+//! that read finds large siblings, it fails with [`ReadFailure::NeedsMemory`], and is repeated once the memory is reserved.
 //!
-//! Throughout, `asked` is the checked request: the key, its bucket, the options and the client. Three kinds of read
+//! Throughout, `request` is the checked request: the key, its bucket, the options and the client. Three kinds of read
 //! take a further step. A read in a retried batch is refused if it would see the batch's own later writes. A read of a
 //! field, or of a document's conflicts, gets only that JSON. An operator who is restoring a backup also gets the time
 //! of the last write.
@@ -26,7 +26,7 @@ use rondo_storage::versions::{BatchProgress, Object, Sibling};
 
 use self::versions::{add_acks, present};
 pub(crate) use self::versions::{context_of, only_version};
-use crate::admission::backlog::Work;
+use crate::admission::backlog::RequestWork;
 use crate::admission::siblings::ExpectedSiblings;
 use crate::admission::{Class, budget};
 use crate::problem::Problem;
@@ -37,7 +37,7 @@ use crate::request::read_conditions::ReadConditions;
 use crate::request::{path, range, restoring};
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::reply::{Payload, Reply};
-use crate::routes::kv::request::{Checked, Verb};
+use crate::routes::kv::request::{CheckedRequest, Verb};
 use crate::routes::kv::{documents, registers};
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
@@ -50,20 +50,20 @@ const PARAMS: SupportedParams =
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
 pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
     // The block drops the query before the first `await`, so that it does not make the handler's future larger.
-    let (Checked { asked, read_conditions, .. }, format) = {
+    let (CheckedRequest { request, read_conditions, .. }, format) = {
         let key = path::key(call.rest)?;
         let query = Query::parse(call.parts.uri.query(), &PARAMS)?;
         let format = ResponseFormat::read(&call.parts.headers, &query)?;
-        (Checked::of_call(&call, Verb::Get, key, &query)?, format)
+        (CheckedRequest::of_call(&call, Verb::Get, key, &query)?, format)
     };
     let Call { state, parts, rare, id, timing, .. } = call;
 
-    let response = match get_plain(state, &asked, &format, &read_conditions, timing).await {
+    let response = match get_plain(state, &request, &format, &read_conditions, timing).await {
         Ok(response) => response,
-        Err(NotRead::Failed(problem)) => return Err(problem),
-        Err(NotRead::NeedsMemory(siblings)) => {
+        Err(ReadFailure::Failed(problem)) => return Err(problem),
+        Err(ReadFailure::NeedsMemory(siblings)) => {
             // Boxed, so that the future of every other read stays small.
-            Box::pin(get_siblings(state, &asked, siblings, &format, &read_conditions, id, timing)).await?
+            Box::pin(get_siblings(state, &request, siblings, &format, &read_conditions, id, timing)).await?
         }
     };
 
@@ -73,13 +73,13 @@ pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
 }
 
 /// Why a read has no reply.
-pub(crate) enum NotRead {
+pub(crate) enum ReadFailure {
     Failed(Problem),
     /// The caller must reserve the memory for these siblings, and read again.
     NeedsMemory(ExpectedSiblings),
 }
 
-impl From<Problem> for NotRead {
+impl From<Problem> for ReadFailure {
     fn from(problem: Problem) -> Self {
         Self::Failed(problem)
     }
@@ -88,22 +88,22 @@ impl From<Problem> for NotRead {
 /// Answers a GET unless the key has large siblings.
 async fn get_plain(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     format: &ResponseFormat,
     conditions: &ReadConditions,
     timing: &mut RequestTiming,
-) -> Result<Response<Full<Bytes>>, NotRead> {
-    if let Some(siblings) = state.expected_siblings(&asked.key) {
-        return Err(NotRead::NeedsMemory(siblings));
+) -> Result<Response<Full<Bytes>>, ReadFailure> {
+    if let Some(siblings) = state.expected_siblings(&request.key) {
+        return Err(ReadFailure::NeedsMemory(siblings));
     }
 
-    let _download_permit = state.admit(Class::Download(asked.began()), &asked.client)?;
-    let reply = read(state, asked, asked.began(), ExpectedSiblings::default(), format, conditions, timing).await?;
+    let _download_permit = state.admit(Class::Download(request.began()), &request.client)?;
+    let reply = read(state, request, request.began(), ExpectedSiblings::default(), format, conditions, timing).await?;
 
     // The body counts towards the bytes in flight until it has been sent, so its permit is attached to it.
     let mut response = reply.into_response();
     let body = std::mem::take(response.body_mut()).into_inner().unwrap_or_default();
-    let response_permit = state.admit(Class::Response(body.len()), &asked.client)?;
+    let response_permit = state.admit(Class::Response(body.len()), &request.client)?;
     *response.body_mut() = Full::new(response_permit.attach(body));
     Ok(response)
 }
@@ -111,7 +111,7 @@ async fn get_plain(
 /// Answers the GET of a key with large siblings. They count in the memory budget until the response is sent.
 async fn get_siblings(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     mut siblings: ExpectedSiblings,
     format: &ResponseFormat,
     conditions: &ReadConditions,
@@ -120,8 +120,8 @@ async fn get_siblings(
 ) -> HandlerResult {
     // The loop ends, because each further attempt reserves more memory, and the size of a row is limited.
     loop {
-        let memory = state.reserve_siblings(asked, siblings).await?;
-        let response = match read(state, asked, state.service().now(), siblings, format, conditions, timing).await {
+        let memory = state.reserve_siblings(request, siblings).await?;
+        let response = match read(state, request, state.service().now(), siblings, format, conditions, timing).await {
             Ok(mut reply) => {
                 // A single value is a slice of the row. Without a copy, it would keep all its siblings in memory.
                 if let Payload::Value(Sibling { value: Some(value), .. }) = &mut reply.payload {
@@ -130,8 +130,8 @@ async fn get_siblings(
                 reply.into_response()
             }
             // A 409 contains all values, so the error response needs the reservation too.
-            Err(NotRead::Failed(problem)) => problem.respond(request_id),
-            Err(NotRead::NeedsMemory(larger)) => {
+            Err(ReadFailure::Failed(problem)) => problem.respond(request_id),
+            Err(ReadFailure::NeedsMemory(larger)) => {
                 siblings = larger;
                 continue;
             }
@@ -148,15 +148,16 @@ async fn get_siblings(
 /// The caller has reserved the memory for these `siblings`. The default stands for no reservation.
 pub(crate) async fn read(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     now: Now,
     siblings: ExpectedSiblings,
     format: &ResponseFormat,
     conditions: &ReadConditions,
     timing: &mut RequestTiming,
-) -> Result<Reply, NotRead> {
-    let permit = state.admit(Class::Read(Work { bytes: 0, now, deadline: asked.deadline }), &asked.client)?;
-    let read = fetch_within(state, asked, Some(siblings), timing).await;
+) -> Result<Reply, ReadFailure> {
+    let permit =
+        state.admit(Class::Read(RequestWork { bytes: 0, now, deadline: request.deadline }), &request.client)?;
+    let read = fetch_within(state, request, Some(siblings), timing).await;
     let now = state.service().now();
     permit.complete(&read, now);
 
@@ -164,66 +165,68 @@ pub(crate) async fn read(
     let read = match read {
         Ok(read) => read,
         Err(Failure::NeedsMemory(bytes)) => {
-            sibling_sizes.note(&asked.key, Some(bytes));
-            return Err(NotRead::NeedsMemory(ExpectedSiblings::of_size(bytes)));
+            sibling_sizes.note(&request.key, Some(bytes));
+            return Err(ReadFailure::NeedsMemory(ExpectedSiblings::of_size(bytes)));
         }
-        Err(failure) => return Err(failed(state, failure, asked, RequestKind::Read).into()),
+        Err(failure) => return Err(failed(state, failure, request, RequestKind::Read).into()),
     };
 
     // Record the size, from which admission estimates the memory of later reads.
     let bytes = read.object.values_bytes();
     if siblings == ExpectedSiblings::default() {
-        state.shared.in_flight.note_read(bytes, &asked.client, now);
+        state.shared.in_flight.note_read(bytes, &request.client, now);
     } else {
         // A write through another node may have resolved the siblings.
         let are_still_large = ExpectedSiblings::of_versions(read.object.siblings.len(), bytes).is_some();
-        sibling_sizes.note(&asked.key, are_still_large.then_some(bytes));
+        sibling_sizes.note(&request.key, are_still_large.then_some(bytes));
     }
 
-    Ok(reply(state, asked, read, format, conditions).await?)
+    Ok(reply(state, request, read, format, conditions).await?)
 }
 
 /// Builds the reply to a read that the coordinator has completed.
 async fn reply(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     mut read: ReadAnswer,
     format: &ResponseFormat,
     conditions: &ReadConditions,
 ) -> Result<Reply, Problem> {
-    check_batch_order(asked, &read).map_err(|failure| failed(state, failure, asked, RequestKind::Read))?;
+    check_batch_order(request, &read).map_err(|failure| failed(state, failure, request, RequestKind::Read))?;
 
     // A replica that was not read may have renewed an expired value, and the client's next write must not replace that.
     // So unless a majority was read, expired versions are left out of the context that the client gets.
     let now_us = state.service().wall_us();
-    read.withhold_expired(now_us, asked.context.as_ref());
+    read.withhold_expired(now_us, request.context.as_ref());
 
     // Listing versions, also in a 409, checks whether each value is JSON. For large values, another thread does that.
     let bytes = live_bytes(&read, now_us);
     let may_list = read.object.siblings.len() > 1 || matches!(format, ResponseFormat::List(_));
     let may_list_much = may_list && bytes > LARGE_JSON_BYTES;
 
-    if !asked.document.field.is_empty() || asked.document.wants_conflicts {
-        let pick = move |asked: &ObjectRequest, read: &ReadAnswer| only_version(asked, read, now_us).cloned();
+    if !request.document.field.is_empty() || request.document.wants_conflicts {
+        let pick = move |request: &ObjectRequest, read: &ReadAnswer| only_version(request, read, now_us).cloned();
 
         // Boxed, here and below, so that the future of every other read stays small.
-        let version = if may_list_much { Box::pin(run_aside(asked, &read, pick)).await? } else { pick(asked, &read)? };
-        let narrowed = Box::pin(documents::narrow(state, asked, version, &mut read.object)).await;
+        let version =
+            if may_list_much { Box::pin(run_aside(request, &read, pick)).await? } else { pick(request, &read)? };
+        let narrowed = Box::pin(documents::narrow(state, request, version, &mut read.object)).await;
         narrowed.map_err(|problem| add_acks(problem, &read))?;
     }
 
     let reply = if may_list_much {
         let format = format.clone();
         let conditions = conditions.clone();
-        Box::pin(run_aside(asked, &read, move |asked, read| present(asked, read, now_us, &format, &conditions))).await
+        Box::pin(run_aside(request, &read, move |request, read| present(request, read, now_us, &format, &conditions)))
+            .await
     } else {
-        present(asked, &read, now_us, format, conditions)
+        present(request, &read, now_us, format, conditions)
     };
-    let mut reply = with_last_write(reply, asked, &read.object)?;
+    let mut reply = with_last_write(reply, request, &read.object)?;
 
     // A document needs a different token, which also records the fields that the client has now seen.
     if read.object.is_document() {
-        let (conflicts, token) = Box::pin(documents::conflicts_and_token(state, asked, read.object)).await;
+        let (conflicts, token) = Box::pin(documents::conflicts_and_token(state, request, read.object)).await;
         reply.conflicts = conflicts;
         reply.context = Some(token);
     }
@@ -232,8 +235,8 @@ async fn reply(
 }
 
 /// If an operator is restoring the bucket, adds the time of the key's last write, whether the key has a value or not.
-fn with_last_write(reply: Result<Reply, Problem>, asked: &ObjectRequest, object: &Object) -> Result<Reply, Problem> {
-    if !asked.client.restores(asked.key.bucket()) {
+fn with_last_write(reply: Result<Reply, Problem>, request: &ObjectRequest, object: &Object) -> Result<Reply, Problem> {
+    if !request.client.restores(request.key.bucket()) {
         return reply;
     }
 
@@ -247,21 +250,21 @@ fn with_last_write(reply: Result<Reply, Problem>, asked: &ObjectRequest, object:
 /// The reply to a transaction's line that has read a register at the time `now_us`.
 pub(crate) async fn of_line(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     mut read: ReadAnswer,
     now_us: u64,
 ) -> Result<Reply, Problem> {
     // The client's context names only the register's current version. The value counts towards the rate limits.
     registers::narrow_context(&mut read.object, now_us);
-    asked.note_bytes(state, || live_bytes(&read, now_us));
+    request.note_bytes(state, || live_bytes(&read, now_us));
     read.withhold_expired(now_us, None);
 
-    if !asked.document.field.is_empty() {
-        let version = only_version(asked, &read, now_us)?.clone();
-        documents::narrow(state, asked, version, &mut read.object).await?;
+    if !request.document.field.is_empty() {
+        let version = only_version(request, &read, now_us)?.clone();
+        documents::narrow(state, request, version, &mut read.object).await?;
     }
 
-    present(asked, &read, now_us, &ResponseFormat::Value(None), &ReadConditions::default())
+    present(request, &read, now_us, &ResponseFormat::Value(None), &ReadConditions::default())
 }
 
 /// Refuses a read in a retried batch if it would show what later lines have written in an earlier attempt (V16):
@@ -269,10 +272,10 @@ pub(crate) async fn of_line(
 /// 1. A batch reads a key and then deletes it. Both lines succeed, but the response is lost.
 /// 2. The client retries the batch, and the read now finds the key deleted.
 /// 3. The client would conclude that the key had no value.
-fn check_batch_order(asked: &ObjectRequest, read: &ReadAnswer) -> Result<(), Failure> {
+fn check_batch_order(request: &ObjectRequest, read: &ReadAnswer) -> Result<(), Failure> {
     // Only a line of a batch has a position. The key's receipts show which lines of that batch have written to it:
     // none, only earlier ones, a later one, or those of a different batch with the same `Idempotency-Key`.
-    let Some(position) = asked.idempotency_key.and_then(IdempotencyKey::place) else { return Ok(()) };
+    let Some(position) = request.idempotency_key.and_then(IdempotencyKey::place) else { return Ok(()) };
 
     match read.object.receipts().batch_progress(position) {
         BatchProgress::Unknown | BatchProgress::Before { .. } => Ok(()),
@@ -283,44 +286,44 @@ fn check_batch_order(asked: &ObjectRequest, read: &ReadAnswer) -> Result<(), Fai
 
 /// Runs `work` on another thread, with copies of the request and of the read.
 async fn run_aside<T: Send + 'static>(
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     read: &ReadAnswer,
     work: impl FnOnce(&ObjectRequest, &ReadAnswer) -> T + Send + 'static,
 ) -> T {
-    let asked = asked.clone();
+    let request = request.clone();
     let read = read.clone();
-    aside(read.object.values_bytes(), move || work(&asked, &read)).await
+    aside(read.object.values_bytes(), move || work(&request, &read)).await
 }
 
 /// Passes a read to the coordinator. If the object is a document, its fields are rendered as a JSON value.
 pub(crate) fn fetch(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> impl Future<Output = Result<ReadAnswer, Failure>> {
-    fetch_within(state, asked, None, timing)
+    fetch_within(state, request, None, timing)
 }
 
 /// Like [`fetch`], but fails if the key has larger siblings than the `reserved` ones.
 async fn fetch_within(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     reserved: Option<ExpectedSiblings>,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
-    let mut read = if asked.bucket.is_linearizable() {
+    let mut read = if request.bucket.is_linearizable() {
         // Boxed, so that the future of every other read stays small.
-        Box::pin(registers::read(state, asked, timing)).await
-    } else if asked.options.is_settled {
+        Box::pin(registers::read(state, request, timing)).await
+    } else if request.options.is_settled {
         // A follower of the change feed gets its result only once R replicas have stored it.
-        Box::pin(state.service().read_settled(read_request(state, asked))).await
+        Box::pin(state.service().read_settled(read_request(state, request))).await
     } else {
-        fetch_eventual(state, asked, reserved, timing).await
+        fetch_eventual(state, request, reserved, timing).await
     };
 
     if let Ok(read) = &mut read {
         read.object.render();
-        asked.note_bytes(state, || live_bytes(read, state.service().wall_us()));
+        request.note_bytes(state, || live_bytes(read, state.service().wall_us()));
     }
     read
 }
@@ -328,18 +331,18 @@ async fn fetch_within(
 /// An ordinary quorum read in an eventual bucket.
 fn fetch_eventual(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     reserved: Option<ExpectedSiblings>,
     timing: &mut RequestTiming,
 ) -> impl Future<Output = Result<ReadAnswer, Failure>> {
     let siblings_bytes_max = reserved.map(ExpectedSiblings::bytes_max);
-    let request = ReadRequest { siblings_bytes_max, ..read_request(state, asked) };
-    tracing::trace!(target: "rondo::step", "read {:?}", request.key);
+    let read = ReadRequest { siblings_bytes_max, ..read_request(state, request) };
+    tracing::trace!(target: "rondo::step", "read {:?}", read.key);
 
-    let reading = state.service().read(request, timing.trace.clone());
+    let reading = state.service().read(read, timing.trace.clone());
     reading.map(|Answered { result: read, steps }| {
         timing.add_steps(steps);
-        timing.quorum = Some(asked.elapsed(state));
+        timing.quorum = Some(request.elapsed(state));
         timing.store = read.as_ref().ok().and_then(|read| read.store);
         read
     })
@@ -347,16 +350,16 @@ fn fetch_eventual(
 
 /// The coordinator's request. It carries the N with which the bucket began, which the topology maps to the N in force.
 /// `level` adapts a numeric R while the bucket's N is changing.
-fn read_request(state: &HttpState, asked: &ObjectRequest) -> ReadRequest {
+fn read_request(state: &HttpState, request: &ObjectRequest) -> ReadRequest {
     ReadRequest {
-        key: asked.key.clone(),
-        n: asked.bucket.first_n(),
-        r: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.r),
-        quorum: asked.options.quorum,
-        at_least: asked.context.clone(),
+        key: request.key.clone(),
+        n: request.bucket.first_n(),
+        r: state.service().level(request.key.bucket(), &request.bucket, request.options.r),
+        quorum: request.options.quorum,
+        at_least: request.context.clone(),
         unsettled: None,
         siblings_bytes_max: None,
-        deadline: asked.deadline,
+        deadline: request.deadline,
     }
 }
 

@@ -4,7 +4,7 @@
 //! succeeds, but the same write with a condition fails, because a condition needs four of the six replicas. The error
 //! counts replicas against W, so it does not show that cause (docs/start/consistency.md, "Local quorums").
 //!
-//! Handlers pass such errors through [`Need::explain`]. If the request would have succeeded without needing the
+//! Handlers pass such errors through [`MajorityReason::explain`]. If the request would have succeeded without needing the
 //! majority, that function replaces the message with one that names the cause and an alternative.
 
 use rondo_coordinator::sites::site;
@@ -18,7 +18,7 @@ use crate::state::HttpState;
 
 /// The part of a request that needs the majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum MajorityReason {
     Condition,
     /// A put whose `expires` has passed, which checks that the key has no value.
     ExpiredPut,
@@ -29,7 +29,7 @@ pub(crate) enum Need {
     Replacement,
 }
 
-impl Need {
+impl MajorityReason {
     /// Two phrases for the message: the cause, and an alternative request that needs only W.
     fn words(self) -> (&'static str, &'static str) {
         match self {
@@ -53,15 +53,15 @@ impl Need {
     }
 
     /// Rewrites the message of a problem if this need has caused it. Nothing else about the problem changes.
-    pub(crate) fn explain(self, state: &HttpState, asked: &ObjectRequest, problem: Problem) -> Problem {
+    pub(crate) fn explain(self, state: &HttpState, request: &ObjectRequest, problem: Problem) -> Problem {
         let lacks_replicas = matches!(problem.kind(), Kind::Unavailable | Kind::TimedOut);
 
         // In a linearizable bucket, every request needs a majority, and the message says so already.
-        if !lacks_replicas || asked.bucket.is_linearizable() {
+        if !lacks_replicas || request.bucket.is_linearizable() {
             return problem;
         }
 
-        let Some(situation) = Situation::of(state, asked) else { return problem };
+        let Some(situation) = Situation::of(state, request) else { return problem };
         match situation.detail(self, problem.detail()) {
             Some(detail) => problem.with_detail(&detail),
             None => problem,
@@ -109,29 +109,29 @@ struct Situation {
 }
 
 impl Situation {
-    fn of(state: &HttpState, asked: &ObjectRequest) -> Option<Self> {
+    fn of(state: &HttpState, request: &ObjectRequest) -> Option<Self> {
         let view = state.view().ok()?;
         let topology = view.topology();
-        let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
-        let placement = view.placement(asked.key.token(), n);
+        let n = view.replication(request.key.bucket(), request.bucket.first_n());
+        let placement = view.placement(request.key.token(), n);
 
         let mut local = placement.read_set().to_vec();
         local.retain(|node| site(topology, *node) == site(topology, view.this()));
-        let fallbacks = Count::of(state, &view, &view.fallbacks(asked.key.token(), n)).reachable;
+        let fallbacks = Count::of(state, &view, &view.fallbacks(request.key.token(), n)).reachable;
 
         Some(Self {
-            w: asked.options.w,
-            fallbacks: if asked.options.quorum == QuorumKind::Sloppy { fallbacks } else { 0 },
-            conditions: asked.bucket.conditions,
+            w: request.options.w,
+            fallbacks: if request.options.quorum == QuorumKind::Sloppy { fallbacks } else { 0 },
+            conditions: request.bucket.conditions,
             replicas: Count::of(state, &view, placement.read_set()),
             local: Count::of(state, &view, &local),
             voters: Count::of(state, &view, topology.voters()),
-            missing: missing_replicas(state, asked, RequestKind::Read).unwrap_or_default(),
+            missing: missing_replicas(state, request, RequestKind::Read).unwrap_or_default(),
         })
     }
 
     /// The message that replaces `plain`, or `None` if this need is not to blame for the failure.
-    fn detail(&self, need: Need, plain: &str) -> Option<String> {
+    fn detail(&self, need: MajorityReason, plain: &str) -> Option<String> {
         // In this case, the request has not needed a majority of all replicas.
         if self.w == ConsistencyLevel::LocalQuorum && need.can_stay_in_site(self.conditions) {
             return None;
@@ -151,7 +151,7 @@ impl Situation {
         // node has not, or the cause is a different one. So the message stays, and a conditional write also gets the
         // rule.
         if self.replicas.has_majority() {
-            if need != Need::Condition {
+            if need != MajorityReason::Condition {
                 return None;
             }
             return Some(format!("{plain}; {rule}, unlike a write without a condition"));
@@ -182,8 +182,8 @@ impl Situation {
     }
 
     /// Advice on how this site could evaluate the condition by itself, if enough of its own replicas are reachable.
-    fn regional_advice(&self, need: Need) -> Option<String> {
-        if need != Need::Condition || !self.local.has_majority() {
+    fn regional_advice(&self, need: MajorityReason) -> Option<String> {
+        if need != MajorityReason::Condition || !self.local.has_majority() {
             return None;
         }
 
@@ -224,13 +224,13 @@ mod tests {
             Situation { local: Count { reachable: 1, all: 3 }, ..outage() },
             Situation { local: Count { reachable: 0, all: 0 }, ..outage() },
         ] {
-            assert_eq!(situation.detail(Need::Condition, ""), None);
+            assert_eq!(situation.detail(MajorityReason::Condition, ""), None);
         }
     }
 
     #[test]
     fn the_advice_fits_the_nodes_that_are_left() {
-        let detail = |situation: Situation| situation.detail(Need::Condition, "too few").unwrap();
+        let detail = |situation: Situation| situation.detail(MajorityReason::Condition, "too few").unwrap();
         let one = Count { reachable: 1, all: 3 };
         assert!(detail(outage()).ends_with("can both succeed"));
         assert!(detail(Situation { voters: one, ..outage() }).ends_with("until a majority of voters are reachable"));

@@ -1,6 +1,6 @@
 //! What all requests on one key share: the checked request, and the names and values of the response headers.
 //!
-//! The central type is [`ObjectRequest`], which the handlers pass around under the name `asked`. The submodule
+//! The central type is [`ObjectRequest`], which the handlers pass around under the name `request`. The submodule
 //! [`failures`] turns the coordinator's failures into error responses.
 //!
 //! A request on many keys, such as a dump, creates an `ObjectRequest` for each of them. Every request counts towards

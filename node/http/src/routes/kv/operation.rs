@@ -8,8 +8,8 @@
 //! stored JSON. Patches are edits, and so is every write in a bucket of documents.
 //!
 //! A write with an `Idempotency-Key` also has a *name*, by which replicas recognise its retries. A put can carry
-//! further versions *beside* its own, with which a batch line stores all siblings of a key at once. `asked` is the
-//! checked request, and `asked.document` has its options for JSON values, such as the field and `keep_ttl`.
+//! further versions *beside* its own, with which a batch line stores all siblings of a key at once. `request` is the
+//! checked request, and `request.document` has its options for JSON values, such as the field and `keep_ttl`.
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
@@ -52,9 +52,9 @@ type ParsedAction = Result<Action, DocumentError>;
 impl Operation {
     /// If the body must be parsed as an edit, returns its size and a function that parses it. The caller decides on
     /// which thread to run that function.
-    fn json_parser(&self, asked: &ObjectRequest) -> Option<(usize, impl FnOnce() -> ParsedAction + use<>)> {
+    fn json_parser(&self, request: &ObjectRequest) -> Option<(usize, impl FnOnce() -> ParsedAction + use<>)> {
         let (json, parse): (_, fn(&[u8]) -> ParsedAction) = match self {
-            Self::Put(json, _) if asked.bucket.holds_documents() => {
+            Self::Put(json, _) if request.bucket.holds_documents() => {
                 (json, |json| Fields::of_document(json).map(Action::Replace))
             }
             Self::Patch(json) => (json, |json| Fields::of_patch(json).map(Action::Patch)),
@@ -95,7 +95,7 @@ impl Content {
 /// An operation, combined with the options of its request and the properties of its bucket.
 pub(crate) struct Write<'a> {
     /// The key, the quorums, the deadline and the `Idempotency-Key`.
-    pub(super) asked: &'a ObjectRequest,
+    pub(super) request: &'a ObjectRequest,
     pub(crate) kind: WriteKind,
     /// The value or the edit, with the context, the condition and the TTL.
     pub(crate) change: Box<Change>,
@@ -108,71 +108,71 @@ impl<'a> Write<'a> {
     /// a large body, call [`of_body`](Self::of_body) instead.
     pub(crate) fn new(
         state: &HttpState,
-        asked: &'a ObjectRequest,
+        request: &'a ObjectRequest,
         operation: Operation,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
-        let action = operation.json_parser(asked).map(|(_, parse)| parse());
-        Self::build(state, asked, operation, action, condition)
+        let action = operation.json_parser(request).map(|(_, parse)| parse());
+        Self::build(state, request, operation, action, condition)
     }
 
     /// Like [`new`](Self::new), but parses large JSON on another thread.
     pub(crate) async fn of_body(
         state: &HttpState,
-        asked: &'a ObjectRequest,
+        request: &'a ObjectRequest,
         operation: Operation,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
-        let action = match operation.json_parser(asked) {
+        let action = match operation.json_parser(request) {
             Some((bytes, parse)) => Some(aside(bytes, parse).await),
             None => None,
         };
-        Self::build(state, asked, operation, action, condition)
+        Self::build(state, request, operation, action, condition)
     }
 
     /// `action` is the parsed body, if the operation has a [parser](Operation::json_parser).
     fn build(
         state: &HttpState,
-        asked: &'a ObjectRequest,
+        request: &'a ObjectRequest,
         operation: Operation,
         action: Option<ParsedAction>,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
         // A write has at most one condition: either on its fields or on its ETag.
-        let condition = field_conditions::or(asked, condition)?;
-        let Effect { kind, content, edit } = effect_of(state, asked, operation, action)?;
+        let condition = field_conditions::or(request, condition)?;
+        let Effect { kind, content, edit } = effect_of(state, request, operation, action)?;
 
         let edit = edit.map(|edit| {
             // The replica that applies the edit needs the limit on the result's size, and the record from the client's
             // context of the fields that it has seen.
-            let bytes_max = u32::try_from(asked.value_bytes_max(state)).unwrap_or(u32::MAX);
-            Box::new(Edit { bytes_max, seen_fields: asked.document.seen_fields.clone(), ..edit })
+            let bytes_max = u32::try_from(request.value_bytes_max(state)).unwrap_or(u32::MAX);
+            Box::new(Edit { bytes_max, seen_fields: request.document.seen_fields.clone(), ..edit })
         });
 
-        let bucket = &asked.bucket;
+        let bucket = &request.bucket;
         let change = Box::new(Change {
-            context: asked.context.clone(),
+            context: request.context.clone(),
             blind: bucket.blind_put,
             conflict: bucket.conflict,
             condition,
             value: content.value,
             metadata: content.metadata,
-            ttl: asked.options.ttl,
+            ttl: request.options.ttl,
             siblings_max: bucket.max_siblings,
             edit,
             attempt: Attempt::default(),
             findings: Default::default(),
-            beside: None,
+            further_versions: None,
             durability: bucket.durability,
         });
-        Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })
+        Ok(Self { request, kind, change, preferred: PreferredReturn::Nothing })
     }
 
     /// The name by which replicas recognise all attempts of this write, if it has an `Idempotency-Key`. It is derived
     /// from that key, the content and the kind of write. The TTL is left out, because a client may compute for each
     /// attempt how much time is left.
     pub(crate) fn name(&self) -> Option<WriteName> {
-        let key = self.asked.idempotency_key?;
+        let key = self.request.idempotency_key?;
 
         // These numbers must not change, because receipts on disk depend on them.
         let kind = match self.kind {
@@ -185,10 +185,10 @@ impl<'a> Write<'a> {
         Some(key.of(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
     }
 
-    /// Makes this put replace all versions of the key, and store `versions` as siblings [beside](Change::beside) its
+    /// Makes this put replace all versions of the key, and store `versions` as siblings [beside](Change::further_versions) its
     /// own.
     pub(crate) fn with_beside(mut self, versions: Box<[Change]>) -> Self {
-        self.change.beside = Some(versions);
+        self.change.further_versions = Some(versions);
         self
     }
 
@@ -224,12 +224,12 @@ impl Effect {
 #[inline]
 fn effect_of(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     operation: Operation,
     action: Option<ParsedAction>,
 ) -> Result<Effect, Problem> {
     let action = || action.expect("invariant: the JSON of an edit has been read");
-    let is_document = asked.bucket.holds_documents();
+    let is_document = request.bucket.holds_documents();
 
     match operation {
         Operation::Put(json, metadata) if is_document => replace_document(json, metadata, action()),
@@ -237,13 +237,13 @@ fn effect_of(
             Ok(Effect { kind: WriteKind::Put, content: Content::new(value, metadata), edit: None })
         }
         Operation::Patch(patch) => {
-            let edit = partial_edit(state, asked, action())?;
+            let edit = partial_edit(state, request, action())?;
             Ok(Effect::of_patch(patch, edit))
         }
-        Operation::JsonPatch(patch) => json_patch(state, asked, patch, action()),
-        Operation::Add(addition) => increment(state, asked, &addition),
+        Operation::JsonPatch(patch) => json_patch(state, request, patch, action()),
+        Operation::Add(addition) => increment(state, request, &addition),
         Operation::Renew if is_document => {
-            let edit = partial_edit(state, asked, Ok(Action::Refresh))?;
+            let edit = partial_edit(state, request, Ok(Action::Refresh))?;
             Ok(Effect::of_patch(Bytes::new(), edit))
         }
         Operation::Renew => Ok(Effect { kind: WriteKind::Renew, content: Content::default(), edit: None }),
@@ -268,13 +268,18 @@ fn replace_document(json: Bytes, metadata: Metadata, action: ParsedAction) -> Re
 }
 
 /// A JSON Patch, which only a linearizable bucket supports.
-fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: ParsedAction) -> Result<Effect, Problem> {
-    if !asked.can_edit() {
+fn json_patch(
+    state: &HttpState,
+    request: &ObjectRequest,
+    patch: Bytes,
+    action: ParsedAction,
+) -> Result<Effect, Problem> {
+    if !request.can_edit() {
         let detail =
-            format!("a JSON Patch needs a linearizable bucket; {}", how_to_convert(asked, "mode=linearizable"));
+            format!("a JSON Patch needs a linearizable bucket; {}", how_to_convert(request, "mode=linearizable"));
         return Err(Problem::new(Kind::BadRequest, detail));
     }
-    if asked.bucket.holds_documents() {
+    if request.bucket.holds_documents() {
         return Err(not_applied(DocumentError::NeedsRegister));
     }
 
@@ -289,27 +294,27 @@ fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: Pa
         return Err(Problem::new(Kind::BadRequest, detail).outcome(Outcome::NotApplied));
     }
 
-    let edit = partial_edit(state, asked, action)?;
+    let edit = partial_edit(state, request, action)?;
     Ok(Effect::of_patch(patch, edit))
 }
 
 /// An increment of the whole value, or of one of its fields.
-fn increment(state: &HttpState, asked: &ObjectRequest, addition: &Addition) -> Result<Effect, Problem> {
+fn increment(state: &HttpState, request: &ObjectRequest, addition: &Addition) -> Result<Effect, Problem> {
     let text = &addition.amount;
     let amount = whole_number("add", text)?;
-    let bounds = parse_bounds(state, asked, addition)?;
+    let bounds = parse_bounds(state, request, addition)?;
 
-    if !asked.can_edit() {
+    if !request.can_edit() {
         let detail = format!(
             "{} is an eventual bucket; adding to a number needs {EDITING_BUCKETS}; {}",
-            asked.key.bucket(),
-            how_to_convert(asked, "conflict=merge")
+            request.key.bucket(),
+            how_to_convert(request, "conflict=merge")
         );
         return Err(Problem::new(Kind::BadParameter, detail).naming("add", text).allowing(EDITING_BUCKETS));
     }
 
-    let path = Path::new(&asked.document.field)?;
-    let is_whole_value = asked.document.field.is_empty();
+    let path = Path::new(&request.document.field)?;
+    let is_whole_value = request.document.field.is_empty();
 
     // An increment has no body, so a description of the request stands in as its value. The write's name is derived
     // from the value, which keeps an `Idempotency-Key` from being reused for a different increment.
@@ -319,16 +324,16 @@ fn increment(state: &HttpState, asked: &ObjectRequest, addition: &Addition) -> R
     let content = Content::new(description.into(), of_type(content_type));
 
     // A register can add to its whole value without an edit, so that case works at every cluster version.
-    let needs_edit = !asked.bucket.is_linearizable() || !is_whole_value || asked.document.keeps_ttl;
-    let edit = if needs_edit { Some(partial_edit(state, asked, Ok(Action::Add(path, amount)))?) } else { None };
+    let needs_edit = !request.bucket.is_linearizable() || !is_whole_value || request.document.keeps_ttl;
+    let edit = if needs_edit { Some(partial_edit(state, request, Ok(Action::Add(path, amount)))?) } else { None };
 
     Ok(Effect { kind: WriteKind::Add(amount, bounds), content, edit })
 }
 
 /// Parses the `min` and `max` of an increment.
-fn parse_bounds(state: &HttpState, asked: &ObjectRequest, addition: &Addition) -> Result<Bounds, Problem> {
-    let min = parse_bound(state, asked, "min", addition.min.as_deref())?.unwrap_or(i64::MIN);
-    let max = parse_bound(state, asked, "max", addition.max.as_deref())?.unwrap_or(i64::MAX);
+fn parse_bounds(state: &HttpState, request: &ObjectRequest, addition: &Addition) -> Result<Bounds, Problem> {
+    let min = parse_bound(state, request, "min", addition.min.as_deref())?.unwrap_or(i64::MIN);
+    let max = parse_bound(state, request, "max", addition.max.as_deref())?.unwrap_or(i64::MAX);
 
     if min > max {
         let allowed = format!("a number no higher than max, which is {max}");
@@ -339,14 +344,14 @@ fn parse_bounds(state: &HttpState, asked: &ObjectRequest, addition: &Addition) -
 
 fn parse_bound(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     name: &str,
     text: Option<&str>,
 ) -> Result<Option<i64>, Problem> {
     let Some(text) = text else { return Ok(None) };
 
     // In an eventual bucket, two replicas could each allow an increment, and cross the bound together.
-    if !asked.bucket.is_linearizable() {
+    if !request.bucket.is_linearizable() {
         return Err(Problem::parameter(name, text, "min and max in a linearizable bucket only"));
     }
     if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
@@ -361,9 +366,9 @@ fn whole_number(name: &str, text: &str) -> Result<i64, Problem> {
 }
 
 /// An edit that builds on the stored value. The value keeps its TTL unless the request sets one.
-fn partial_edit(state: &HttpState, asked: &ObjectRequest, action: ParsedAction) -> Result<Edit, Problem> {
-    if !asked.can_edit() {
-        let detail = format!("a patch needs {EDITING_BUCKETS}; {}", how_to_convert(asked, "conflict=merge"));
+fn partial_edit(state: &HttpState, request: &ObjectRequest, action: ParsedAction) -> Result<Edit, Problem> {
+    if !request.can_edit() {
+        let detail = format!("a patch needs {EDITING_BUCKETS}; {}", how_to_convert(request, "conflict=merge"));
         return Err(Problem::new(Kind::BadRequest, detail));
     }
     if state.view()?.cluster_version() < ClusterVersion::DOCUMENTS {
@@ -372,13 +377,13 @@ fn partial_edit(state: &HttpState, asked: &ObjectRequest, action: ParsedAction) 
     }
 
     let action = action.map_err(not_applied)?;
-    let keeps_ttl = asked.document.keeps_ttl || !asked.document.sets_ttl;
+    let keeps_ttl = request.document.keeps_ttl || !request.document.sets_ttl;
     Ok(Edit { keeps_ttl, ..Edit::new(action) })
 }
 
 /// The advice that ends the error for an operation which needs another kind of bucket.
-pub(super) fn how_to_convert(asked: &ObjectRequest, kind: &str) -> String {
-    format!("to change the bucket's kind, run `rondo bucket convert {} {kind}`", asked.key.bucket())
+pub(super) fn how_to_convert(request: &ObjectRequest, kind: &str) -> String {
+    format!("to change the bucket's kind, run `rondo bucket convert {} {kind}`", request.key.bucket())
 }
 
 fn not_applied(error: DocumentError) -> Problem {

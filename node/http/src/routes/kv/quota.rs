@@ -23,27 +23,27 @@ use crate::telemetry::request_timing::RequestTiming;
 
 /// Refuses a write that could grow a bucket which has reached its quota.
 pub(crate) fn check(state: &HttpState, write: &Write<'_>) -> Result<(), Problem> {
-    let Write { asked, kind, change, .. } = write;
-    let bucket = asked.key.bucket();
+    let Write { request, kind, change, .. } = write;
+    let bucket = request.key.bucket();
 
-    let Some(quota) = asked.bucket.quota else { return Ok(()) };
+    let Some(quota) = request.bucket.quota else { return Ok(()) };
     if !can_grow(*kind, change) {
         return Ok(());
     }
 
     // An operator's restore is exempt. The client that damaged the data may have filled the bucket too, and raising the
     // quota would let that client continue.
-    if asked.client.restores(bucket) {
+    if request.client.restores(bucket) {
         return Ok(());
     }
 
     let content_bytes = change.value_bytes() + metadata_bytes(&change.metadata);
     // The footprint adds the overhead that each key counts towards the quota.
-    let bytes = asked.bucket.footprint().bytes(&asked.key, content_bytes);
+    let bytes = request.bucket.footprint().bytes(&request.key, content_bytes);
     let Err(used) = state.service().usage().quotas().admit(bucket, quota, bytes) else { return Ok(()) };
 
     // If this is a retry, its first attempt may have succeeded, and may be what has filled the bucket.
-    let outcome = if is_retry(asked) { Outcome::Unknown } else { Outcome::NotApplied };
+    let outcome = if is_retry(request) { Outcome::Unknown } else { Outcome::NotApplied };
     let detail =
         format!("the bucket {bucket} holds {used} bytes, and its quota is {quota}; delete keys, or raise the quota");
     Err(Problem::new(Kind::OverQuota, detail).outcome(outcome))
@@ -57,16 +57,16 @@ pub(super) async fn excuse(
     refusal: Problem,
     timing: &mut RequestTiming,
 ) -> Result<(), Problem> {
-    let Write { asked, kind, change, .. } = write;
+    let Write { request, kind, change, .. } = write;
 
-    let is_register_put = *kind == WriteKind::Put && asked.bucket.is_linearizable();
+    let is_register_put = *kind == WriteKind::Put && request.bucket.is_linearizable();
     let names_version = matches!(change.condition, Some(Condition::AnyOf(_))) || change.context.is_some();
     if !is_register_put || !names_version {
         return Err(refusal);
     }
 
-    let read = get::fetch(state, asked, timing).await;
-    let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write))?;
+    let read = get::fetch(state, request, timing).await;
+    let read = read.map_err(|failure| failed(state, failure, request, RequestKind::Write))?;
 
     let live = read.object.live(state.service().wall_us());
     let stored_bytes = live.map(|version| version_bytes(version.value.as_ref(), &version.metadata)).max();
@@ -81,31 +81,31 @@ pub(super) async fn excuse(
 /// Whether this is a delete without a context or a condition, in a bucket that has reached its quota. If the key does
 /// not exist, the tombstone of such a delete would be a new row.
 pub(super) fn may_add_tombstone(state: &HttpState, write: &Write<'_>) -> bool {
-    let Write { asked, kind, change, .. } = write;
-    let Some(quota) = asked.bucket.quota else { return false };
+    let Write { request, kind, change, .. } = write;
+    let Some(quota) = request.bucket.quota else { return false };
 
     let is_plain_delete = *kind == WriteKind::Delete && change.context.is_none() && change.condition.is_none();
-    let tombstone_bytes = asked.bucket.footprint().bytes(&asked.key, 0);
-    is_plain_delete && state.service().usage().quotas().admit(asked.key.bucket(), quota, tombstone_bytes).is_err()
+    let tombstone_bytes = request.bucket.footprint().bytes(&request.key, 0);
+    is_plain_delete && state.service().usage().quotas().admit(request.key.bucket(), quota, tombstone_bytes).is_err()
 }
 
 /// Reads the key of a delete, and returns the result if it shows that there is nothing to delete. Returns `None` if the
 /// key exists or the read fails.
 pub(super) async fn read_absence(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Option<ReadAnswer> {
     // The read must reach all the versions that the delete would replace.
-    let mut asked = asked.clone();
+    let mut request = request.clone();
     // So its R is the delete's W, raised to a majority if that is less.
-    asked.options.r = asked.options.w.at_least_quorum(asked.bucket.n, asked.options.w);
+    request.options.r = request.options.w.at_least_quorum(request.bucket.n, request.options.w);
 
     // The read gets half of the remaining time. If it fails, the delete is written, and needs the other half.
     let now = state.service().now();
-    asked.deadline = now + asked.deadline.saturating_sub(now) / 2;
+    request.deadline = now + request.deadline.saturating_sub(now) / 2;
 
-    let read = get::fetch(state, &asked, timing).await.ok()?;
+    let read = get::fetch(state, &request, timing).await.ok()?;
     // An unwritten register has a row, but only refused or undecided requests have touched it.
     let is_absent = read.object.siblings.is_empty() || read.object.is_unwritten_register();
     is_absent.then_some(read)
@@ -123,8 +123,8 @@ fn can_grow(kind: WriteKind, change: &Change) -> bool {
 }
 
 /// Whether the client has marked the request as a retry, with `Idempotency-Age` or `repeats`.
-fn is_retry(asked: &ObjectRequest) -> bool {
-    asked.idempotency_key.is_some_and(|key| key.age().is_some()) || asked.document.repeats.is_some()
+fn is_retry(request: &ObjectRequest) -> bool {
+    request.idempotency_key.is_some_and(|key| key.age().is_some()) || request.document.repeats.is_some()
 }
 
 fn version_bytes(value: Option<&Bytes>, metadata: &Metadata) -> usize {

@@ -22,10 +22,10 @@ use crate::telemetry::request_timing::RequestTiming;
 /// Reads a register.
 pub(crate) async fn read(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
-    match carry_out(state, asked, Operation::Read, timing).await? {
+    match carry_out(state, request, Operation::Read, timing).await? {
         RegisterAnswer::Read(mut read) => {
             narrow_context(&mut read.object, state.service().wall_us());
             Ok(read)
@@ -56,14 +56,14 @@ pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
 /// Writes or deletes a register, or adds to the number that it holds as text.
 pub(super) async fn write(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     change: Box<Change>,
     kind: WriteKind,
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     debug_assert_ne!(change.metadata.write_id, 0, "without an id, a second leader would repeat the write");
 
-    let answer = carry_out(state, asked, operation(change, kind), timing).await?;
+    let answer = carry_out(state, request, operation(change, kind), timing).await?;
     let RegisterAnswer::Written { write, sum } = answer else {
         // No node sends anything else in response to a write.
         return Err(Failure::Busy);
@@ -104,7 +104,7 @@ pub(crate) fn refusal(mut failure: Failure) -> Failure {
 /// Passes an operation to the coordinator, and records how long it took.
 async fn carry_out(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     operation: Operation,
     timing: &mut RequestTiming,
 ) -> Result<RegisterAnswer, Failure> {
@@ -113,32 +113,32 @@ async fn carry_out(
     //
     // `repeats` is set if the client retries an increment. It holds the context that the client had before its first
     // attempt, so the counter comes from there.
-    let reached = match &asked.document.repeats {
+    let reached = match &request.document.repeats {
         Some(seen) => seen.highest(ActorId::REGISTER),
-        None if operation.writes() => state.service().counter_reached(&asked.key),
+        None if operation.writes() => state.service().counter_reached(&request.key),
         None => 0,
     };
-    let request = RegisterRequest {
-        key: asked.key.clone(),
-        n: asked.bucket.n,
+    let register_request = RegisterRequest {
+        key: request.key.clone(),
+        n: request.bucket.n,
         operation,
         reached,
-        was_attempted: asked.document.repeats.is_some(),
+        was_attempted: request.document.repeats.is_some(),
         // With a lease, the leader can answer reads by itself.
-        is_leased: asked.bucket.lease_reads,
-        deadline: asked.deadline,
+        is_leased: request.bucket.lease_reads,
+        deadline: request.deadline,
         origin: Origin::Client { write_id: state.ids().write_id() },
     };
 
-    let before = asked.elapsed(state);
+    let before = request.elapsed(state);
     let trace = timing.trace.clone();
-    let Answered { result, steps } = if asked.client.restores(asked.key.bucket()) {
-        Box::pin(state.service().restore_register(request, trace)).await
+    let Answered { result, steps } = if request.client.restores(request.key.bucket()) {
+        Box::pin(state.service().restore_register(register_request, trace)).await
     } else {
-        state.service().register(request, trace).await
+        state.service().register(register_request, trace).await
     };
 
     timing.add_steps(steps);
-    timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
+    timing.quorum = Some(request.elapsed(state).saturating_sub(before));
     result.map_err(refusal)
 }

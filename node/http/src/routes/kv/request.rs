@@ -2,7 +2,7 @@
 //!
 //! A single HTTP request has its options in headers and parameters, whereas a line of a batch or a transaction has them
 //! in JSON. Both are first collected into a [`KeyRequest`], so that the same [check](KeyRequest::check) applies to
-//! them. The check fills in the bucket's defaults, and its result is a [`Checked`] request, which the handlers carry
+//! them. The check fills in the bucket's defaults, and its result is a [`CheckedRequest`] request, which the handlers carry
 //! out.
 //!
 //! The check also looks for a likely *mistake*: a write that names a condition but leaves it empty. A bucket with the
@@ -117,20 +117,20 @@ struct OptionNames {
 }
 
 /// A valid request, with the defaults of its bucket.
-pub(crate) struct Checked {
-    pub(crate) asked: Box<ObjectRequest>,
-    /// A write's `If-Match` or `If-None-Match`. Conditions on fields are in `asked`.
+pub(crate) struct CheckedRequest {
+    pub(crate) request: Box<ObjectRequest>,
+    /// A write's `If-Match` or `If-None-Match`. Conditions on fields are in `request`.
     pub(crate) condition: Option<Condition>,
     /// A read's `If-Match` and `If-None-Match`.
     pub(crate) read_conditions: ReadConditions,
 }
 
-impl Checked {
+impl CheckedRequest {
     /// Parses, checks and admits an HTTP request, before its body is read.
     pub(crate) fn of_call(call: &Call<'_>, verb: Verb, key: Key, query: &Query<'_>) -> Result<Self, Problem> {
-        let request = KeyRequest::of_call(call, verb, key, query)?;
-        let mut checked = request.check(&**call.state, Client::of(&call.parts.extensions))?;
-        checked.asked.admit(call.state, verb.kind())?;
+        let key_request = KeyRequest::of_call(call, verb, key, query)?;
+        let mut checked = key_request.check(&**call.state, Client::of(&call.parts.extensions))?;
+        checked.request.admit(call.state, verb.kind())?;
         Ok(checked)
     }
 }
@@ -191,7 +191,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
     }
 
     /// Refuses what the verb, the bucket, the cluster version or the access token does not allow.
-    pub(crate) fn check(self, node: &impl NodeFacts, client: Client) -> Result<Checked, Problem> {
+    pub(crate) fn check(self, node: &impl NodeFacts, client: Client) -> Result<CheckedRequest, Problem> {
         // The verb determines which conditions are allowed, and whether a TTL is.
         let (condition, read_conditions) = match self.verb {
             Verb::Get => (None, ReadConditions::read(&self.conditions)?),
@@ -228,7 +228,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
             None => None,
         };
 
-        let mut asked = Box::new(ObjectRequest {
+        let mut request = Box::new(ObjectRequest {
             key: self.key,
             bucket,
             tokens,
@@ -242,10 +242,10 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
             document,
             warning,
         });
-        // Stores the conditions on fields in `asked`, or refuses them, for example in an eventual bucket.
-        field_conditions::set(node, &mut asked, self.names.if_fields, &self.if_fields)?;
+        // Stores the conditions on fields in `request`, or refuses them, for example in an eventual bucket.
+        field_conditions::set(node, &mut request, self.names.if_fields, &self.if_fields)?;
 
-        Ok(Checked { asked, condition, read_conditions })
+        Ok(CheckedRequest { request, condition, read_conditions })
     }
 
     /// Detects a write that is probably unconditional by accident: it names a condition, but leaves it `null` or empty.

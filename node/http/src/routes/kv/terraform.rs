@@ -290,15 +290,15 @@ fn kept_changing() -> Problem {
 /// Reads an object. Returns its value, and the condition that it has not changed since this read.
 async fn read(
     http: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Result<(Option<Bytes>, Condition), Problem> {
-    let read = get::fetch(http, asked, timing).await;
-    let object = read.map_err(|failure| failed(http, failure, asked, RequestKind::Write))?.object;
+    let read = get::fetch(http, request, timing).await;
+    let object = read.map_err(|failure| failed(http, failure, request, RequestKind::Write))?.object;
 
     // If the object has several versions, every node takes the same one.
     let now_us = http.service().wall_us();
-    let conflict = asked.bucket.conflict;
+    let conflict = request.bucket.conflict;
     let value = object.shown(now_us, conflict).next().and_then(|version| version.value.clone());
 
     let unchanged = match object.etag(now_us, conflict) {
@@ -312,7 +312,7 @@ async fn read(
 /// false.
 async fn write_if(
     http: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     value: Option<Bytes>,
     condition: Condition,
     timing: &mut RequestTiming,
@@ -321,7 +321,7 @@ async fn write_if(
         Some(json) => operation::Operation::Put(json, of_type(JSON)),
         None => operation::Operation::Delete,
     };
-    let write = Write::new(http, asked, operation, Some(condition))?;
+    let write = Write::new(http, request, operation, Some(condition))?;
 
     match carry_out(http, write, timing).await {
         Ok(_) => Ok(true),
@@ -391,7 +391,8 @@ mod tests {
             assert_eq!((of(method, "a/b"), of(method, "a/b.tflock")), (of_state, of_lock), "{method}");
         }
         for method in ["PUT", "PATCH", "lock", "PROPFIND"] {
-            let route = crate::routes::route::Found::of(&method.parse().unwrap(), "/v1/terraform/infra/a").route("");
+            let route =
+                crate::routes::route::RouteMatch::of(&method.parse().unwrap(), "/v1/terraform/infra/a").route("");
             assert_eq!(route.unwrap_err().kind(), Kind::MethodNotAllowed, "{method}");
         }
     }

@@ -22,12 +22,12 @@ use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
 /// Whether this write of a register needs the guard.
-pub(crate) fn is_needed(state: &HttpState, asked: &ObjectRequest, kind: WriteKind, change: &Change) -> bool {
+pub(crate) fn is_needed(state: &HttpState, request: &ObjectRequest, kind: WriteKind, change: &Change) -> bool {
     // With `field` or `keep_ttl`, an increment is an edit of the stored value, and an edit keeps the TTL.
     let is_plain_increment = matches!(kind, WriteKind::Add(..)) && change.edit.is_none();
 
     // If the bucket has a default TTL, the key gets that instead of none. A client that sends `ttl=none` means it.
-    let removes_ttl_silently = change.ttl.is_none() && !asked.document.sets_ttl;
+    let removes_ttl_silently = change.ttl.is_none() && !request.document.sets_ttl;
 
     is_plain_increment
         && removes_ttl_silently
@@ -46,19 +46,19 @@ pub(crate) fn excuse(failure: &Failure, bucket: &Bucket) -> Option<Warning> {
 /// Writes a register, with the guard if it needs one.
 pub(super) async fn write(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     change: Box<Change>,
     kind: WriteKind,
     timing: &mut RequestTiming,
 ) -> (Result<WriteAnswer, Failure>, Option<Warning>) {
     let mut warning = None;
-    if is_needed(state, asked, kind, &change) {
+    if is_needed(state, request, kind, &change) {
         let mut guarded = change.clone();
         guarded.attempt.guards_ttl = true;
 
-        let result = registers::write(state, asked, guarded, kind, timing).await;
+        let result = registers::write(state, request, guarded, kind, timing).await;
         if let Err(failure) = &result {
-            warning = excuse(failure, &asked.bucket);
+            warning = excuse(failure, &request.bucket);
         }
         if warning.is_none() {
             return (result, None);
@@ -66,6 +66,6 @@ pub(super) async fn write(
     }
 
     // Both attempts have the same write id, so a late copy of the first one cannot count again.
-    let result = registers::write(state, asked, change, kind, timing).await;
+    let result = registers::write(state, request, change, kind, timing).await;
     (result, warning)
 }

@@ -20,7 +20,7 @@
 //! - A batch line in the *spare room* is one that its batch runs beyond its usual concurrency. It counts towards a pool
 //!   of its own instead of the *backlog*, the writes that wait for the coordinator.
 //!
-//! `asked` is the checked request: the key, its bucket, the options and the client.
+//! `request` is the checked request: the key, its bucket, the options and the client.
 
 mod renewal;
 
@@ -37,7 +37,7 @@ use rondo_storage::versions::document::{self, Action, Fields};
 use rondo_storage::versions::{Citations, ETag, Metadata, Sibling};
 
 use crate::admission::Class;
-use crate::admission::backlog::Work;
+use crate::admission::backlog::RequestWork;
 use crate::admission::siblings::ExpectedSiblings;
 use crate::mistake::Warning;
 use crate::problem::{Kind, Problem};
@@ -47,8 +47,8 @@ use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::kv::documents::seen_fields_version;
 use crate::routes::kv::final_rejection::{self, ExpectedETags};
-use crate::routes::kv::get::NotRead;
-use crate::routes::kv::majority::Need;
+use crate::routes::kv::get::ReadFailure;
+use crate::routes::kv::majority::MajorityReason;
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::operation::{Content, Write, WriteKind};
 use crate::routes::kv::registers;
@@ -59,7 +59,7 @@ use crate::telemetry::request_id::{IdempotencyKey, WriteName};
 use crate::telemetry::request_timing::RequestTiming;
 
 /// A successful write.
-pub(crate) struct Written {
+pub(crate) struct CompletedWrite {
     pub(crate) answer: WriteAnswer,
     /// The value that was sent to the replicas, if the client has asked for it with `Prefer: return=representation`.
     content: Option<Box<Content>>,
@@ -67,7 +67,7 @@ pub(crate) struct Written {
     warning: Option<Warning>,
 }
 
-impl Written {
+impl CompletedWrite {
     /// A write that returns neither a value nor a warning.
     fn of(answer: WriteAnswer) -> Self {
         Self { answer, content: None, warning: None }
@@ -84,13 +84,13 @@ impl Written {
 
 /// Carries out a write, and returns the reply for its client.
 pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Reply, Problem> {
-    let Write { asked, kind, preferred, .. } = write;
+    let Write { request, kind, preferred, .. } = write;
 
     // In a full bucket, the delete of a missing key stores no tombstone.
     if quota::may_add_tombstone(state, &write)
-        && let Some(read) = Box::pin(quota::read_absence(state, asked, timing)).await
+        && let Some(read) = Box::pin(quota::read_absence(state, request, timing)).await
     {
-        return Ok(deleted_nothing(asked, &read));
+        return Ok(deleted_nothing(request, &read));
     }
 
     // A client that replaces a document has seen the fields that it sends, so its new token must record them.
@@ -102,7 +102,7 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     let written = match carry_out(state, write, timing).await {
         Ok(written) => written,
         Err(problem) if problem.kind() == Kind::NotANumber => {
-            return Err(Box::pin(documents::explain_not_a_number(state, asked, problem, timing)).await);
+            return Err(Box::pin(documents::explain_not_a_number(state, request, problem, timing)).await);
         }
         Err(problem) => return Err(problem),
     };
@@ -110,9 +110,9 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     // It takes a read to return the patched value. If the read fails, the write has still succeeded, so the client gets
     // the usual reply without the value.
     let returns_patched_value = kind == WriteKind::Patch && preferred == PreferredReturn::Representation;
-    if returns_patched_value && let Ok(read) = Box::pin(read_back(state, asked, &written.answer, timing)).await {
+    if returns_patched_value && let Ok(read) = Box::pin(read_back(state, request, &written.answer, timing)).await {
         let is_replayed = written.answer.is_replayed;
-        return Ok(Reply { is_representation: true, is_replayed, warning: asked.warning.clone(), ..read });
+        return Ok(Reply { is_representation: true, is_replayed, warning: request.warning.clone(), ..read });
     }
 
     // Collect what the context token holds beside the causal context.
@@ -124,24 +124,24 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     if written.answer.has_counters {
         document::note_counters(&mut seen_fields);
     }
-    seen_fields.extend_from_slice(&answer_citations(state, asked, &written.answer).0);
+    seen_fields.extend_from_slice(&answer_citations(state, request, &written.answer).0);
 
-    Ok(reply(asked, kind, written, &seen_fields))
+    Ok(reply(request, kind, written, &seen_fields))
 }
 
 /// The receipts that the token in the response to a write cites.
-pub(crate) fn answer_citations(state: &HttpState, asked: &ObjectRequest, answer: &WriteAnswer) -> Citations {
+pub(crate) fn answer_citations(state: &HttpState, request: &ObjectRequest, answer: &WriteAnswer) -> Citations {
     // Unless the write has reached a strict majority, a majority may still lack the receipts that the request cited. So
     // the new token cites them again.
     let is_weak = answer.sloppy || answer.acks <= answer.n / 2;
-    let cited_again = if is_weak { request_citations(state, asked) } else { Bytes::new() };
+    let cited_again = if is_weak { request_citations(state, request) } else { Bytes::new() };
     answer.citations.with(&cited_again)
 }
 
 /// The receipts that the client's token cites. They are in the bytes where a document's token has its seen fields.
-fn request_citations(state: &HttpState, asked: &ObjectRequest) -> Bytes {
-    let cited = &asked.document.seen_fields;
-    if cited.is_empty() || asked.bucket.holds_documents() {
+fn request_citations(state: &HttpState, request: &ObjectRequest) -> Bytes {
+    let cited = &request.document.seen_fields;
+    if cited.is_empty() || request.bucket.holds_documents() {
         return Bytes::new();
     }
 
@@ -155,13 +155,13 @@ pub(crate) async fn carry_out(
     state: &HttpState,
     mut write: Write<'_>,
     timing: &mut RequestTiming,
-) -> Result<Written, Problem> {
-    let asked = write.asked;
+) -> Result<CompletedWrite, Problem> {
+    let request = write.request;
 
     if write.kind == WriteKind::Renew {
         // Boxed, so that the future of every other write stays small.
         let renewed = Box::pin(renewal::renew(state, write, timing)).await;
-        return renewed.map_err(|problem| Need::Renewal.explain(state, asked, problem));
+        return renewed.map_err(|problem| MajorityReason::Renewal.explain(state, request, problem));
     }
 
     if let Err(refusal) = quota::check(state, &write) {
@@ -172,8 +172,8 @@ pub(crate) async fn carry_out(
     // writes of the bucket first have to go through the replicas that evaluate conditions. If the condition still
     // misses a write during a failover, the mark `is_restored` makes the restored version yield to it (V17).
     let is_conditional = write.change.condition.is_some();
-    if is_conditional && asked.client.restores(asked.key.bucket()) && !asked.bucket.is_linearizable() {
-        Box::pin(state.service().serialize_writes(asked.key.bucket())).await;
+    if is_conditional && request.client.restores(request.key.bucket()) && !request.bucket.is_linearizable() {
+        Box::pin(state.service().serialize_writes(request.key.bucket())).await;
 
         write.change.metadata.is_restored =
             write.kind == WriteKind::Put && state.view()?.cluster_version() >= ClusterVersion::RESTORED_VERSIONS;
@@ -190,13 +190,13 @@ pub(crate) async fn carry_out(
     };
 
     let is_final = expected_etags.is_some_and(|etags| etags.are_replaced(&failure));
-    let problem = failed(state, failure, asked, RequestKind::Write);
+    let problem = failed(state, failure, request, RequestKind::Write);
     if is_final {
         return Err(final_rejection::mark(problem));
     }
     if is_conditional {
         // A condition needs a majority whatever W is. If that is why the write has failed, the message says so.
-        return Err(Need::Condition.explain(state, asked, problem));
+        return Err(MajorityReason::Condition.explain(state, request, problem));
     }
     Err(problem)
 }
@@ -207,16 +207,16 @@ async fn send(
     state: &HttpState,
     write: Write<'_>,
     timing: &mut RequestTiming,
-) -> Result<Result<Written, Failure>, Problem> {
+) -> Result<Result<CompletedWrite, Failure>, Problem> {
     // With an `Idempotency-Key`, the name has the id that all attempts share, and a fingerprint of the content.
     let name = write.name();
-    let Write { asked, kind, mut change, preferred } = write;
+    let Write { request, kind, mut change, preferred } = write;
 
     // A batch line in the spare room is already counted there, so it takes no place in the backlog.
     let bytes = change.value_bytes();
-    let work = Work { bytes, now: state.service().now(), deadline: asked.deadline };
-    let permit = state.admit(if asked.has_spare_room { Class::Free } else { Class::Write(work) }, &asked.client)?;
-    asked.note_bytes(state, || bytes);
+    let work = RequestWork { bytes, now: state.service().now(), deadline: request.deadline };
+    let permit = state.admit(if request.has_spare_room { Class::Free } else { Class::Write(work) }, &request.client)?;
+    request.note_bytes(state, || bytes);
 
     let content = if preferred == PreferredReturn::Representation {
         Some(Box::new(Content { value: change.value.clone(), metadata: change.metadata.clone() }))
@@ -224,28 +224,28 @@ async fn send(
         None
     };
 
-    describe_attempt(state, asked, name, &mut change.attempt);
+    describe_attempt(state, request, name, &mut change.attempt);
 
     // With an `Idempotency-Key`, all attempts of the write have the same id. Otherwise the id is random.
     let keyed_id = name.map(|name| name.id);
     let write_id = keyed_id.unwrap_or_else(|| state.ids().write_id());
 
-    let (result, warning) = if asked.bucket.is_linearizable() {
+    let (result, warning) = if request.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
 
         // Boxed, so that the future of every other write stays small.
-        Box::pin(ttl_guard::write(state, asked, change, kind, timing)).await
+        Box::pin(ttl_guard::write(state, request, change, kind, timing)).await
     } else {
         // A random id is stored with the version only if the coordinator forwards the write.
         change.metadata.write_id = keyed_id.map_or(0, NonZeroU64::get);
-        change.attempt.citations = request_citations(state, asked);
+        change.attempt.citations = request_citations(state, request);
 
-        let before = asked.elapsed(state);
-        let writing = state.service().write(write_request(state, asked, *change, write_id), timing.trace.clone());
+        let before = request.elapsed(state);
+        let writing = state.service().write(write_request(state, request, *change, write_id), timing.trace.clone());
         let Answered { result, steps } = writing.await;
 
         timing.add_steps(steps);
-        timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
+        timing.quorum = Some(request.elapsed(state).saturating_sub(before));
         (result, None)
     };
     permit.complete(&result, state.service().now());
@@ -253,27 +253,27 @@ async fn send(
     // This node remembers which keys have large siblings. If it is not a replica of the key, it would not otherwise
     // learn that they are gone.
     if result.as_ref().is_ok_and(|answer| answer.siblings <= 1) {
-        state.service().sibling_sizes().note(&asked.key, None);
+        state.service().sibling_sizes().note(&request.key, None);
     }
 
-    Ok(result.map(|answer| Written { answer, content, warning }))
+    Ok(result.map(|answer| CompletedWrite { answer, content, warning }))
 }
 
 /// Fills in what the replicas need to know about this attempt. Each part is set only once the cluster version supports
 /// it.
 #[inline]
-fn describe_attempt(state: &HttpState, asked: &ObjectRequest, name: Option<WriteName>, attempt: &mut Attempt) {
-    if let Some(keyed) = keyed_attempt(state, asked) {
+fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<WriteName>, attempt: &mut Attempt) {
+    if let Some(keyed) = keyed_attempt(state, request) {
         // The fingerprint is a hash of the content, and `position` is that of a line in its batch.
         let has_fingerprints = cluster_supports(state, ClusterVersion::LONG_HASHES);
         let fingerprint = if has_fingerprints { name.map(|name| name.fingerprint) } else { None };
-        let position = asked.idempotency_key.and_then(IdempotencyKey::place);
+        let position = request.idempotency_key.and_then(IdempotencyKey::place);
         *attempt = Attempt { fingerprint, position, ..keyed };
     }
 
-    attempt.is_extra = asked.has_spare_room && has_frugal_reads(state);
+    attempt.is_extra = request.has_spare_room && has_frugal_reads(state);
     attempt.is_restore =
-        asked.client.restores(asked.key.bucket()) && cluster_supports(state, ClusterVersion::RESTORED_SIBLINGS);
+        request.client.restores(request.key.bucket()) && cluster_supports(state, ClusterVersion::RESTORED_SIBLINGS);
 }
 
 /// Whether all replicas refuse a batch line in the spare room as busy, rather than hold a large value for it.
@@ -287,13 +287,13 @@ fn cluster_supports(state: &HttpState, version: ClusterVersion) -> bool {
 }
 
 /// Describes whether a request is a retry, and when its first attempt was sent. `None` without an `Idempotency-Key`.
-pub(crate) fn keyed_attempt(state: &HttpState, asked: &ObjectRequest) -> Option<Attempt> {
-    let idempotency_key = asked.idempotency_key?;
+pub(crate) fn keyed_attempt(state: &HttpState, request: &ObjectRequest) -> Option<Attempt> {
+    let idempotency_key = request.idempotency_key?;
 
     let age = match idempotency_key.age() {
         Some(age_when_sent) => Some(state.service().age_on_arrival(age_when_sent)),
         // A retry with `repeats` needs no age. Its context says how far back the key must remember the first attempt.
-        None if asked.document.repeats.is_some() => Some(Duration::ZERO),
+        None if request.document.repeats.is_some() => Some(Duration::ZERO),
         None => None,
     };
     Some(state.service().attempt(age, idempotency_key.series()))
@@ -301,15 +301,15 @@ pub(crate) fn keyed_attempt(state: &HttpState, asked: &ObjectRequest) -> Option<
 
 /// The coordinator's request. It carries the N with which the bucket began, which the topology maps to the N in force.
 /// `level` adapts a numeric W while the bucket's N is changing.
-fn write_request(state: &HttpState, asked: &ObjectRequest, change: Change, write_id: NonZeroU64) -> WriteRequest {
-    tracing::trace!(target: "rondo::step", "write {:?}", asked.key);
+fn write_request(state: &HttpState, request: &ObjectRequest, change: Change, write_id: NonZeroU64) -> WriteRequest {
+    tracing::trace!(target: "rondo::step", "write {:?}", request.key);
     WriteRequest {
-        key: asked.key.clone(),
+        key: request.key.clone(),
         change,
-        n: asked.bucket.first_n(),
-        w: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.w),
-        quorum: asked.options.quorum,
-        deadline: asked.deadline,
+        n: request.bucket.first_n(),
+        w: state.service().level(request.key.bucket(), &request.bucket, request.options.w),
+        quorum: request.options.quorum,
+        deadline: request.deadline,
         origin: Origin::Client { write_id },
         locality: Default::default(),
     }
@@ -318,21 +318,21 @@ fn write_request(state: &HttpState, asked: &ObjectRequest, change: Change, write
 /// Reads the value that a patch has produced.
 async fn read_back(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     written: &WriteAnswer,
     timing: &mut RequestTiming,
-) -> Result<Reply, NotRead> {
+) -> Result<Reply, ReadFailure> {
     // With the write's context, the read cannot return an older value.
-    let asked = ObjectRequest { context: Some(written.context.clone()), ..asked.clone() };
+    let request = ObjectRequest { context: Some(written.context.clone()), ..request.clone() };
 
     let now = state.service().now();
     let format = ResponseFormat::Value(None);
     let conditions = ReadConditions::default();
-    get::read(state, &asked, now, ExpectedSiblings::default(), &format, &conditions, timing).await
+    get::read(state, &request, now, ExpectedSiblings::default(), &format, &conditions, timing).await
 }
 
-fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, seen_fields: &[u8]) -> Reply {
-    let Written { answer, content, warning } = written;
+fn reply(request: &ObjectRequest, kind: WriteKind, written: CompletedWrite, seen_fields: &[u8]) -> Reply {
+    let CompletedWrite { answer, content, warning } = written;
     let WriteAnswer { dot, modified_us, expires_us, .. } = answer;
 
     let payload = match (kind, content) {
@@ -354,28 +354,28 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, seen_fields: 
         is_replayed: answer.is_replayed,
         payload,
         etag: ETag::of(leaves_value.then_some(dot)),
-        context: Some(asked.tokens.seal_with_seen_fields(&asked.key, &answer.context, seen_fields)),
+        context: Some(request.tokens.seal_with_seen_fields(&request.key, &answer.context, seen_fields)),
         acks: Some(Acks { count: answer.acks, n: answer.n, hinted: answer.hinted, sloppy: answer.sloppy }),
         siblings: reports_siblings.then_some(answer.siblings as usize),
         conflicts: 0,
         written: None,
-        warning: warning.or_else(|| asked.warning.clone()),
+        warning: warning.or_else(|| request.warning.clone()),
         expires_us: if matches!(kind, WriteKind::Put | WriteKind::Delete) { 0 } else { expires_us },
     }
 }
 
 /// The reply to a delete that has stored nothing, because its key does not exist.
-fn deleted_nothing(asked: &ObjectRequest, read: &ReadAnswer) -> Reply {
+fn deleted_nothing(request: &ObjectRequest, read: &ReadAnswer) -> Reply {
     Reply {
-        context: Some(asked.tokens.seal_with_seen_fields(&asked.key, &asked.seen(&read.object), &[])),
+        context: Some(request.tokens.seal_with_seen_fields(&request.key, &request.seen(&read.object), &[])),
         acks: Some(Acks { count: read.acks, n: read.n, hinted: 0, sloppy: read.sloppy }),
-        warning: asked.warning.clone(),
+        warning: request.warning.clone(),
         ..Reply::default()
     }
 }
 
 /// The reply to a transaction's line that has written a register.
-pub(crate) fn of_line(asked: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Reply {
-    let written = Written::of(registers::with_client_context(answer, kind));
-    reply(asked, kind, written, &[])
+pub(crate) fn of_line(request: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Reply {
+    let written = CompletedWrite::of(registers::with_client_context(answer, kind));
+    reply(request, kind, written, &[])
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_antientropy::Question;
+use rondo_antientropy::AntiEntropyRequest;
 use rondo_coordinator::Now;
 use rondo_ring::NodeId;
 
@@ -42,8 +42,8 @@ pub(super) struct InFlightGuard<'a> {
 
 impl LargeRepairs {
     /// Whether this request or its response is a page of values. `Values` fetches rows, and `Merge` sends them.
-    pub(super) fn carries_values(question: &Question) -> bool {
-        matches!(question, Question::Values(_) | Question::Merge(_))
+    pub(super) fn carries_values(request: &AntiEntropyRequest) -> bool {
+        matches!(request, AntiEntropyRequest::Values(_) | AntiEntropyRequest::Merge(_))
     }
 
     /// Notes that a round begins to send or fetch values, or to wait for the values that another round delivers.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rondo_antientropy::{Answer, Question, Round};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, RepairRound};
 use rondo_ring::{NodeId, PartitionId, View};
 use rondo_storage::store::PartitionSyncStatus;
 
@@ -18,7 +18,7 @@ impl AntiEntropy {
         // `replication` is a number that changes whenever the N of any bucket does.
         let own_configuration = (view.topology().epoch(), self.replication());
 
-        let outcome = self.run_round(view, peer, move |pair| Round::push(pair, partitions)).await;
+        let outcome = self.run_round(view, peer, move |pair| RepairRound::push(pair, partitions)).await;
         if !outcome.succeeded {
             return false;
         }
@@ -31,8 +31,8 @@ impl AntiEntropy {
         // A peer ignores the rows that it does not store according to its own topology and its own N of each bucket.
         // So both must be the same as here. `Standing` asks a member to report on itself and on a list of partitions.
         // Its response has both values, even if the list is empty.
-        match self.ask(peer, &Question::Standing(Vec::new())).await {
-            Some((Answer::Standing(standing), _)) => standing.configuration == own_configuration,
+        match self.ask(peer, &AntiEntropyRequest::Standing(Vec::new())).await {
+            Some((AntiEntropyResponse::Standing(standing), _)) => standing.configuration == own_configuration,
             _ => false,
         }
     }

@@ -10,7 +10,7 @@
 //! A node has *installed* a topology once its store refuses operations that were planned with older ones, and has
 //! finished those that it accepted before.
 
-use rondo_antientropy::{Answer, Question};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse};
 use rondo_ring::{NodeId, PartitionId, View};
 
 use super::AntiEntropy;
@@ -38,7 +38,7 @@ impl AntiEntropy {
         // `Rounds` asks for the leaders' rounds that the source has promised, but serves only as a test here. The
         // source responds with `NotInstalled` until it has installed the topology `since`. Both other responses show
         // that it has, so their content is ignored here.
-        let response = self.ask(source, &Question::Rounds { partition, since }).await;
-        matches!(response, Some((Answer::Rounds(_) | Answer::Recovering, _)))
+        let response = self.ask(source, &AntiEntropyRequest::Rounds { partition, since }).await;
+        matches!(response, Some((AntiEntropyResponse::Rounds(_) | AntiEntropyResponse::Recovering, _)))
     }
 }

@@ -13,7 +13,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 
 use super::AntiEntropy;
-use crate::background::merge::{self, Sender};
+use crate::background::merge::{self, SenderRole};
 use crate::request::drive::Driver;
 
 /// Maximum number of registers that are settled at the same time.
@@ -25,7 +25,7 @@ impl AntiEntropy {
     ///
     /// Undecided registers are settled in the background. Settling may need the other node's vote, and that node may
     /// be unable to vote until it has this response.
-    pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Option<u64> {
+    pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: SenderRole) -> Option<u64> {
         let merged = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await?;
         self.count_repaired(merged.changed);
 

@@ -1,10 +1,10 @@
 //! Runs one round of anti-entropy with a peer, on the node that started it.
 //!
-//! [`Round`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk, so
+//! [`RepairRound`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk, so
 //! they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
 //! All kinds of rounds use it: scheduled ones, refills, pushes, and the complete rounds before reaping.
 //!
-//! A round sends the peer a `Question` and gets an `Answer`. It moves rows in *pages*, and the throttle (`pace`) pauses
+//! A round sends the peer a `AntiEntropyRequest` and gets an `AntiEntropyResponse`. It moves rows in *pages*, and the throttle (`pace`) pauses
 //! before each page to protect the clients of both nodes. Along the way, the loop reports its progress to `backlogs`,
 //! which tracks the replicas that are behind, and to `large_repairs`, which keeps other rounds from sending the same
 //! rows. A *push* only sends rows, and a *complete* round fetches everything that the peer has.
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::round::{Action, Event};
-use rondo_antientropy::schedule::Supply;
-use rondo_antientropy::{Answer, Pair, Question, Round, RoundOutcome};
+use rondo_antientropy::schedule::CatchUpMethod;
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, RepairRound, ReplicaPair, RoundOutcome};
 use rondo_host::spawn_blocking;
 use rondo_ring::{NodeId, View};
 use rondo_storage::Key;
@@ -24,7 +24,7 @@ use rondo_storage::engine::Durability;
 
 use super::AntiEntropy;
 use super::large_repairs::LargeRepairs;
-use crate::background::merge::{self, Sender};
+use crate::background::merge::{self, SenderRole};
 use crate::control::RawPayload;
 use crate::control::messages::RepairMessage;
 
@@ -34,7 +34,7 @@ impl AntiEntropy {
         &self,
         view: &Arc<View>,
         peer: NodeId,
-        new_round: impl FnOnce(&Pair<'_>) -> Round + Send + 'static,
+        new_round: impl FnOnce(&ReplicaPair<'_>) -> RepairRound + Send + 'static,
     ) -> RoundOutcome {
         let mut event = Event::Begin;
         let mut round = self.on_disk(view, peer, new_round).await;
@@ -43,14 +43,16 @@ impl AntiEntropy {
         let mut peers_pause = Duration::ZERO;
 
         loop {
-            let rows_were_stored =
-                matches!(event, Event::Merged(_) | Event::Answered(Answer::Merged | Answer::Changed(_)));
+            let rows_were_stored = matches!(
+                event,
+                Event::Merged(_) | Event::Answered(AntiEntropyResponse::Merged | AntiEntropyResponse::Changed(_))
+            );
             if rows_were_stored {
                 self.backlogs.lock().on_rows_stored(peer, self.clock.now());
             }
 
             // The state machine moves to the blocking thread and back.
-            let step = move |pair: &Pair<'_>| {
+            let step = move |pair: &ReplicaPair<'_>| {
                 let action = round.step(event, pair);
                 (round, action)
             };
@@ -64,17 +66,17 @@ impl AntiEntropy {
             // Both actions store fetched rows: `Merge` in an ordinary repair, and `Copy` if this node may have lost
             // them. The schedule is told that missed rows are arriving.
             if matches!(action, Action::Merge(_) | Action::Copy(_)) {
-                self.on_rows(Supply::Round(peer));
+                self.on_rows(CatchUpMethod::Round(peer));
             }
 
             event = match action {
-                Action::Ask(question) => {
-                    if question.is_bulk() {
+                Action::Ask(request) => {
+                    if request.is_bulk() {
                         moving.get_or_insert_with(|| MovingGuard::begin(&self.moving_rounds));
                         self.pace.before_page(peers_pause).await;
                     }
 
-                    match self.ask(peer, &question).await {
+                    match self.ask(peer, &request).await {
                         Some((answer, pause)) => {
                             peers_pause = pause;
                             Event::Answered(answer)
@@ -94,8 +96,8 @@ impl AntiEntropy {
                     Event::Waited
                 }
                 Action::Merge(rows) if self.has_any_moved_away(view, &rows) => Event::Failed,
-                Action::Merge(rows) => self.merge_fetched(rows, Sender::Any).await,
-                Action::Copy(rows) => self.merge_fetched(rows, Sender::Source).await,
+                Action::Merge(rows) => self.merge_fetched(rows, SenderRole::Any).await,
+                Action::Copy(rows) => self.merge_fetched(rows, SenderRole::Source).await,
                 Action::Finish(outcome) => return outcome,
             };
         }
@@ -113,13 +115,13 @@ impl AntiEntropy {
         keys.any(|key| !view.may_hold(key.bucket(), key.token()))
     }
 
-    /// Runs `work` on a blocking thread, where it may read the disk. The [`Pair`] gives it the store, and tells it
+    /// Runs `work` on a blocking thread, where it may read the disk. The [`ReplicaPair`] gives it the store, and tells it
     /// which keys this node shares with `peer`.
     pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         view: &Arc<View>,
         peer: NodeId,
-        work: impl FnOnce(&Pair<'_>) -> T + Send + 'static,
+        work: impl FnOnce(&ReplicaPair<'_>) -> T + Send + 'static,
     ) -> T {
         let store = self.store.clone();
         let view = view.clone();
@@ -129,15 +131,15 @@ impl AntiEntropy {
             // `first_n` is the N with which the bucket began, from which the topology derives the N in force.
             let n_of_bucket = |bucket: &str| buckets.get(bucket).first_n();
             let n_max = buckets.n_max();
-            let replication = buckets.replication();
-            work(&Pair { store: &store, view: &view, peer, n: &n_of_bucket, n_max, replication })
+            let replication = buckets.factors_hash();
+            work(&ReplicaPair { store: &store, view: &view, peer, n: &n_of_bucket, n_max, replication })
         });
 
         task.await.expect("invariant: the work does not panic and is not cancelled")
     }
 
     /// Stores the rows that a round has fetched, and returns the event that tells the round how many were new.
-    async fn merge_fetched(&self, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Event {
+    async fn merge_fetched(&self, rows: Vec<(Bytes, Bytes)>, sender: SenderRole) -> Event {
         let Some(merged) = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await else {
             return Event::Failed;
         };
@@ -155,35 +157,39 @@ impl AntiEntropy {
 
     /// Sends a request to a peer. Returns its response, and the pause that the peer wants before the next page, to
     /// protect its clients. Returns `None` if no valid response arrives in time.
-    pub(crate) async fn ask(&self, peer: NodeId, question: &Question) -> Option<(Answer, Duration)> {
-        self.note_if_transfer(question);
+    pub(crate) async fn ask(
+        &self,
+        peer: NodeId,
+        request: &AntiEntropyRequest,
+    ) -> Option<(AntiEntropyResponse, Duration)> {
+        self.note_if_transfer(request);
 
-        let request = RawPayload::from(question.encode());
-        self.totals.bytes_sent.fetch_add(request.len() as u64, Ordering::Relaxed);
+        let payload = RawPayload::from(request.encode());
+        self.totals.bytes_sent.fetch_add(payload.len() as u64, Ordering::Relaxed);
 
-        let carries_values = LargeRepairs::carries_values(question);
+        let carries_values = LargeRepairs::carries_values(request);
         let _in_flight =
             if carries_values { Some(self.large_repairs.begin_page(peer, self.clock.now())) } else { None };
 
-        let time_limit = RepairMessage::time_limit_for(question);
-        let response = self.peers.send_within::<RepairMessage>(peer, &request, time_limit).await?;
+        let time_limit = RepairMessage::time_limit_for(request);
+        let response = self.peers.send_within::<RepairMessage>(peer, &payload, time_limit).await?;
 
         self.totals.bytes_received.fetch_add(response.len() as u64, Ordering::Relaxed);
         if carries_values {
-            self.large_repairs.note_page(peer, request.len() + response.len(), self.clock.now());
+            self.large_repairs.note_page(peer, payload.len() + response.len(), self.clock.now());
         }
 
         // A response begins with the pause in milliseconds, as a little-endian `u16`.
         let (pause_ms, encoded_answer) = response.split_first_chunk::<2>()?;
-        let answer = Answer::decode(encoded_answer)?;
+        let answer = AntiEntropyResponse::decode(encoded_answer)?;
         let pause = Duration::from_millis(u16::from_le_bytes(*pause_ms).into());
 
         Some((answer, pause))
     }
 
     /// Tells the throttle if a request that this node sends or receives belongs to a partition transfer.
-    pub(super) fn note_if_transfer(&self, question: &Question) {
-        if question.is_transfer() {
+    pub(super) fn note_if_transfer(&self, request: &AntiEntropyRequest) {
+        if request.is_transfer() {
             self.pace.note_transfer();
         }
     }

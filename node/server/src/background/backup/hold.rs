@@ -21,7 +21,7 @@ use rondo_ring::Liveness;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-use super::{Backups, Question, others};
+use super::{BackupRequest, Backups, others};
 use crate::time::Clock;
 
 /// Maximum number of holds. A further backup relies on the existing ones.
@@ -36,7 +36,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_millis(1_500);
 const LEARNING_LIMIT: Duration = Duration::from_millis(250);
 
 /// The holds on this node, and the transactions that it has let through.
-pub(super) struct Holds {
+pub(super) struct TransactionHolds {
     clock: Clock,
     state: Mutex<HoldState>,
     /// Set once the other members were asked for their holds.
@@ -65,7 +65,7 @@ struct Pause {
 
 /// Counts a transaction as waiting or as running, until this is dropped.
 pub struct CountedTransaction {
-    holds: Arc<Holds>,
+    holds: Arc<TransactionHolds>,
     phase: TransactionPhase,
 }
 
@@ -112,7 +112,7 @@ impl HoldState {
     }
 }
 
-impl Holds {
+impl TransactionHolds {
     pub(super) fn new(clock: Clock, metrics: &Metrics) -> Arc<Self> {
         let holds = Arc::new(Self { clock, state: Mutex::default(), learnt: OnceCell::new() });
 
@@ -219,7 +219,7 @@ impl Backups {
     /// Waits while a snapshot is taken, but for at most half of the time until the deadline. A transaction that begins
     /// during the pause only makes the backup try again.
     pub async fn wait_for_snapshot(&self, deadline: Now) {
-        let Holds { clock, state, .. } = &*self.holds;
+        let TransactionHolds { clock, state, .. } = &*self.holds;
         let until = clock.now() + deadline.saturating_sub(clock.now()) / 2;
         while state.lock().is_paused(clock.now()) && clock.now() + CHECK_INTERVAL < until {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -245,7 +245,7 @@ impl Backups {
         for node in others(&view).into_iter().filter(|node| view.liveness(*node) == Liveness::Up) {
             let backups = self.clone();
             requests.spawn(rondo_host::task(async move {
-                backups.ask::<Vec<(u64, Duration)>>(node, &Question::Holds, LEARNING_LIMIT).await
+                backups.ask::<Vec<(u64, Duration)>>(node, &BackupRequest::Holds, LEARNING_LIMIT).await
             }));
         }
 

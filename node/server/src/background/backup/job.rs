@@ -26,7 +26,7 @@ use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
 use serde_json::{Map, Value};
 
-use super::last::Last;
+use super::last::LastBackupRecord;
 use super::progress::RequestedPartitions;
 use super::survey::has_surveys;
 use super::{BackupError, Backups};
@@ -158,7 +158,7 @@ impl Backups {
 
         // Recording a new backup clears the findings, so this backup's own finding is reported afterwards.
         let is_inconsistent = manifest.may_split_transactions();
-        self.store_if_newer(Last { backup: manifest.note(target.into()), by, is_inconsistent }).await;
+        self.store_if_newer(LastBackupRecord { backup: manifest.note(target.into()), by, is_inconsistent }).await;
         if let Some(finding) = source.finding.get() {
             self.report(finding).await;
         }

@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::progress::RequestedPartitions;
-use super::{Backups, FILE, Question, RESPONSE_LIMIT, others};
+use super::{BackupRequest, Backups, FILE, RESPONSE_LIMIT, others};
 use crate::base::events::EventKind;
 
 /// The last complete backup, as every member stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Last {
+pub(crate) struct LastBackupRecord {
     pub(super) backup: FinishedBackup,
     /// Who reported it, for the event history.
     pub(super) by: String,
@@ -30,14 +30,14 @@ pub(crate) struct Last {
     pub(super) is_inconsistent: bool,
 }
 
-/// The form in which members exchange [`Last`] below cluster version 10 (`BACKUP_CONSISTENCY`): the backup, and who
+/// The form in which members exchange [`LastBackupRecord`] below cluster version 10 (`BACKUP_CONSISTENCY`): the backup, and who
 /// reported it.
-pub(crate) type Noted = (FinishedBackup, String);
+pub(crate) type LegacyLastBackup = (FinishedBackup, String);
 
 impl Backups {
     /// Records a complete backup on all members that respond. `by` names who reported it, for the event history.
     pub async fn note(self: &Arc<Self>, backup: FinishedBackup, by: String) {
-        self.store_if_newer(Last { backup, by, is_inconsistent: false }).await;
+        self.store_if_newer(LastBackupRecord { backup, by, is_inconsistent: false }).await;
         self.exchange_last_on_control_thread().await;
     }
 
@@ -48,7 +48,7 @@ impl Backups {
 
         let last = self.last.lock().clone();
         if let Some(last) = last {
-            self.store_if_newer(Last { is_inconsistent: true, ..last }).await;
+            self.store_if_newer(LastBackupRecord { is_inconsistent: true, ..last }).await;
         }
 
         self.exchange_last_on_control_thread().await;
@@ -67,7 +67,7 @@ impl Backups {
     }
 
     /// Stores a record if its backup is later than the known one, or if it adds that the known one is not consistent.
-    pub(super) async fn store_if_newer(&self, record: Last) {
+    pub(super) async fn store_if_newer(&self, record: LastBackupRecord) {
         let is_new_backup = {
             let mut last = self.last.lock();
             if last.as_ref().is_some_and(|known| !record.supersedes(known)) {
@@ -89,7 +89,7 @@ impl Backups {
     }
 
     /// Clears the progress and the problems of earlier backups, and adds an event to the history.
-    fn on_new_backup(&self, Last { backup, by, .. }: &Last) {
+    fn on_new_backup(&self, LastBackupRecord { backup, by, .. }: &LastBackupRecord) {
         // `requested` is the progress of a running backup, `job` is the backup that this node writes itself, and
         // `finding` is a problem that a backup or a restore has reported.
         *self.requested.lock() = RequestedPartitions::default();
@@ -118,19 +118,19 @@ impl Backups {
 
     /// Sends this node's record to a member, and returns the later of the two. `None` if the member does not respond,
     /// or if neither has a record.
-    async fn exchange_with(self: Arc<Self>, node: NodeId, version: ClusterVersion) -> Option<Last> {
+    async fn exchange_with(self: Arc<Self>, node: NodeId, version: ClusterVersion) -> Option<LastBackupRecord> {
         let own = self.last.lock().clone();
         if version >= ClusterVersion::BACKUP_CONSISTENCY {
-            return self.ask(node, &Question::LastWithConsistency(own), RESPONSE_LIMIT).await?;
+            return self.ask(node, &BackupRequest::LastWithConsistency(own), RESPONSE_LIMIT).await?;
         }
 
-        let question = Question::Last(own.map(Last::into_noted));
-        let response = self.ask::<Option<Noted>>(node, &question, RESPONSE_LIMIT).await?;
-        response.map(Last::from)
+        let request = BackupRequest::Last(own.map(LastBackupRecord::into_noted));
+        let response = self.ask::<Option<LegacyLastBackup>>(node, &request, RESPONSE_LIMIT).await?;
+        response.map(LastBackupRecord::from)
     }
 
     /// Merges the record that another member has sent, and returns the latest one.
-    pub(super) async fn merge_last(&self, received: Option<Last>) -> Option<Last> {
+    pub(super) async fn merge_last(&self, received: Option<LastBackupRecord>) -> Option<LastBackupRecord> {
         if let Some(record) = received {
             self.store_if_newer(record).await;
         }
@@ -138,19 +138,19 @@ impl Backups {
     }
 }
 
-impl Last {
+impl LastBackupRecord {
     /// A later backup wins. Of two records of the same backup, the one that knows of an inconsistency wins.
     fn supersedes(&self, other: &Self) -> bool {
         (&self.backup.started, self.is_inconsistent) > (&other.backup.started, other.is_inconsistent)
     }
 
-    pub(super) fn into_noted(self) -> Noted {
+    pub(super) fn into_noted(self) -> LegacyLastBackup {
         (self.backup, self.by)
     }
 }
 
-impl From<Noted> for Last {
-    fn from((backup, by): Noted) -> Self {
+impl From<LegacyLastBackup> for LastBackupRecord {
+    fn from((backup, by): LegacyLastBackup) -> Self {
         Self { backup, by, is_inconsistent: false }
     }
 }

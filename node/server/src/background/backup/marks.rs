@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::source::is_replica_of_row;
-use super::{BackupError, Backups, Question, RESPONSE_LIMIT, others};
+use super::{BackupError, BackupRequest, Backups, RESPONSE_LIMIT, others};
 use crate::catalogue::buckets::Buckets;
 
 /// Maximum number of intents that are looked at. A disk with more does not count as quiet.
@@ -58,7 +58,7 @@ impl Backups {
         for node in others(&view) {
             let backups = self.clone();
             requests.spawn(rondo_host::task(async move {
-                let mark = backups.ask::<Option<OwnMark>>(node, &Question::Mark(hold), RESPONSE_LIMIT).await??;
+                let mark = backups.ask::<Option<OwnMark>>(node, &BackupRequest::Mark(hold), RESPONSE_LIMIT).await??;
                 Some((node, mark))
             }));
         }

@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What a member is asked to do about a snapshot. The response is an `Option<Standing>`. This is a wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SnapshotStep {
-    /// Change nothing, and only report the member's [`Standing`].
+    /// Change nothing, and only report the member's [`TransactionActivity`].
     Look,
     /// Pause transactions that write.
     Pause,
@@ -56,7 +56,7 @@ pub(crate) enum SnapshotStep {
 
 /// What a member has seen of transactions. A transaction stores an *intent* in each of its keys until it is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct TransactionActivity {
     /// The epoch of its topology.
     epoch: u64,
     /// A number that changes whenever it stores an intent that changes keys. `None` if it has never stored one.
@@ -98,7 +98,11 @@ impl Snapshots {
 impl Backups {
     /// Carries out a step, and reports what this member has seen of transactions. `None` if this member takes no
     /// further part in the snapshot.
-    pub(super) async fn run_snapshot_step(self: &Arc<Self>, id: u64, step: SnapshotStep) -> Option<Standing> {
+    pub(super) async fn run_snapshot_step(
+        self: &Arc<Self>,
+        id: u64,
+        step: SnapshotStep,
+    ) -> Option<TransactionActivity> {
         match step {
             SnapshotStep::Look => {}
             // `holds` makes new transactions wait on this node. A pause also ends by itself after a short time.
@@ -122,7 +126,7 @@ impl Backups {
     }
 
     /// `None` if this member may lack writes that it has acknowledged, or cannot read its store.
-    async fn transaction_status(&self) -> Option<Standing> {
+    async fn transaction_status(&self) -> Option<TransactionActivity> {
         let store = self.parts.store.clone();
         let buckets = self.parts.buckets.clone();
         let view = self.view().ok()?;
@@ -137,7 +141,7 @@ impl Backups {
             if may_lack_writes {
                 return None;
             }
-            Some(Standing { epoch: view.topology().epoch().0, mark, is_quiet })
+            Some(TransactionActivity { epoch: view.topology().epoch().0, mark, is_quiet })
         });
         reading.await.ok()?
     }

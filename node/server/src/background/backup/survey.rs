@@ -21,7 +21,7 @@ use rondo_storage::store::Store;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{BackupError, Backups, FIRST_PAGE_LIMIT, Question, WORK_MAX};
+use super::{BackupError, BackupRequest, Backups, FIRST_PAGE_LIMIT, WORK_MAX};
 
 /// Whether the cluster version supports surveys.
 pub(super) fn has_surveys(view: &View) -> bool {
@@ -80,12 +80,12 @@ impl Backups {
             return self.own_survey(partitions, &without).await;
         }
 
-        let question = if without.is_empty() {
-            Question::Survey(partitions)
+        let request = if without.is_empty() {
+            BackupRequest::Survey(partitions)
         } else {
-            Question::SurveyWithout(partitions, without)
+            BackupRequest::SurveyWithout(partitions, without)
         };
-        self.ask(source, &question, FIRST_PAGE_LIMIT).await
+        self.ask(source, &request, FIRST_PAGE_LIMIT).await
     }
 
     /// Catches up in these ascending partitions, without the members of some regions, and returns a result for each.

@@ -3,14 +3,14 @@
 //! Before tombstones are removed, a partition's first replica (the *leader*) makes sure that every replica has seen
 //! them. It sends three kinds of requests, which `anti_entropy/answers.rs` passes to the methods here:
 //!
-//! 1. [`standing`](AntiEntropy::standing): how far has this member numbered its writes, and does it keep hints?
+//! 1. [`member_report`](AntiEntropy::member_report): how far has this member numbered its writes, and does it keep hints?
 //! 2. [`complete_round`](AntiEntropy::complete_round): fetch everything that another replica has.
 //! 3. [`join_stable`](AntiEntropy::join_stable): record that all replicas have seen the writes up to those numbers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_antientropy::stability::{self, Standing};
+use rondo_antientropy::stability::{self, MemberReport};
 use rondo_ring::{NodeId, PartitionId, View};
 use rondo_simulation::reached;
 use rondo_storage::store::{PartitionSyncStatus, StableContext, WallClock};
@@ -24,7 +24,12 @@ const WRITES_PAUSE: Duration = Duration::from_millis(2);
 
 impl AntiEntropy {
     /// Reports this member's write counters, clock and hints, once all writes that have begun by now are done.
-    pub(crate) async fn standing(&self, view: &Arc<View>, from: NodeId, partitions: Vec<PartitionId>) -> Standing {
+    pub(crate) async fn member_report(
+        &self,
+        view: &Arc<View>,
+        from: NodeId,
+        partitions: Vec<PartitionId>,
+    ) -> MemberReport {
         // The counters are read first, so that every write that they cover is among the earlier writes.
         let counters = self.store().stability().counters_used();
         let earlier_writes = self.store().earlier_writes();
@@ -37,8 +42,10 @@ impl AntiEntropy {
         // `on_disk` runs the closure on a blocking thread, and `pair` gives it the store and the keys shared with
         // `from`.
         let slow_repairs = self.slow_repairs();
-        self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us, &slow_repairs))
-            .await
+        self.on_disk(view, from, move |pair| {
+            stability::member_report(pair, &partitions, counters, now_us, &slow_repairs)
+        })
+        .await
     }
 
     /// Runs a complete round with the replica `peer`, at the request of `from`. Returns whether this node now has

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rondo_antientropy::{Answer, Question};
+use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse};
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId};
 use rondo_storage::Key;
@@ -44,8 +44,11 @@ impl AntiEntropy {
             }
 
             // `replication` is a hash of the N of all buckets. Stable contexts are valid only for one value of it.
-            let question = Question::StableContexts { partitions: vec![partition], replication: self.replication() };
-            let Some((Answer::StableContexts(contexts), _)) = self.ask(replica, &question).await else { continue };
+            let request =
+                AntiEntropyRequest::StableContexts { partitions: vec![partition], replication: self.replication() };
+            let Some((AntiEntropyResponse::StableContexts(contexts), _)) = self.ask(replica, &request).await else {
+                continue;
+            };
             let stable = contexts.into_iter().next()?;
 
             let mut remaining = context.clone();
@@ -74,14 +77,14 @@ impl AntiEntropy {
         let mut requests = Vec::with_capacity(members.len());
         for member in members {
             // A member's standing has its storage instances and its epoch, and says if it has hints in this partition.
-            let question = Question::Standing(vec![view.partition_of(key.token())]);
-            let request = self.clone().ask_member(member, question);
-            requests.push(self.control.spawn(rondo_host::task(request)));
+            let request = AntiEntropyRequest::Standing(vec![view.partition_of(key.token())]);
+            let asking = self.clone().ask_member(member, request);
+            requests.push(self.control.spawn(rondo_host::task(asking)));
         }
 
         let mut instances = BTreeSet::new();
-        for request in requests {
-            let Ok(Some(Answer::Standing(standing))) = request.await else { return None };
+        for asking in requests {
+            let Ok(Some(AntiEntropyResponse::Standing(standing))) = asking.await else { return None };
 
             // A hint may hold a write from an instance that has ended.
             if !standing.hinted.is_empty() {

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use rondo_antientropy::Answer;
+use rondo_antientropy::AntiEntropyResponse;
 use rondo_ring::NodeId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -17,14 +17,14 @@ use tokio::time::{Instant, timeout_at};
 const SLOWER_MAX: u32 = 3;
 
 /// A member that runs a round, and the task that waits for its response.
-pub(super) type PendingRound = (NodeId, JoinHandle<Option<Answer>>);
+pub(super) type PendingRound = (NodeId, JoinHandle<Option<AntiEntropyResponse>>);
 
 /// Returns the responses in the order of `rounds`, with `None` for a member that takes too long.
 pub(super) async fn answers(
     leader: NodeId,
     mut rounds: Vec<PendingRound>,
     spare_time: Duration,
-) -> Vec<Option<Answer>> {
+) -> Vec<Option<AntiEntropyResponse>> {
     let began = Instant::now();
     let mut answers = vec![None; rounds.len()];
 
@@ -60,7 +60,7 @@ mod tests {
         let round = |seconds| async move {
             // The clock is paused, so this takes no real time.
             let _ = tokio::time::timeout(Duration::from_secs(seconds), std::future::pending::<()>()).await;
-            Some(Answer::Merged)
+            Some(AntiEntropyResponse::Merged)
         };
         let rounds = (1..).zip(seconds).map(|(member, seconds)| (NodeId(member), rondo_host::spawn(round(seconds))));
 

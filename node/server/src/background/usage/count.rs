@@ -1,7 +1,7 @@
-//! Counts the keys and bytes of each bucket in some partitions of this disk. `usage.rs` runs such a [`Count`] on a
+//! Counts the keys and bytes of each bucket in some partitions of this disk. `usage.rs` runs such a [`PartitionsCount`] on a
 //! blocking thread when a client asks for the sizes of the buckets.
 //!
-//! A count reads partition after partition until its [`Budget`] is spent. If rows remain, it estimates them:
+//! A count reads partition after partition until its [`CountBudget`] is spent. If rows remain, it estimates them:
 //!
 //! - A hash spreads the keys evenly, so the partitions that were read are a sample that stands for the others.
 //! - A sample could miss a small bucket, so its keys are looked up by name and counted exactly.
@@ -123,13 +123,13 @@ impl Default for CountLimits {
 }
 
 /// What a running count has left of its [`CountLimits`].
-pub(super) struct Budget {
+pub(super) struct CountBudget {
     rows: usize,
     bytes: usize,
     until: Instant,
 }
 
-impl Budget {
+impl CountBudget {
     pub(super) fn new(limits: CountLimits) -> Self {
         Self { rows: limits.rows, bytes: limits.bytes, until: Instant::now() + limits.time }
     }
@@ -146,7 +146,7 @@ impl Budget {
 }
 
 /// One count of some partitions.
-pub(super) struct Count<'a> {
+pub(super) struct PartitionsCount<'a> {
     store: &'a Store,
     properties: &'a Buckets,
     /// Values that expire later than this time, in µs since 1970, are live.
@@ -158,7 +158,7 @@ pub(super) struct Count<'a> {
     estimates: BTreeMap<String, BucketUsage>,
 }
 
-impl<'a> Count<'a> {
+impl<'a> PartitionsCount<'a> {
     pub(super) fn new(store: &'a Store, properties: &'a Buckets, now_us: u64, partitions: &'a PartitionSet) -> Self {
         Self { store, properties, now_us, partitions, buckets: BTreeMap::new(), estimates: BTreeMap::new() }
     }
@@ -174,7 +174,7 @@ impl<'a> Count<'a> {
     /// The result also names the buckets whose values are all in other partitions of this disk. So no bucket is missing
     /// from the cluster's total while the node that counts those partitions does not respond.
     pub(super) fn run(mut self, next: &mut PartitionId, limits: CountLimits) -> Option<BTreeMap<String, BucketUsage>> {
-        let mut budget = Budget::new(limits);
+        let mut budget = CountBudget::new(limits);
         let (later, earlier): (Vec<_>, Vec<_>) = self.partitions.iter().partition(|partition| *partition >= *next);
         let mut remaining = later.into_iter().chain(earlier);
 
@@ -203,7 +203,7 @@ impl<'a> Count<'a> {
 
     /// Counts a partition, and returns the fraction of it that was read, from 0 to 1. That is less than 1 if the budget
     /// runs out, or if rows cannot be read.
-    fn add_partition(&mut self, partition: PartitionId, budget: &mut Budget) -> f64 {
+    fn add_partition(&mut self, partition: PartitionId, budget: &mut CountBudget) -> f64 {
         let (first, last) = self.partitions.of().tokens(partition);
         let mut last_row: Option<Bytes> = None;
 

@@ -2,7 +2,7 @@
 //!
 //! Each store keeps the sizes of the buckets with a quota up to date, for its own partitions. Twice a second, every
 //! node runs a *round*: it asks one replica of each partition for the sizes that have changed, and adds them up in its
-//! [`Ledger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if writes
+//! [`QuotaLedger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if writes
 //! are using up a bucket's remaining room quickly.
 //!
 //! When a bucket gets a quota, the store does not know the size of the rows that it already has. A second loop,
@@ -24,13 +24,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::background::pace::Pace;
+use crate::background::pace::BackgroundThrottle;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::control::{ControlMessage, PeerControl};
 use crate::membership::Membership;
 use crate::time::Clock;
-use ledger::Ledger;
+use ledger::QuotaLedger;
 
 /// The longest and the shortest pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -47,22 +47,22 @@ pub(crate) struct SizesMessage;
 
 impl ControlMessage for SizesMessage {
     const TAG: u8 = 24;
-    type Request = Question;
-    type Response = Answer;
+    type Request = SizesRequest;
+    type Response = SizesResponse;
 }
 
 /// Asks a member what the buckets hold in some partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct SizesRequest {
     /// A [`PartitionSet`] as a bitmap, in 64-bit words.
     partitions: Vec<u64>,
     /// The `next` of the member's previous report, to get only the sizes that have changed since. 0 at first.
     since: u64,
 }
 
-/// A member's response to a [`Question`].
+/// A member's response to a [`SizesRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct SizesResponse {
     report: SizeReport,
     /// Whether the member may lack writes in some of these partitions.
     is_incomplete: bool,
@@ -148,18 +148,22 @@ impl Quotas {
     }
 
     /// Responds to a request from this node or another. Returns `None` if its set of partitions is invalid.
-    pub(crate) fn answer(&self, view: &View, Question { partitions, since }: Question) -> Option<Answer> {
+    pub(crate) fn answer(
+        &self,
+        view: &View,
+        SizesRequest { partitions, since }: SizesRequest,
+    ) -> Option<SizesResponse> {
         let partitions = PartitionSet::from_words(view.partitions(), partitions)?;
 
         let untrusted = self.store.recovery().untrusted();
         let is_incomplete = untrusted.into_iter().any(|partition| partitions.contains(partition));
 
-        Some(Answer { report: self.store.sizes().report(&partitions, since), is_incomplete })
+        Some(SizesResponse { report: self.store.sizes().report(&partitions, since), is_incomplete })
     }
 
     /// Lets the store count the rows that were there before it began to track their bucket's size, one page at a time.
     /// Runs for as long as the process lives.
-    pub(super) async fn count_existing_rows(&self, pace: &Pace, worker: &Worker) {
+    pub(super) async fn count_existing_rows(&self, pace: &BackgroundThrottle, worker: &Worker) {
         let mut changes = self.buckets.quota_changes();
 
         loop {
@@ -187,13 +191,13 @@ impl Quotas {
     /// Collects the sizes from the members in one round after another, for as long as the process lives.
     pub(super) async fn collect_sizes(&self, membership: &Membership, peers: &Arc<PeerControl>, clock: Clock) {
         let mut changes = self.buckets.quota_changes();
-        let mut ledger = Ledger::default();
+        let mut ledger = QuotaLedger::default();
 
         loop {
             let has_no_quotas = self.store.sizes().is_empty();
             if has_no_quotas {
                 self.sizes.write().clear();
-                ledger = Ledger::default();
+                ledger = QuotaLedger::default();
                 self.wait_for_quotas(&mut changes).await;
             }
 
@@ -220,16 +224,16 @@ impl Quotas {
 
     /// Asks the members for their sizes, and stores the sums. Returns false, and stores nothing, if a member has failed
     /// and other replicas have to be asked in its place.
-    async fn round(&self, view: &View, ledger: &mut Ledger, peers: &Arc<PeerControl>, clock: Clock) -> bool {
+    async fn round(&self, view: &View, ledger: &mut QuotaLedger, peers: &Arc<PeerControl>, clock: Clock) -> bool {
         for size in self.sizes.read().values() {
             size.admitted.store(0, Ordering::Relaxed);
         }
 
         let mut questions = ledger.plan(view, clock.now());
-        let own_answer = questions.remove(&view.this()).map(|question| (view.this(), self.answer(view, question)));
+        let own_answer = questions.remove(&view.this()).map(|request| (view.this(), self.answer(view, request)));
         let requests = peers.ask_each(questions.keys().copied(), |peers, node: NodeId| {
-            let question = questions[&node].clone();
-            async move { (node, peers.send::<SizesMessage>(node, &question).await) }
+            let request = questions[&node].clone();
+            async move { (node, peers.send::<SizesMessage>(node, &request).await) }
         });
         let answers = requests.join_all().await.into_iter().chain(own_answer);
 

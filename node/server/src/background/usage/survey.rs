@@ -14,7 +14,7 @@ use rondo_ring::{PartitionCount, PartitionSet, Token};
 use rondo_storage::Key;
 use rondo_storage::store::Store;
 
-use super::count::{BucketUsage, Budget, CountLimits, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use super::count::{BucketUsage, CountBudget, CountLimits, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use crate::catalogue::buckets::Buckets;
 
 /// The number of tokens in a slice, less one. As a mask, it selects the position of a token within its slice.
@@ -34,7 +34,7 @@ const LARGE_GROUPS_MAX: usize = 5;
 
 /// The result of a survey. All its sizes are estimates.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct UsageSurvey {
     /// The grouped buckets, by name.
     pub(super) buckets: BTreeMap<String, BucketUsage>,
     /// All buckets together.
@@ -79,8 +79,8 @@ struct Slice {
 impl Surveyor<'_> {
     /// Reads the beginning of every slice, and then more of the fullest ones. Returns `None` if nothing could be read.
     /// Waits for the disk.
-    pub(super) fn run(&self, partitions: &PartitionSet, limits: CountLimits) -> Option<Survey> {
-        let mut budget = Budget::new(limits);
+    pub(super) fn run(&self, partitions: &PartitionSet, limits: CountLimits) -> Option<UsageSurvey> {
+        let mut budget = CountBudget::new(limits);
 
         // The order depends on the time, so that a budget that runs out does not always skip the same partitions.
         let mut order = Vec::from_iter(partitions.iter());
@@ -94,12 +94,21 @@ impl Surveyor<'_> {
 
         self.read_further_pages(&mut slices, &mut budget);
 
-        if covered_partitions > 0.0 { Some(Survey::of(slices, partitions.len(), covered_partitions)) } else { None }
+        if covered_partitions > 0.0 {
+            Some(UsageSurvey::of(slices, partitions.len(), covered_partitions))
+        } else {
+            None
+        }
     }
 
     /// Reads the first page of each slice that has rows between two tokens. Returns the fraction of that range that it
     /// has covered, from 0 to 1. That is less than 1 if the budget runs out, or if rows cannot be read.
-    fn read_first_pages(&self, (first, last): (Token, Token), slices: &mut Vec<Slice>, budget: &mut Budget) -> f64 {
+    fn read_first_pages(
+        &self,
+        (first, last): (Token, Token),
+        slices: &mut Vec<Slice>,
+        budget: &mut CountBudget,
+    ) -> f64 {
         let mut from = first;
 
         while !budget.is_spent() {
@@ -123,7 +132,7 @@ impl Surveyor<'_> {
     }
 
     /// Spends the rest of the budget on unfinished slices, always on the one with the most unread tokens.
-    fn read_further_pages(&self, slices: &mut [Slice], budget: &mut Budget) {
+    fn read_further_pages(&self, slices: &mut [Slice], budget: &mut CountBudget) {
         let mut unfinished = BinaryHeap::new();
         for (index, slice) in slices.iter().enumerate() {
             if slice.resume_after.is_some() {
@@ -143,7 +152,7 @@ impl Surveyor<'_> {
     }
 
     /// Adds the next page of a slice to it. Returns `None` if the page cannot be read.
-    fn read_page(&self, slice: &mut Slice, budget: &mut Budget) -> Option<()> {
+    fn read_page(&self, slice: &mut Slice, budget: &mut CountBudget) -> Option<()> {
         let tokens = (Token(slice.first_token), Token(slice.last_token()));
         let rows_max = slice.rows_read.clamp(FIRST_ROWS, PAGE_ROWS_MAX);
         let page = self.store.scan_tokens(tokens, slice.resume_after.as_deref(), rows_max, PAGE_BYTES_MAX).ok()?;
@@ -212,7 +221,7 @@ impl Slice {
     }
 }
 
-impl Survey {
+impl UsageSurvey {
     /// Scales the slices up to an estimate for all `partitions`. They come from `covered_partitions` of them.
     fn of(slices: Vec<Slice>, partitions: usize, covered_partitions: f64) -> Self {
         let mut survey = Self { partitions: partitions as u64, ..Self::default() };
@@ -286,7 +295,7 @@ mod tests {
     fn a_group_is_large_if_it_is_far_above_both_the_minimum_and_the_others() {
         let large = |first: Slice, others: u64| {
             let slices = (0..80).map(|number| slice(&number.to_string(), others, others)).chain([first]).collect();
-            Vec::from_iter(Survey::of(slices, 80, 80.0).large_groups().into_iter().map(|group| group.name))
+            Vec::from_iter(UsageSurvey::of(slices, 80, 80.0).large_groups().into_iter().map(|group| group.name))
         };
         assert_eq!(large(slice("many/1", 100_000, 1), 10_000), ["many"]);
         assert_eq!(large(slice("heavy/1", 100, 100_000_000), 10_000), ["heavy"]);

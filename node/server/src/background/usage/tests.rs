@@ -38,7 +38,7 @@ fn put(value: &'static str) -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }
@@ -65,7 +65,8 @@ fn of(partitions: impl IntoIterator<Item = PartitionId>) -> PartitionSet {
 /// Counts with these defaults of buckets, a number of seconds after now.
 fn count_in(store: &Store, defaults: Bucket, seconds: u64) -> BTreeMap<String, BucketUsage> {
     let (now_us, partitions) = (SystemClock.now_us() + seconds * 1_000_000, all());
-    let counted = Count::new(store, &Buckets::new(defaults), now_us, &partitions).run(&mut PartitionId(3), UNLIMITED);
+    let counted =
+        PartitionsCount::new(store, &Buckets::new(defaults), now_us, &partitions).run(&mut PartitionId(3), UNLIMITED);
     counted.unwrap().into_iter().map(|(name, usage)| (name, shown(usage))).collect()
 }
 
@@ -82,7 +83,7 @@ fn usage(keys: u64, bytes: u64, tombstones: u64, siblings: u64) -> BucketUsage {
 fn long_keys_and_tombstones_are_stored_bytes_which_an_earlier_release_ignores() {
     let (store, properties) = (store(), Buckets::new(Bucket::default()));
     write(&store, "b", &"k".repeat(1_000), &Change { value: None, ..put("") });
-    let buckets = Count::new(&store, &properties, 1, &all()).run(&mut PartitionId(0), UNLIMITED).unwrap();
+    let buckets = PartitionsCount::new(&store, &properties, 1, &all()).run(&mut PartitionId(0), UNLIMITED).unwrap();
     assert!(buckets["b"].stored > 2_000, "{buckets:?}");
     let counted = NodeUsage { partitions: Q, age: Duration::ZERO, buckets };
     assert_eq!(NodeUsage::decode(&counted.encode()).as_ref(), Some(&counted));
@@ -118,7 +119,7 @@ fn a_sample_stands_for_the_rest_and_small_buckets_are_exact() {
     let mut began = Vec::new();
     for _ in 0..4 {
         began.push(next.0);
-        let counted = Count::new(&store, &properties, 1, &partitions).run(&mut next, limits).unwrap();
+        let counted = PartitionsCount::new(&store, &properties, 1, &partitions).run(&mut next, limits).unwrap();
         assert_eq!(shown(counted["small"]), usage(7, 7, 0, 0));
         let large = counted["large"];
         assert!((7_200..=8_800).contains(&large.keys), "{large:?}");
@@ -129,7 +130,7 @@ fn a_sample_stands_for_the_rest_and_small_buckets_are_exact() {
     }
     assert_eq!(began, [6, 1, 4, 7], "each partition gets its turn");
     let nothing = CountLimits { rows: 0, ..UNLIMITED };
-    assert_eq!(Count::new(&store, &properties, 1, &partitions).run(&mut next, nothing), None);
+    assert_eq!(PartitionsCount::new(&store, &properties, 1, &partitions).run(&mut next, nothing), None);
 }
 
 #[test]
@@ -144,7 +145,7 @@ fn a_large_group_is_neither_missed_nor_taken_for_typical() {
     };
     assert_eq!(shown(survey(usize::MAX)[bucket]), usage(6_400, 6_400, 0, 0));
     for first in partitions.iter() {
-        let count = Count::new(&store, &properties, 1, &partitions).with_estimates(survey(1_500));
+        let count = PartitionsCount::new(&store, &properties, 1, &partitions).with_estimates(survey(1_500));
         let keys = count.run(&mut { first }, CountLimits { rows: 100, ..UNLIMITED }).unwrap()[bucket].keys;
         assert!((5_760..=7_040).contains(&keys), "{keys} keys in a count from {first:?}");
     }
@@ -156,7 +157,7 @@ fn a_bucket_is_named_even_if_other_nodes_count_its_keys() {
     write(&store, "b", "k", &put("1"));
     let elsewhere = q().partition_of(Key::new("b", "k").unwrap().token());
     let partitions = of(all().iter().filter(|partition| *partition != elsewhere));
-    let counted = Count::new(&store, &properties, 1, &partitions).run(&mut PartitionId(0), UNLIMITED);
+    let counted = PartitionsCount::new(&store, &properties, 1, &partitions).run(&mut PartitionId(0), UNLIMITED);
     assert_eq!(counted, Some([("b".into(), usage(0, 0, 0, 0))].into()));
 }
 

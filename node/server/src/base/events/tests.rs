@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rondo_ring::topology::{Change, Facts, Role, TopologyMember};
+use rondo_ring::topology::{Change, Role, TopologyFacts, TopologyMember};
 use rondo_ring::{NodeId, PartitionCount, ReplicationFactor, Topology};
 use tempfile::TempDir;
 
@@ -145,7 +145,7 @@ fn cluster(members: u128) -> Topology {
 
 fn after(topology: &Topology, changes: Vec<Change>) -> Topology {
     let down = [NodeId(4)].into();
-    topology.advance(&Facts { changes, down, ..Facts::default() }).unwrap()
+    topology.advance(&TopologyFacts { changes, down, ..TopologyFacts::default() }).unwrap()
 }
 
 /// The changes as text, one in each line: kind, name and detail.

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{AccessTokens, Sender};
+use super::{AccessTokens, RequestSender};
 use crate::problem::Problem;
 
 const DAY_S: u64 = 86_400;
@@ -21,7 +21,7 @@ const IN_USE_S_MAX: u64 = DAY_S;
 /// Number of tokens that a node names at a time.
 const NAMED_MAX: usize = 5;
 
-impl Sender {
+impl RequestSender {
     /// Records that a request has presented this token, even if it is then refused because the token has expired.
     pub(super) fn note_use(&self, now_s: u64) {
         // The time is written at most once a second, so that the workers do not contend for its cache line.
@@ -83,7 +83,7 @@ mod tests {
     fn warns(ttl_s: Option<u64>, used_s: Option<u64>, now_s: u64) -> bool {
         let expires_s = ttl_s.map(|ttl_s| CREATED_S + ttl_s);
         let grant = json!({"scopes": [], "buckets": [], "created_s": CREATED_S, "expires_s": expires_s});
-        let sender = Sender::new("app".into(), serde_json::from_value(grant).unwrap(), [0; 32]);
+        let sender = RequestSender::new("app".into(), serde_json::from_value(grant).unwrap(), [0; 32]);
         used_s.into_iter().for_each(|used_s| sender.note_use(CREATED_S + used_s));
         sender.urgent_expiry_s(CREATED_S + now_s).is_some()
     }

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use rondo_ring::topology::Facts;
+use rondo_ring::topology::TopologyFacts;
 use rondo_ring::{FirstN, Replication, ReplicationFactor, Topology};
 use rondo_storage::store::Store;
 use xxhash_rust::xxh3::Xxh3;
@@ -77,11 +77,11 @@ impl Buckets {
 
     /// A hash of the [`factors`](Self::factors). It changes with the N of any bucket, and is equal on nodes that have
     /// the same properties. Anti-entropy uses it to check that two nodes agree on where keys belong.
-    pub(crate) fn replication(&self) -> u64 {
+    pub(crate) fn factors_hash(&self) -> u64 {
         self.factors_hash.load(Ordering::Acquire)
     }
 
-    /// Updates the hash that [`replication`](Self::replication) returns.
+    /// Updates the hash that [`factors_hash`](Self::factors_hash) returns.
     pub(super) fn hash_factors(&self, factors: &BTreeMap<String, u8>) {
         let mut hasher = Xxh3::new();
         for (name, n) in factors {
@@ -138,7 +138,7 @@ impl Buckets {
 
     /// Adds the buckets that may need a resize to the `facts` from which the next topology is computed. Each is added
     /// with its first N and the N that it is to have.
-    pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut Facts) {
+    pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut TopologyFacts) {
         let by_name = self.by_name.load();
         let unusual = self.unusual.load();
         let was_default_resized = self.chosen().was_resized();

@@ -25,7 +25,7 @@ use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
 use crate::background::usage::UsageCounter;
 use crate::base::events::EventLog;
-use crate::base::workers::Workers;
+use crate::base::workers::BackgroundWorkers;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
@@ -294,7 +294,7 @@ pub(super) fn share_services(
 
     let access = core.open_access(settings)?;
     let admin = core.create_admin(background.forecaster);
-    let workers = Workers::default();
+    let workers = BackgroundWorkers::default();
     registry.register(workers.clone());
 
     let shared = Arc::new(SharedServices {

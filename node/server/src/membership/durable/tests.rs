@@ -28,7 +28,7 @@ impl HasDurableState for Voter {
     }
 }
 
-impl Durable<Voter> for u8 {
+impl DurableState<Voter> for u8 {
     const NAME: &str = "the vote";
 
     fn writes(voter: &mut Voter) -> &mut Writes<Self, Voter> {

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rondo_gossip::decisions::Request;
+use rondo_gossip::decisions::DecisionRequest;
 use rondo_gossip::{Message, bootstrap};
 use rondo_ring::{Epoch, NodeId};
 
@@ -113,7 +113,7 @@ impl Member {
 
         // The seeds are asked too, because all members that this node knows may have been replaced.
         for address in self.task.seeds.iter().filter(|address| **address != self.task.this.peer_addr) {
-            let message = Message::Decision(Box::new(Request::Ask));
+            let message = Message::Decision(Box::new(DecisionRequest::Ask));
             self.task.call(bootstrap::Request { address: address.clone(), node: None, message });
         }
     }

@@ -15,7 +15,7 @@ use rondo_ring::topology::Recovery;
 use rondo_ring::{NodeId, Topology};
 use tokio::sync::oneshot;
 
-use super::Votes;
+use super::TopologyVotes;
 use crate::membership::durable::HasDurableState;
 use crate::membership::member::Member;
 use crate::membership::task::random_id;
@@ -46,7 +46,7 @@ impl Member {
     pub(super) fn on_recovery_outcome(&mut self, pending: PendingRecovery, outcome: Outcome<Topology>) {
         let PendingRecovery { recovery, reply } = pending;
 
-        self.once_durable::<Votes>(|member, written| {
+        self.once_durable::<TopologyVotes>(|member, written| {
             // Dropping `reply` tells the operator that the recovery was interrupted.
             if written.is_err() {
                 return;

@@ -166,7 +166,7 @@ impl MovedBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondo_ring::topology::{Facts, Role};
+    use rondo_ring::topology::{Role, TopologyFacts};
     use rondo_ring::{PartitionCount, TopologyMember};
 
     fn n(n: u8) -> ReplicationFactor {
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn a_resize_that_is_under_way_needs_room_although_a_lower_n_is_requested() {
         let factors = BTreeMap::from([("b".to_owned(), Replication { before: n(3), after: n(4) })]);
-        let topology = topology().advance(&Facts { factors, ..Facts::default() }).unwrap();
+        let topology = topology().advance(&TopologyFacts { factors, ..TopologyFacts::default() }).unwrap();
         let class = BucketClass { held: topology.replication("b", n(3)), ..BucketClass::unchanged(n(3)) };
 
         let estimate = PartitionSizes::new(&topology, disks(&[100; 4]), BTreeMap::from([(class, 1.0)]));

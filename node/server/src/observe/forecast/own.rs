@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_antientropy::transfer::Obstacle;
+use rondo_antientropy::transfer::TransferObstacle;
 use rondo_coordinator::Now;
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{Liveness, NodeId, View};
 use rondo_storage::store::StoreStatus;
 
-use super::{Count, Forecaster, Proposal};
+use super::{CountFreshness, Forecaster, ProposedMove};
 use crate::background::backup::name_of;
 use crate::problem::{MissingSpace, MoveBlocker, Problem};
 
@@ -39,7 +39,7 @@ struct Occasion {
 
 /// The result of the last estimate.
 #[derive(Debug, Default)]
-pub(super) struct Outlook {
+pub(super) struct SpaceOutlook {
     occasion: Occasion,
     /// The room that is missing for the present move.
     missing_for_move: u64,
@@ -67,7 +67,7 @@ impl Forecaster {
         }
 
         if occasion == Occasion::default() {
-            *outlook = Outlook::default();
+            *outlook = SpaceOutlook::default();
             return;
         }
 
@@ -79,31 +79,31 @@ impl Forecaster {
         });
     }
 
-    async fn outlook_for(&self, view: &Arc<View>, occasion: Occasion) -> Outlook {
+    async fn outlook_for(&self, view: &Arc<View>, occasion: Occasion) -> SpaceOutlook {
         let this = view.this();
-        let mut outlook = Outlook::default();
+        let mut outlook = SpaceOutlook::default();
 
         // An empty proposal estimates the moves that are already under way or requested.
         if occasion.is_stalled {
-            let forecast = self.forecast(view, Proposal::default(), Count::Recent).await;
+            let forecast = self.forecast(view, ProposedMove::default(), CountFreshness::Recent).await;
             outlook.missing_for_move = forecast.members[&this].missing_bytes;
         }
 
         if !occasion.absent.is_empty() {
             let removals = occasion.absent.iter().copied().map(Change::Remove).collect();
-            let forecast = self.forecast(view, Proposal::of_members(removals), Count::Recent).await;
+            let forecast = self.forecast(view, ProposedMove::of_members(removals), CountFreshness::Recent).await;
             // `worse_off` has the members that would lack more room with the removals than without them.
             if forecast.worse_off.contains(&this) {
                 outlook.missing_for_removal = forecast.members[&this].missing_bytes;
             }
         }
 
-        Outlook { occasion, made_at: self.parts.clock.now(), ..outlook }
+        SpaceOutlook { occasion, made_at: self.parts.clock.now(), ..outlook }
     }
 
     fn is_move_stalled(&self) -> bool {
         let progress = self.parts.transfers.progress();
-        progress.receiving.iter().any(|partition| partition.obstacle == Some(Obstacle::Disk))
+        progress.receiving.iter().any(|partition| partition.obstacle == Some(TransferObstacle::Disk))
     }
 
     /// The members that are not up, or none if this node certainly has room for their data.

@@ -9,7 +9,7 @@ use rondo_coordinator::Bucket;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, Topology, TopologyMember, View};
 
-use crate::problem::{Absence, Problem, Room, WayOut};
+use crate::problem::{Absence, Problem, ReplicaCapacity, WayOut};
 
 /// Says why a member does not serve, such as "n2 is down". `None` if it serves, as far as this node knows.
 pub fn absent(view: &View, member: &TopologyMember, is_failing: bool) -> Option<String> {
@@ -64,9 +64,9 @@ pub(super) fn replication_problems<'a>(
     buckets: impl Iterator<Item = (&'a str, &'a Bucket)>,
 ) -> Vec<Problem> {
     let replicas_max = topology.replicas_max();
-    // `places` are the replica slots. `Room` says what limits N: their number, or that of the members.
+    // `places` are the replica slots. `ReplicaCapacity` says what limits N: their number, or that of the members.
     let has_regions = !topology.places().is_empty();
-    let room = if has_regions { Room::Slots(replicas_max) } else { Room::Members(replicas_max) };
+    let room = if has_regions { ReplicaCapacity::Slots(replicas_max) } else { ReplicaCapacity::Members(replicas_max) };
 
     let mut problems = Vec::new();
     if usize::from(default_n.get()) > replicas_max {

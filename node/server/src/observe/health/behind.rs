@@ -4,7 +4,7 @@
 //! it keeps. This file adds up the backlogs that all members report. The status of the cluster and the rule for
 //! stopping a member both use the result.
 //!
-//! `Findings` are the results of the checks that a member makes of itself, and include the backlogs that it knows of.
+//! `OwnFindings` are the results of the checks that a member makes of itself, and include the backlogs that it knows of.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use rondo_antientropy::Backlog;
 use rondo_api::{Behind, Member};
 use rondo_ring::{NodeId, View};
 
-use super::{Findings, is_serving};
+use super::{OwnFindings, is_serving};
 use crate::background::backup::name_of;
 use crate::problem::Problem;
 
 /// The total backlog of each member that is behind.
-pub(super) fn backlogs(view: &View, findings: &BTreeMap<NodeId, Findings>) -> BTreeMap<NodeId, Backlog> {
+pub(super) fn backlogs(view: &View, findings: &BTreeMap<NodeId, OwnFindings>) -> BTreeMap<NodeId, Backlog> {
     let mut by_member = BTreeMap::<NodeId, Backlog>::new();
 
     for backlog in findings.values().flat_map(|found| &found.backlogs) {
@@ -29,7 +29,7 @@ pub(super) fn backlogs(view: &View, findings: &BTreeMap<NodeId, Findings>) -> BT
 
     // A member that can store nothing, for example because its disk is full, cannot be catching up.
     for (node, backlog) in &mut by_member {
-        if findings.get(node).is_some_and(Findings::stores_nothing) {
+        if findings.get(node).is_some_and(OwnFindings::stores_nothing) {
             backlog.is_catching_up = false;
         }
     }

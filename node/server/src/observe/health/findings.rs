@@ -1,4 +1,4 @@
-//! [`Findings`] are the results of the checks that a member makes of itself (`overview/checks.rs`). The node that
+//! [`OwnFindings`] are the results of the checks that a member makes of itself (`overview/checks.rs`). The node that
 //! builds the status of the cluster collects them from all members.
 //!
 //! They travel in one of two messages. From cluster version 11 on, a [`ProblemReport`] carries each problem as a value.
@@ -8,11 +8,11 @@
 use rondo_antientropy::Backlog;
 use rondo_api::reports::{Lags, ProblemReport, Reach, WordedFindings};
 
-use crate::problem::{Everyone, Problem};
+use crate::problem::{FullAudience, Problem};
 
 /// What a member finds wrong with itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct OwnFindings {
     /// The member's problems.
     pub problems: Vec<Problem>,
     /// The partitions in which the member's reads do not count, because it waits for a refill. They are sorted.
@@ -27,7 +27,7 @@ pub struct Findings {
     pub backlogs: Vec<Backlog>,
 }
 
-impl Findings {
+impl OwnFindings {
     /// Whether the member may lack writes that it has acknowledged in this partition.
     pub fn may_lack(&self, partition: u16) -> bool {
         self.is_silent || self.is_listed_as_untrusted(partition)
@@ -65,7 +65,7 @@ impl Findings {
 
     /// The message for cluster versions below 11.
     pub(crate) fn worded(self) -> WordedFindings {
-        let advice = self.problems.iter().map(|problem| problem.advice(&Everyone)).collect();
+        let advice = self.problems.iter().map(|problem| problem.advice(&FullAudience)).collect();
         WordedFindings { advice, untrusted: self.untrusted }
     }
 

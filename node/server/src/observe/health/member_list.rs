@@ -8,7 +8,7 @@ use rondo_ring::regions::zone_within;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, TopologyMember, View};
 
-use super::{Findings, present};
+use super::{OwnFindings, present};
 
 /// The sorted names of the voters.
 pub(super) fn voters(view: &View) -> Vec<String> {
@@ -54,7 +54,7 @@ pub(super) fn members(infos: &[NodeInfo], view: &View, is_failing: impl Fn(NodeI
 }
 
 /// Adds to each member the sorted names of the checks that fail on it.
-pub(super) fn add_failing_checks(members: &mut [Member], findings: &BTreeMap<NodeId, Findings>) {
+pub(super) fn add_failing_checks(members: &mut [Member], findings: &BTreeMap<NodeId, OwnFindings>) {
     let problems_by_id = BTreeMap::from_iter(findings.iter().map(|(node, found)| (node.to_string(), &found.problems)));
 
     for member in members {

@@ -6,7 +6,7 @@ use rondo_api::{Check, Member};
 use rondo_ring::{NodeId, View};
 
 use crate::background::stability::ReapingStatus;
-use crate::observe::health::{Findings, present};
+use crate::observe::health::{OwnFindings, present};
 use crate::problem::Problem;
 
 /// Whether a member reports that one of these checks fails.
@@ -45,7 +45,7 @@ pub(super) fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<Problem
 }
 
 /// A problem for each member whose reads do not count in some partitions until it has been refilled.
-pub(super) fn awaiting_refill(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<Problem> {
+pub(super) fn awaiting_refill(view: &View, findings: &BTreeMap<NodeId, OwnFindings>) -> Vec<Problem> {
     // `untrusted` lists the partitions in which a member waits for a refill. `present` leaves out lost members.
     let waiting = findings.iter().filter(|(_, found)| !found.untrusted.is_empty());
     let members = waiting.filter_map(|(node, _)| present(view, *node));

@@ -5,7 +5,7 @@
 //! [`Quorum`] type as the coordinator does for a real request.
 //!
 //! A `Quorums` value holds those properties of a bucket: its N, R and W, and whether it is sloppy or linearizable. A
-//! partition's `read_set` has the replicas that reads ask. A member's `Findings` are the results of the checks that it
+//! partition's `read_set` has the replicas that reads ask. A member's `OwnFindings` are the results of the checks that it
 //! makes of itself.
 //!
 //! Requests fail for one of three `Shortage`s. `Readers` means that too few replicas respond and have the data.
@@ -24,7 +24,7 @@ use crate::catalogue::buckets::Buckets;
 use crate::catalogue::quorums::Quorums;
 use crate::observe::health::behind::backlogs;
 use crate::observe::health::regions::RegionLinks;
-use crate::observe::health::{Findings, Observer, is_serving};
+use crate::observe::health::{Observer, OwnFindings, is_serving};
 use crate::problem::{BucketSet, Problem, Shortage};
 
 /// Stands for the client's site where the site makes no difference.
@@ -103,7 +103,7 @@ impl QuorumAssessment {
 pub(super) struct UsableMembers<'a> {
     view: &'a View,
     /// The members that respond, each with its findings if there are any.
-    serving: BTreeMap<NodeId, Option<&'a Findings>>,
+    serving: BTreeMap<NodeId, Option<&'a OwnFindings>>,
     /// The serving members that can store nothing.
     unwritable: BTreeSet<NodeId>,
     /// The members that lack writes. They still count for a quorum, because it gets those writes from other replicas.
@@ -116,7 +116,7 @@ impl<'a> UsableMembers<'a> {
     /// member's findings decide whether it counts for reads and for writes.
     pub(super) fn new(
         view: &'a View,
-        findings: &'a BTreeMap<NodeId, Findings>,
+        findings: &'a BTreeMap<NodeId, OwnFindings>,
         links: &'a RegionLinks,
         is_failing: impl Fn(NodeId) -> bool,
     ) -> Self {
@@ -136,7 +136,7 @@ impl<'a> UsableMembers<'a> {
             }
 
             serving.insert(node, found);
-            if found.is_some_and(Findings::stores_nothing) {
+            if found.is_some_and(OwnFindings::stores_nothing) {
                 unwritable.insert(node);
             }
         }

@@ -4,7 +4,7 @@
 //! lost contact with each other. Instead, each member reports which regions do not respond to it, and [`RegionLinks`]
 //! combines those reports.
 //!
-//! Such a report is a `Reach`. It arrives with the member's `Findings`, the results of the checks that it makes of
+//! Such a report is a `Reach`. It arrives with the member's `OwnFindings`, the results of the checks that it makes of
 //! itself. A region's *lag* is the number of seconds by which it is behind a member of another region, and its `places`
 //! are its replica slots.
 
@@ -14,7 +14,7 @@ use rondo_api::Region;
 use rondo_api::reports::Reach;
 use rondo_ring::{NodeId, View};
 
-use crate::observe::health::{Findings, is_serving};
+use crate::observe::health::{OwnFindings, is_serving};
 use crate::problem::Problem;
 
 /// A region needs attention if it lags behind the others by more than this many seconds.
@@ -31,7 +31,7 @@ pub(super) struct RegionLinks {
 
 impl RegionLinks {
     /// A link is broken if, at one of its ends, all members that have reported say that the other end is silent.
-    pub(super) fn of(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Self {
+    pub(super) fn of(view: &View, findings: &BTreeMap<NodeId, OwnFindings>) -> Self {
         let topology = view.topology();
         let mut regions_up = topology.regions();
         regions_up.retain(|region| topology.members_in(region).any(|member| is_serving(view, member.id)));
@@ -78,7 +78,7 @@ impl RegionLinks {
 }
 
 /// The status of each region. Its lag is the greatest that any member reports for it.
-pub(super) fn statuses(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<Region> {
+pub(super) fn statuses(view: &View, findings: &BTreeMap<NodeId, OwnFindings>) -> Vec<Region> {
     let topology = view.topology();
 
     let mut statuses = Vec::new();

@@ -1,7 +1,7 @@
 //! Decides whether a member may stop now (docs/decisions/0101-stopping-safely.md).
 //!
 //! `service/stopping.rs` asks here for `rondo drain --wait`, and when a pod is told to stop. It first takes a
-//! [`Survey`] of all members, from which a [`StopScenario`] works out what the cluster would be like without the
+//! [`MemberReports`] of all members, from which a [`StopScenario`] works out what the cluster would be like without the
 //! member. The member has to wait in two cases:
 //!
 //! 1. Some partition would lack a quorum: a majority, or the R or W of one of its buckets. Requests that even a healthy
@@ -25,18 +25,18 @@ use rondo_ring::{Liveness, NodeId, PartitionId, TopologyMember, View};
 use rondo_text::counted;
 
 use super::quorum_check::{ANY_SITE, QuorumGroup, uses_local_quorum};
-use super::{Findings, Observer, behind, is_serving};
+use super::{Observer, OwnFindings, behind, is_serving};
 use crate::catalogue::quorums::Quorums;
 
 /// The most members that are named in a reason to wait.
 const NAMED_MAX: usize = 5;
 
 /// What the members have just said about themselves. A member that did not respond has no report.
-pub(crate) struct Survey {
+pub(crate) struct MemberReports {
     /// Whether each member is drained, and which of its peers it sees as up.
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
     /// The results of each member's checks of itself, with the *untrusted* partitions in which it waits for a refill.
-    pub(crate) findings: BTreeMap<NodeId, Findings>,
+    pub(crate) findings: BTreeMap<NodeId, OwnFindings>,
 }
 
 /// Why requests cannot rely on a member.
@@ -67,7 +67,7 @@ impl Trouble {
     }
 }
 
-impl Survey {
+impl MemberReports {
     pub(crate) fn is_drained(&self, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|report| report.is_drained)
     }
@@ -122,7 +122,7 @@ struct RequestKind<'a> {
 /// The methods take a bucket's [`Quorums`] as `bucket`, because its replicas, R and W are all that matters here.
 struct StopScenario<'a> {
     view: &'a View,
-    survey: &'a Survey,
+    survey: &'a MemberReports,
     /// The member that wants to stop.
     stopping: NodeId,
     /// The other members on which requests cannot fully rely.
@@ -132,7 +132,7 @@ struct StopScenario<'a> {
 }
 
 impl<'a> StopScenario<'a> {
-    fn new(view: &'a View, survey: &'a Survey, stopping: NodeId) -> Self {
+    fn new(view: &'a View, survey: &'a MemberReports, stopping: NodeId) -> Self {
         let members = view.topology().members();
 
         let mut troubles = BTreeMap::new();
@@ -216,7 +216,7 @@ impl<'a> StopScenario<'a> {
         }
 
         // A member that cannot write is of no use to writes anyway, and a restart may cure it.
-        if self.survey.findings.get(&self.stopping).is_some_and(Findings::stores_nothing) {
+        if self.survey.findings.get(&self.stopping).is_some_and(OwnFindings::stores_nothing) {
             requests.retain(|request| request.usage == LevelUse::Read);
         }
 
@@ -325,7 +325,7 @@ impl<'a> StopScenario<'a> {
 
 impl Observer<'_> {
     /// Says why a member must not stop yet. `None` if the others can spare it.
-    pub(crate) fn reason_to_wait(&self, view: &View, survey: &Survey, node: NodeId) -> Option<String> {
+    pub(crate) fn reason_to_wait(&self, view: &View, survey: &MemberReports, node: NodeId) -> Option<String> {
         let scenario = StopScenario::new(view, survey, node).with_backlogs();
         scenario.reason_to_wait(&self.used_quorums(view))
     }
@@ -334,14 +334,14 @@ impl Observer<'_> {
     ///
     /// Unlike [`reason_to_wait`](Self::reason_to_wait), this ignores replicas that are behind. The member's own clients
     /// may write faster with W=1 than such a replica can follow, and only the drain ends those writes.
-    pub(crate) fn reason_to_keep_serving(&self, view: &View, survey: &Survey, node: NodeId) -> Option<String> {
+    pub(crate) fn reason_to_keep_serving(&self, view: &View, survey: &MemberReports, node: NodeId) -> Option<String> {
         let scenario = StopScenario::new(view, survey, node);
         scenario.reason_to_wait(&self.used_quorums(view))
     }
 
     /// Counts the partitions of the bucket that would suffer most if a member stopped now. On a tie, it prefers the
     /// buckets with the default N, R and W.
-    pub(crate) fn partitions_if_stopped(&self, view: &View, survey: &Survey, node: NodeId) -> Partitions {
+    pub(crate) fn partitions_if_stopped(&self, view: &View, survey: &MemberReports, node: NodeId) -> Partitions {
         let scenario = StopScenario::new(view, survey, node).with_backlogs();
         let counts = self.used_groups(view).map(|group| (scenario.count_partitions(group.quorums), group.has_defaults));
 

@@ -7,7 +7,7 @@
 //! 3. Recover the cluster from the survivors, which may lose acknowledged writes. `rondo recover` reports that loss
 //!    with [`lost_partitions`].
 //!
-//! A member's `Findings` are the results of the checks that it makes of itself. In this file, `Writes` describes no
+//! A member's `OwnFindings` are the results of the checks that it makes of itself. In this file, `Writes` describes no
 //! individual writes, but the values of N and W that are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,12 +19,12 @@ use rondo_coordinator::{ConsistencyLevel, LevelUse};
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{NodeId, PartitionId, Replication, ReplicationFactor, Topology, View};
 
-use crate::observe::health::{Findings, Observer, is_serving};
+use crate::observe::health::{Observer, OwnFindings, is_serving};
 use crate::problem::{Problem, WayOut};
 
 impl WayOut {
     /// The mildest way to give up the members that are down that the cluster would accept.
-    pub(super) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> Self {
+    pub(super) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, OwnFindings>) -> Self {
         let members = view.topology().members().iter();
         let down = members.filter(|member| member.role != Role::Lost && !is_serving(view, member.id));
         let removals = Vec::from_iter(down.map(|member| Change::Remove(member.id)));
@@ -40,7 +40,7 @@ impl WayOut {
 }
 
 /// Whether only a recovery can give up the members that are down. `removals` has a removal for each of them.
-fn needs_recovery(view: &View, removals: &[Change], writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> bool {
+fn needs_recovery(view: &View, removals: &[Change], writes: &Writes, findings: &BTreeMap<NodeId, OwnFindings>) -> bool {
     let topology = view.topology();
     let survives = |node| is_serving(view, node);
 
@@ -80,7 +80,7 @@ fn are_allowed(topology: &Topology, removals: &[Change]) -> bool {
 }
 
 /// Whether some member has no room for its share of the data of the members that are down.
-fn lacks_space_to_take_over(findings: &BTreeMap<NodeId, Findings>) -> bool {
+fn lacks_space_to_take_over(findings: &BTreeMap<NodeId, OwnFindings>) -> bool {
     let mut problems = findings.values().flat_map(|found| &found.problems);
     problems.any(|problem| matches!(problem, Problem::NoSpaceToTakeOver { .. }))
 }
@@ -124,7 +124,7 @@ impl Writes {
 pub fn lost_partitions(
     topology: &Topology,
     levels: impl Iterator<Item = WriteLevel> + Clone,
-    findings: &BTreeMap<NodeId, Findings>,
+    findings: &BTreeMap<NodeId, OwnFindings>,
     survives: impl Fn(NodeId) -> bool,
 ) -> LostPartitions {
     let total = topology.current().partitions().get();
@@ -157,7 +157,7 @@ fn may_lose_writes(
     topology: &Topology,
     partition: PartitionId,
     (n, w): WriteLevel,
-    findings: &BTreeMap<NodeId, Findings>,
+    findings: &BTreeMap<NodeId, OwnFindings>,
     survives: &impl Fn(NodeId) -> bool,
 ) -> bool {
     // A survivor that waits for a refill may have lost a write that it acknowledged together with a lost replica.

@@ -119,7 +119,7 @@ fn staying_members(topology: &Topology, region: Option<&str>) -> Vec<Member> {
 pub(crate) mod tests {
     use super::*;
     use crate::observe::health::tests::info;
-    use crate::problem::Everyone;
+    use crate::problem::FullAudience;
     use rondo_ring::PartitionCount;
 
     fn infos(zones: &str) -> Vec<NodeInfo> {
@@ -135,7 +135,7 @@ pub(crate) mod tests {
     fn remedies(zones: &str, factors: &[u8], infos: &[NodeInfo]) -> String {
         let topology = topology(zones, factors[0]);
         let factors = factors.iter().map(|n| ReplicationFactor::new(*n).unwrap()).collect();
-        problems(&topology, &factors, infos).iter().map(|problem| problem.advice(&Everyone).remedy).collect()
+        problems(&topology, &factors, infos).iter().map(|problem| problem.advice(&FullAudience).remedy).collect()
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The checks that a node makes of itself. Their results are its [`Findings`], which `overview/collection.rs` collects
+//! The checks that a node makes of itself. Their results are its [`OwnFindings`], which `overview/collection.rs` collects
 //! from all members for the status of the cluster.
 //!
 //! Each check looks at the present state, so a problem disappears as soon as its cause does. The checks for work that
@@ -22,7 +22,7 @@ use super::{Reporter, others, verdict};
 use crate::background::backup::name_of;
 use crate::background::usage::GroupUsage;
 use crate::base::memory;
-use crate::observe::health::Findings;
+use crate::observe::health::OwnFindings;
 use crate::observe::transactions::stuck_intents;
 use crate::problem::{MoveBlocker, Problem};
 
@@ -49,7 +49,7 @@ pub(super) struct Checks {
     /// Since when each other region has been unreachable.
     outages: Mutex<Outages>,
     /// The last findings of the other members, and when they were complete. Locked while new ones are collected.
-    pub(super) collected: tokio::sync::Mutex<Option<(Now, BTreeMap<NodeId, Findings>)>>,
+    pub(super) collected: tokio::sync::Mutex<Option<(Now, BTreeMap<NodeId, OwnFindings>)>>,
 }
 
 /// How far a move has come. It makes progress as long as any of these values changes.
@@ -91,10 +91,10 @@ impl Reporter {
     }
 
     /// Runs all checks. Must be called every second, to notice work that stands still.
-    pub(super) fn findings(&self) -> Findings {
-        let Some(view) = self.view() else { return Findings::default() };
+    pub(super) fn findings(&self) -> OwnFindings {
+        let Some(view) = self.view() else { return OwnFindings::default() };
 
-        Findings {
+        OwnFindings {
             problems: self.problems(&view),
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
             is_silent: false,

@@ -1,4 +1,4 @@
-//! Collects the [`Findings`] of all members, which are the results of the checks that each member makes of itself
+//! Collects the [`OwnFindings`] of all members, which are the results of the checks that each member makes of itself
 //! (`overview/checks.rs`). The status of the cluster is built from them, and so is the decision whether a member may
 //! stop.
 //!
@@ -22,7 +22,7 @@ use crate::background::anti_entropy::BacklogReport;
 use crate::background::backup::name_of;
 use crate::control::PeerControl;
 use crate::control::messages::OverviewMessage;
-use crate::observe::health::{Findings, Survey};
+use crate::observe::health::{MemberReports, OwnFindings};
 use crate::problem::Problem;
 
 /// How long to wait for the findings of a *doubtful* member: one that is suspect, or fails this node's requests.
@@ -32,32 +32,37 @@ const DOUBTFUL_WAIT_MAX: Duration = Duration::from_millis(750);
 const BACKLOG_NOTICED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Asks a member for its findings, with the request that all members of this cluster version know.
-async fn ask_for_findings(peers: &PeerControl, version: ClusterVersion, node: NodeId, name: &str) -> Option<Findings> {
+async fn ask_for_findings(
+    peers: &PeerControl,
+    version: ClusterVersion,
+    node: NodeId,
+    name: &str,
+) -> Option<OwnFindings> {
     // From the cluster version `PROBLEMS` on, members send their problems as values. Below it, they send sentences.
     if version >= ClusterVersion::PROBLEMS {
         let response = peers.send::<OverviewMessage>(node, &Question::Problems).await?;
-        Some(Findings::from_report(decode(&response)?))
+        Some(OwnFindings::from_report(decode(&response)?))
     } else {
         let response = peers.send::<OverviewMessage>(node, &Question::Checks).await?;
-        Some(Findings::from_worded(name, decode(&response)?))
+        Some(OwnFindings::from_worded(name, decode(&response)?))
     }
 }
 
 impl Reporter {
     /// Asks another member for its findings. `None` if it does not respond.
-    pub(crate) async fn findings_of(&self, view: &View, node: NodeId) -> Option<Findings> {
+    pub(crate) async fn findings_of(&self, view: &View, node: NodeId) -> Option<OwnFindings> {
         ask_for_findings(&self.parts.peers, view.cluster_version(), node, &name_of(view, node)).await
     }
 }
 
 impl Overview<'_> {
     /// What this node finds wrong with itself.
-    pub fn own_findings(&self) -> BTreeMap<NodeId, Findings> {
+    pub fn own_findings(&self) -> BTreeMap<NodeId, OwnFindings> {
         [(self.reporter.parts.node, self.reporter.findings())].into()
     }
 
     /// What the members find wrong with themselves. Waits for a second at most, and not for members that are down.
-    pub async fn findings(&self, view: &View) -> BTreeMap<NodeId, Findings> {
+    pub async fn findings(&self, view: &View) -> BTreeMap<NodeId, OwnFindings> {
         // Below the cluster version of release 0.2.0, members cannot be asked for their findings.
         if view.cluster_version() < ClusterVersion::UPGRADES {
             return self.own_findings();
@@ -89,7 +94,7 @@ impl Overview<'_> {
 
     /// Asks all members for their reports and findings. Nothing is reused, because a response from a moment ago could
     /// miss that a member is about to stop.
-    pub(crate) async fn survey(&self, view: &View) -> Survey {
+    pub(crate) async fn survey(&self, view: &View) -> MemberReports {
         let (mut reports, mut findings) =
             tokio::join!(biased; self.ask(view, others(view), &Question::Report), self.findings_of_others(view));
 
@@ -102,11 +107,11 @@ impl Overview<'_> {
 
         reports.insert(view.this(), self.reporter.report());
         findings.extend(self.own_findings());
-        Survey { reports, findings }
+        MemberReports { reports, findings }
     }
 
     /// Returns findings for every other member that is not down. One that does not respond is marked as silent.
-    async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {
+    async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, OwnFindings> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
 
         // A member is *sound* if it is up and responds to this node's requests. The others are doubtful.
@@ -138,7 +143,7 @@ impl Overview<'_> {
         for node in expected {
             findings.entry(node).or_insert_with(|| {
                 let problems = vec![Problem::NoReport { member: name_of(view, node) }];
-                Findings { problems, is_silent: true, ..Findings::default() }
+                OwnFindings { problems, is_silent: true, ..OwnFindings::default() }
             });
         }
         findings
@@ -148,7 +153,7 @@ impl Overview<'_> {
         &self,
         view: &View,
         nodes: impl Iterator<Item = NodeId>,
-    ) -> JoinSet<Option<(NodeId, Findings)>> {
+    ) -> JoinSet<Option<(NodeId, OwnFindings)>> {
         let version = view.cluster_version();
 
         self.reporter.parts.peers.ask_each(nodes, |peers, node| {
@@ -166,7 +171,7 @@ impl Overview<'_> {
         &self,
         view: &View,
         nodes: impl Iterator<Item = NodeId>,
-    ) -> BTreeMap<NodeId, Findings> {
+    ) -> BTreeMap<NodeId, OwnFindings> {
         let mut requests = self.ask_each_for_findings(view, nodes);
         let deadline = Instant::now() + DOUBTFUL_WAIT_MAX;
 

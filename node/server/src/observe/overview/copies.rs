@@ -7,7 +7,7 @@ use std::time::Duration;
 use rondo_api::reports::{BoundedCopy, KeyCopy, Question};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
 use rondo_storage::Key;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 use tokio::sync::oneshot;
 
 use super::{Overview, others};
@@ -33,13 +33,13 @@ pub(super) async fn read_copy(local: &LocalStore, key: Key) -> Option<KeyCopy> {
 
     // `Unknown` means that the row cannot be read, or that the disk may lack writes. It has the envelope, if that could
     // be read.
-    let is_damaged = matches!(object, Stored::Unknown(_)) || matches!(hints.stored, Stored::Unknown(_));
+    let is_damaged = matches!(object, StoredKey::Unknown(_)) || matches!(hints.stored, StoredKey::Unknown(_));
     let hint_for = hints.targets.first().map(|node| node.0);
     let envelope = match object {
-        Stored::Found(envelope) | Stored::Unknown(Some(envelope)) => Some(envelope),
-        Stored::Missing | Stored::Unknown(None) => match hints.stored {
-            Stored::Found(envelope) | Stored::Unknown(Some(envelope)) => Some(envelope),
-            Stored::Missing | Stored::Unknown(None) => None,
+        StoredKey::Found(envelope) | StoredKey::Unknown(Some(envelope)) => Some(envelope),
+        StoredKey::Missing | StoredKey::Unknown(None) => match hints.stored {
+            StoredKey::Found(envelope) | StoredKey::Unknown(Some(envelope)) => Some(envelope),
+            StoredKey::Missing | StoredKey::Unknown(None) => None,
         },
     };
 

@@ -61,10 +61,10 @@ impl Overview<'_> {
     /// Drains a member, or ends its drain. Returns false if the member has not confirmed the change.
     pub async fn set_drained(&self, view: &View, drain: Drain) -> bool {
         let node = NodeId(drain.node);
-        let question = Question::Drain(drain.clone());
+        let request = Question::Drain(drain.clone());
 
         if node != view.this() {
-            let confirmations = self.ask::<bool>(view, [node].into_iter(), &question).await;
+            let confirmations = self.ask::<bool>(view, [node].into_iter(), &request).await;
             if confirmations.is_empty() {
                 return false;
             }
@@ -73,7 +73,7 @@ impl Overview<'_> {
         // All the other members record the change in their event history too.
         self.reporter.on_drain(&drain);
         let bystanders = others(view).filter(|other| *other != node);
-        self.ask::<bool>(view, bystanders, &question).await;
+        self.ask::<bool>(view, bystanders, &request).await;
 
         // The cached reports still show the member's earlier state.
         *self.reporter.collected.lock().await = None;
@@ -88,12 +88,12 @@ impl Overview<'_> {
             return Some(self.reporter.on_provisional_drain(drain.is_drained));
         }
 
-        let question = Question::ProvisionalDrain(drain.is_drained);
-        let mut request = self.reporter.parts.peers.ask_each([node].into_iter(), |peers, node| {
-            let question = question.clone();
-            async move { peers.send::<OverviewMessage>(node, &question).await }
+        let request = Question::ProvisionalDrain(drain.is_drained);
+        let mut asking = self.reporter.parts.peers.ask_each([node].into_iter(), |peers, node| {
+            let request = request.clone();
+            async move { peers.send::<OverviewMessage>(node, &request).await }
         });
-        let Some(Ok(Some(response))) = request.join_next().await else { return None };
+        let Some(Ok(Some(response))) = asking.join_next().await else { return None };
 
         // Releases up to 0.5.0 do not know this request, and get an ordinary drain instead. They hand nothing over, so
         // there is nothing to wait for.

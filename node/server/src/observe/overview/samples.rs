@@ -128,7 +128,7 @@ mod tests {
             let requests = RequestCounts { errors: 10 * second, ..RequestCounts::default() };
             let vitals = Vitals { window: Duration::from_secs(second), ..Vitals::default() };
             let of_worker = |count| {
-                let tally = tally::Tally::default();
+                let tally = tally::WorkerTally::default();
                 (0..count).for_each(|_| tally.count("b", None, None));
                 tally.take()
             };

@@ -1,6 +1,6 @@
 //! Estimates the number of operations on each bucket, key and access token, so that the console can show the busiest.
 //!
-//! Each worker has its own [`Tally`], and calls it for every operation. To keep that cheap, a busy worker records only
+//! Each worker has its own [`WorkerTally`], and calls it for every operation. To keep that cheap, a busy worker records only
 //! a sample of its operations. The reporter empties all tallies every second, and the counts between two such moments
 //! are a [`Period`].
 
@@ -30,7 +30,7 @@ const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The operations of one worker since the last [`take`](Self::take).
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct WorkerTally {
     /// The number of all operations in this period, whether they were recorded or not.
     operations: AtomicU64,
     period: Mutex<Period>,
@@ -62,7 +62,7 @@ impl Count {
     }
 }
 
-impl Tally {
+impl WorkerTally {
     /// Counts an operation. Under load, this nearly always costs only one atomic addition.
     pub(crate) fn count(&self, bucket: &str, key: Option<&Key>, token: Option<&str>) {
         let number = self.operations.fetch_add(1, Ordering::Relaxed);
@@ -151,13 +151,13 @@ fn busiest<'a, Name: Clone + Ord + 'a>(
 mod tests {
     use super::*;
 
-    fn buckets(tally: &Tally) -> BTreeMap<String, u64> {
+    fn buckets(tally: &WorkerTally) -> BTreeMap<String, u64> {
         busiest_buckets([tally.take()].iter())
     }
 
     #[test]
     fn few_operations_are_counted_exactly() {
-        let tally = Tally::default();
+        let tally = WorkerTally::default();
         ["a", "b", "a"].into_iter().for_each(|bucket| tally.count(bucket, None, None));
         assert_eq!(buckets(&tally), BTreeMap::from([("a".into(), 2), ("b".into(), 1)]));
         assert_eq!(buckets(&tally), BTreeMap::new());
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn many_operations_are_estimated_whatever_their_rhythm() {
-        let tally = Tally::default();
+        let tally = WorkerTally::default();
         (0..64_000).for_each(|number| tally.count(if number % 4 == 0 { "quarter" } else { "rest" }, None, None));
         let counts = buckets(&tally);
         assert!(counts["quarter"].abs_diff(16_000) < 800 && counts["rest"].abs_diff(48_000) < 800, "{counts:?}");
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_hot_key_stands_out_of_a_bounded_sample() {
-        let tally = Tally::default();
+        let tally = WorkerTally::default();
         for number in 0..100_000 {
             let name = if number % 10 == 9 { "hot".into() } else { number.to_string() };
             tally.count(&name, Some(&Key::new("b", &name).unwrap()), Some(&name));

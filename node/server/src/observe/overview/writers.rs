@@ -23,7 +23,7 @@ const ASKED_MAX: usize = 256;
 
 /// The storage instances that members have used, each with the member's name.
 #[derive(Default)]
-pub(super) struct Writers(Mutex<RememberedInstances>);
+pub(super) struct InstanceNames(Mutex<RememberedInstances>);
 
 #[derive(Default)]
 struct RememberedInstances {
@@ -32,7 +32,7 @@ struct RememberedInstances {
     order: VecDeque<ActorId>,
 }
 
-impl Writers {
+impl InstanceNames {
     /// Remembers this node's instances, and the one that each other member has last reported.
     fn observe(&self, store: &Store, view: &View) {
         for member in view.topology().members() {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_oldest_instance_is_forgotten_first() {
-        let writers = Writers::default();
+        let writers = InstanceNames::default();
         for instance in 1..=REMEMBERED_MAX as u64 + 1 {
             writers.remember(ActorId(instance), "n2");
             writers.remember(ActorId(instance), "n2");

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use rondo_ring::{Epoch, NodeId};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{Change, Found, IoMode, KeyHints, Store, StoreError, Stored, Updated, WriteCallback};
+use rondo_storage::store::{Change, HeadRead, IoMode, KeyHints, Store, StoreError, StoredKey, Updated, WriteCallback};
 use rondo_storage::versions::ConcurrentDots;
 use smallvec::SmallVec;
 
@@ -117,7 +117,7 @@ enum StoredFor {
 }
 
 /// A job that reads a key.
-pub(crate) struct ReadJob<F, R = Stored> {
+pub(crate) struct ReadJob<F, R = StoredKey> {
     key: Key,
     planned: Epoch,
     read: fn(&Store, &Key, Epoch) -> Result<R, StoreError>,
@@ -126,14 +126,14 @@ pub(crate) struct ReadJob<F, R = Stored> {
     reply: OnceReply<F>,
 }
 
-impl<F: FnOnce(Result<Stored, StoreError>) + Send + 'static> ReadJob<F> {
+impl<F: FnOnce(Result<StoredKey, StoreError>) + Send + 'static> ReadJob<F> {
     /// `reply` is called once.
     pub(crate) fn new(key: Key, planned: Epoch, reply: F) -> Self {
         Self { key, planned, read: Store::read, loads_values: true, reply: OnceReply::new(reply) }
     }
 }
 
-impl<F: FnOnce(Result<Found<u64>, StoreError>) + Send + 'static> ReadJob<F, Found<u64>> {
+impl<F: FnOnce(Result<HeadRead<u64>, StoreError>) + Send + 'static> ReadJob<F, HeadRead<u64>> {
     /// Reads the digest of the key. `reply` is called once.
     pub(crate) fn digest(key: Key, planned: Epoch, reply: F) -> Self {
         let read = |store: &Store, key: &Key, planned| store.read_digest(key, planned, IoMode::Blocking);

@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use rondo_ring::{Epoch, PartitionCount};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine};
-use rondo_storage::store::{BlindPut, BucketRule, BucketRules, Change, IoMode, Stored, Updated, WriteCallback};
+use rondo_storage::store::{BlindPut, BucketRule, BucketRules, Change, IoMode, StoredKey, Updated, WriteCallback};
 use rondo_storage::versions::document::LARGE_JSON_BYTES;
 use rondo_storage::versions::{ActorId, Conflict, Metadata};
 use smallvec::SmallVec;
@@ -60,7 +60,7 @@ impl Hooks for Gated {
 /// An answer of a job.
 #[derive(Debug, PartialEq)]
 enum JobAnswer {
-    Read(usize, Result<Stored, StoreError>),
+    Read(usize, Result<StoredKey, StoreError>),
     Merged(Result<(), StoreError>),
     Updated(Result<(), StoreError>),
     Durable(Result<(), EngineError>),
@@ -142,7 +142,7 @@ fn change() -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     }
 }
@@ -165,7 +165,7 @@ async fn every_job_is_answered_once() {
     assert_eq!((bench.next(), bench.next()), (JobAnswer::Updated(Ok(())), JobAnswer::Durable(Ok(()))));
     (0..500).for_each(|number| bench.read(number));
     let read = |answer| match answer {
-        JobAnswer::Read(number, Ok(Stored::Found(_))) => number,
+        JobAnswer::Read(number, Ok(StoredKey::Found(_))) => number,
         other => panic!("{other:?}"),
     };
     let mut numbers: Vec<_> = bench.all(500).into_iter().map(read).collect();
@@ -229,7 +229,9 @@ async fn what_does_not_fit_is_refused_at_once() {
     bench.read(8);
     assert_eq!(bench.answers.1.try_recv(), Ok(JobAnswer::Read(8, Err(EngineError::Busy.into()))));
     bench.engine.open();
-    assert!(bench.all(2 + WAITING_MAX).iter().all(|answer| matches!(answer, JobAnswer::Read(_, Ok(Stored::Missing)))));
+    assert!(
+        bench.all(2 + WAITING_MAX).iter().all(|answer| matches!(answer, JobAnswer::Read(_, Ok(StoredKey::Missing))))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -251,7 +253,7 @@ async fn what_the_disk_does_not_answer_is_given_up_and_writes_nothing() {
     );
     bench.engine.open();
     until(|| bench.disk.pool.is_idle());
-    assert_eq!(bench.store.stored(&key()), Stored::Missing);
+    assert_eq!(bench.store.stored(&key()), StoredKey::Missing);
     assert_eq!(bench.disk.refused_total(), 4);
     bench.all(0);
 }
@@ -267,7 +269,7 @@ async fn at_the_end_what_waits_is_refused_and_what_is_being_done_is_answered() {
     let refused = [bench.next(), bench.next(), bench.next(), bench.next()];
     assert_eq!(refused, [1, 2, 3, 4].map(closed));
     bench.engine.open();
-    assert_eq!(bench.all(1), [JobAnswer::Read(0, Ok(Stored::Missing))]);
+    assert_eq!(bench.all(1), [JobAnswer::Read(0, Ok(StoredKey::Missing))]);
 }
 
 /// Returns an envelope that another store has made.

@@ -7,7 +7,7 @@
 //! returns. A *wake-up* is the event that a machine gets when a timer that it has set expires.
 
 use rondo_coordinator::get::{Read, SettledRead};
-use rondo_coordinator::pace::Measure;
+use rondo_coordinator::pace::ReplicaTimings;
 use rondo_coordinator::put::Write;
 use rondo_coordinator::{Action, Actions, Event, Failure, Now, ReadAnswer, StepNumber, WriteAnswer};
 use rondo_ring::{Epoch, View};
@@ -30,10 +30,10 @@ pub(super) trait Machine: Send + 'static {
     /// Records that the client has disconnected before it had its response.
     fn abandon(&mut self);
 
-    /// Gives a late node more time if the other replicas would be no quicker. `Measure` tells how long each of them
+    /// Gives a late node more time if the other replicas would be no quicker. `ReplicaTimings` tells how long each of them
     /// currently takes. It is called before each wake-up, and before each reply which says that another node may have
     /// run out of time.
-    fn compare(&mut self, _: Measure<'_>, _: Now) {}
+    fn compare(&mut self, _: ReplicaTimings<'_>, _: Now) {}
 
     /// Checks in the newest view whether the awaited nodes have stalled. It is called before each wake-up.
     fn notice_stalls(&mut self, _: &View, _: Now) {}
@@ -96,7 +96,7 @@ impl Machine for Write {
         Self::is_evaluating(self)
     }
 
-    fn compare(&mut self, measure: Measure<'_>, now: Now) {
+    fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         Self::compare(self, measure, now);
     }
 

@@ -27,7 +27,7 @@ use super::Driver;
 use super::machine::Machine;
 use crate::request::evaluators::HeldTicket;
 use crate::request::mailbox::Mailbox;
-use crate::request::steps::{Answered, Steps};
+use crate::request::steps::{Answered, RequestSteps};
 
 impl Driver {
     /// Carries out the first actions of a machine, and returns the future that runs it until it has a response.
@@ -50,7 +50,7 @@ impl Driver {
             timer: None,
             began,
             now: began,
-            steps: Steps::default(),
+            steps: RequestSteps::default(),
         });
 
         running.carry_out(actions);
@@ -116,7 +116,7 @@ struct RunningMachine<M: Machine> {
     /// The time of the last event.
     now: Now,
     /// What the request has waited for, for the log of slow requests.
-    steps: Steps,
+    steps: RequestSteps,
 }
 
 impl<M: Machine> RunningMachine<M> {

@@ -67,8 +67,8 @@ fn single_node_with(properties: Bucket) -> (Arc<Driver>, Arc<View>) {
         clock,
         options: CoordinatorOptions::default(),
         pages: Pages::new(1),
-        replies: Budget::new(1 << 20),
-        forwarded_writes: Budget::new(1 << 20),
+        replies: MemoryBudget::new(1 << 20),
+        forwarded_writes: MemoryBudget::new(1 << 20),
         hedges: HedgeBudget::default(),
         hedged_total: Arc::default(),
         commits: Arc::default(),
@@ -95,7 +95,7 @@ fn put() -> rondo_storage::store::Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: rondo_storage::engine::Durability::Fsync,
     }
 }

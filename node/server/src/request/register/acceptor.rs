@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_coordinator::register::{RegisterMessage, RegisterReply};
-use rondo_coordinator::{MovedReplicas, Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
+use rondo_coordinator::{MovedReplicas, Now, ReplicaReply, ReplicaValue, ReplyContent, ReplyTo, Trace};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Candidacy, StoreError, Stored};
+use rondo_storage::store::{Candidacy, StoreError, StoredKey};
 use rondo_storage::versions::{Object, Round};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -190,8 +190,8 @@ fn note_leader(driver: &Driver, from: NodeId, message: &RegisterMessage) -> Resu
 }
 
 /// Returns the stored object, or only its digest if the leader has the same object.
-fn object_or_digest(stored: Stored, leaders_digest: Option<u64>) -> ReplicaValue {
-    let value = ReplicaValue::of(stored, Want::Object);
+fn object_or_digest(stored: StoredKey, leaders_digest: Option<u64>) -> ReplicaValue {
+    let value = ReplicaValue::of(stored, ReplyContent::Object);
     if let ReplicaValue::Object(object) = &value
         && let Some(digest) = leaders_digest
         && Object::digest(object) == Some(digest)
@@ -256,7 +256,7 @@ impl Driver {
         n: ReplicationFactor,
         round: Round,
         planned: Epoch,
-    ) -> Result<Stored, StoreError> {
+    ) -> Result<StoredKey, StoreError> {
         let store = self.local.store();
         let group = store.registers().group(key.token(), n).ok_or(StoreError::NotBegun)?;
 

@@ -18,7 +18,7 @@ use rondo_coordinator::{Failure, Now};
 use rondo_ring::{Epoch, PartitionId, ReplicationFactor, Token, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::engine::EngineError;
-use rondo_storage::store::{Candidacy, Group, PROMISE_PAUSE, StoreError};
+use rondo_storage::store::{Candidacy, LeaderGroup, PROMISE_PAUSE, StoreError};
 use rondo_storage::versions::Round;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::oneshot;
@@ -33,11 +33,11 @@ type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 #[derive(Default)]
 pub(crate) struct Elections {
     /// The callbacks of the requests that wait for each election.
-    waiting: Mutex<HashMap<Group, Vec<Elected>>>,
+    waiting: Mutex<HashMap<LeaderGroup, Vec<Elected>>>,
     /// When another candidate last asked this node for a promise. There are at most nine groups for each partition.
-    pub(super) competitors: Mutex<HashMap<Group, Now>>,
+    pub(super) competitors: Mutex<HashMap<LeaderGroup, Now>>,
     /// The groups for which this node is currently asking for a lease, which lets a leader serve reads alone.
-    pub(super) leases: Mutex<HashSet<Group>>,
+    pub(super) leases: Mutex<HashSet<LeaderGroup>>,
 }
 
 impl Driver {
@@ -116,7 +116,7 @@ impl Driver {
         for n in self.buckets.register_factors() {
             if n <= n_max && view.placement_of(partition, n).takes_writes(view.this()) {
                 // `Round(0)` sets no lower limit for the new round.
-                self.hold_election(Group { partition, n }, Round(0), Election::after_refill).await?;
+                self.hold_election(LeaderGroup { partition, n }, Round(0), Election::after_refill).await?;
             }
         }
         Ok(())
@@ -125,9 +125,9 @@ impl Driver {
     /// Runs the election that `start` creates, for a round above `above` and above any that this node has promised.
     async fn hold_election(
         self: &Arc<Self>,
-        group: Group,
+        group: LeaderGroup,
         above: Round,
-        start: fn(Group, Round, &Arc<View>) -> (Election, ElectionActions),
+        start: fn(LeaderGroup, Round, &Arc<View>) -> (Election, ElectionActions),
     ) -> Result<(), Failure> {
         let store = self.local.store();
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
@@ -196,7 +196,7 @@ impl Driver {
     ///
     /// This gives a competitor the time to finish a request (L6). Otherwise distant replicas would depose each other
     /// for ever, because an election is quicker than a request.
-    async fn let_competitors_finish(&self, group: Group, restraint: Now, deadline: Now) -> bool {
+    async fn let_competitors_finish(&self, group: LeaderGroup, restraint: Now, deadline: Now) -> bool {
         loop {
             let Some(asked_at) = self.elections.competitors.lock().get(&group).copied() else { return true };
 
@@ -216,7 +216,7 @@ impl Driver {
     /// first waits for the lease to end.
     pub(super) async fn promise(
         &self,
-        group: Group,
+        group: LeaderGroup,
         round: Round,
         candidacy: Candidacy,
         planned: Epoch,

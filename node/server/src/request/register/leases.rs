@@ -10,7 +10,7 @@ use rondo_coordinator::register::{LeaseVotes, is_first};
 use rondo_coordinator::{ReadAnswer, RegisterAnswer, RegisterRequest};
 use rondo_ring::View;
 use rondo_simulation::{mutant, reached};
-use rondo_storage::store::{Group, LEASE, Operation};
+use rondo_storage::store::{LEASE, LeaderGroup, Operation};
 use rondo_storage::versions::Round;
 use tokio::sync::mpsc::unbounded_channel;
 
@@ -66,7 +66,7 @@ impl Driver {
 
     /// Asks the other replicas for a lease in the background, unless that is already under way. Only reads renew a
     /// lease, so a group without reads costs nothing.
-    fn renew_lease(self: &Arc<Self>, group: Group, round: Round, view: &Arc<View>) {
+    fn renew_lease(self: &Arc<Self>, group: LeaderGroup, round: Round, view: &Arc<View>) {
         let is_under_way = !self.elections.leases.lock().insert(group);
         if is_under_way {
             return;
@@ -80,7 +80,7 @@ impl Driver {
         });
     }
 
-    async fn ask_for_lease(&self, group: Group, round: Round, view: &Arc<View>) {
+    async fn ask_for_lease(&self, group: LeaderGroup, round: Round, view: &Arc<View>) {
         // The lease counts from before the requests are sent, so it begins here earlier than on any other replica.
         let store = self.local.store();
         let mut lease_start = store.clock().steady();

@@ -21,7 +21,7 @@ type Ticket = u64;
 
 /// The transactions of this node that wait for their turn, or have it.
 #[derive(Default)]
-pub(super) struct Queues(Mutex<QueueTable>);
+pub(super) struct KeyQueues(Mutex<QueueTable>);
 
 #[derive(Default)]
 struct QueueTable {
@@ -48,19 +48,19 @@ struct QueueEntry {
 }
 
 /// The place of one transaction in the queues of its keys. It leaves them when this is dropped.
-pub(super) struct Turns {
-    queues: Arc<Queues>,
+pub(super) struct QueuePositions {
+    queues: Arc<KeyQueues>,
     ticket: Ticket,
 }
 
-impl Turns {
+impl QueuePositions {
     /// Leaves the queues of all keys but this one. With `None`, leaves all queues.
     pub(super) fn keep_only(&mut self, key: Option<&Key>) {
         self.queues.0.lock().leave(self.ticket, key);
     }
 }
 
-impl Drop for Turns {
+impl Drop for QueuePositions {
     fn drop(&mut self) {
         let mut table = self.queues.0.lock();
         table.leave(self.ticket, None);
@@ -68,7 +68,7 @@ impl Drop for Turns {
     }
 }
 
-impl Queues {
+impl KeyQueues {
     /// Like [`Self::wait`], but gives up when only a third of the time until the deadline is left. In a long queue,
     /// each turn would otherwise go to a transaction that has no time to finish, and none would succeed.
     pub(super) async fn wait_in_time(
@@ -76,16 +76,16 @@ impl Queues {
         keys: Vec<Key>,
         deadline: Instant,
         on_wait: impl FnOnce(),
-    ) -> Option<Turns> {
+    ) -> Option<QueuePositions> {
         let time_left = deadline.saturating_duration_since(Instant::now());
         timeout(time_left * 2 / 3, self.wait(keys, on_wait)).await.ok()
     }
 
     /// Waits for the turn at all keys. `on_wait` is called if another transaction is first.
-    async fn wait(self: &Arc<Self>, keys: Vec<Key>, on_wait: impl FnOnce()) -> Turns {
+    async fn wait(self: &Arc<Self>, keys: Vec<Key>, on_wait: impl FnOnce()) -> QueuePositions {
         let (wake, mut woken) = oneshot::channel();
         let ticket = self.0.lock().enter(keys, wake);
-        let turns = Turns { queues: self.clone(), ticket };
+        let turns = QueuePositions { queues: self.clone(), ticket };
 
         if woken.try_recv().is_err() {
             on_wait();
@@ -207,7 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn transactions_get_a_key_in_the_order_of_their_arrival_and_leave_nothing_behind() {
-        let (queues, waits) = (Arc::<Queues>::default(), Cell::new(0));
+        let (queues, waits) = (Arc::<KeyQueues>::default(), Cell::new(0));
         let wait = |names: &[&str]| {
             let keys: Vec<Key> = names.iter().map(|name| Key::new("b", name).unwrap()).collect();
             Box::pin(queues.wait(keys, || waits.set(waits.get() + 1)))
@@ -226,7 +226,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_transaction_is_overtaken_only_once() {
-        let queues = Arc::<Queues>::default();
+        let queues = Arc::<KeyQueues>::default();
         let wait = |names: &[&str]| {
             let keys = Vec::from_iter(names.iter().map(|name| Key::new("b", name).unwrap()));
             Box::pin(queues.wait(keys, || ()))
@@ -248,7 +248,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_turn_goes_to_no_transaction_with_less_than_a_third_of_its_time_left() {
-        let queues = Arc::<Queues>::default();
+        let queues = Arc::<KeyQueues>::default();
         let wait = |seconds| {
             let deadline = Instant::now() + Duration::from_secs(seconds);
             Box::pin(queues.wait_in_time(vec![Key::new("b", "hot").unwrap()], deadline, || ()))

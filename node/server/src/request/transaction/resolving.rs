@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rondo_coordinator::transaction::{AbortPolicy, Call, Obstacle, Obstacles, Progress, Reply, Resolution, Waiter};
+use rondo_coordinator::transaction::{
+    AbortPolicy, BlockingIntent, IntentWaiter, Obstacles, Progress, RegisterCall, Reply, Resolution,
+};
 use rondo_coordinator::{Failure, Now, Origin, Outcome, RegisterAnswer, RegisterRequest, Trace};
 use rondo_ring::View;
 use rondo_simulation::{mutant, reached};
@@ -81,8 +83,8 @@ impl Driver {
     }
 
     /// Makes a call of a transaction, and resolves the intents that are in its way.
-    pub(super) async fn call_resolving(self: &Arc<Self>, call: Call, errand: &CallContext) -> Reply {
-        let Call { waits, is_held, precedence, .. } = call;
+    pub(super) async fn call_resolving(self: &Arc<Self>, call: RegisterCall, errand: &CallContext) -> Reply {
+        let RegisterCall { waits, is_held, precedence, .. } = call;
         let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
 
         let (request, view) = match self.request_for(call, errand) {
@@ -104,7 +106,7 @@ impl Driver {
     }
 
     /// The intent that was in the way of the request that got this reply, if there was one.
-    fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<Obstacle> {
+    fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<BlockingIntent> {
         obstacles.find(reply, || self.local.store().clock().now_us())
     }
 
@@ -127,19 +129,19 @@ impl Driver {
             self.transactions.count(|status| status.waits += 1);
         }
 
-        let mut waiter = Waiter::new(self.patience(), precedence);
+        let mut waiter = IntentWaiter::new(self.patience(), precedence);
         let mut obstacles = Obstacles::default();
         let _span = span(errand.trace.as_deref(), "wait for an intent");
 
         // `may_pass` means that the reply is valid as it is if the intent's transaction turns out to be undecided.
-        while let Some(Obstacle { lock, may_pass }) = self.obstacle(&mut obstacles, &answered.result) {
+        while let Some(BlockingIntent { lock, may_pass }) = self.obstacle(&mut obstacles, &answered.result) {
             let now = self.clock.now();
             let wall_us = self.time_for_ages(errand);
 
-            // The manner says what to do if the primary is undecided: `Patient` leaves it to its coordinator, and
+            // The abort_policy says what to do if the primary is undecided: `Patient` leaves it to its coordinator, and
             // `by_age` aborts it if it is overdue or has a lower rank. With `None`, the primary is not asked this time.
             // `meet` returns that while the intent's coordinator is most likely about to resolve it.
-            let manner = match on_undecided {
+            let abort_policy = match on_undecided {
                 _ if may_pass => Some(AbortPolicy::Patient),
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
                 // The transaction may have waited for a dead coordinator, whose other intents it resolves concurrently.
@@ -147,8 +149,8 @@ impl Driver {
                 OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(AbortPolicy::Patient),
                 OnUndecided::GiveUp => None,
             };
-            let progress = match manner {
-                Some(manner) => self.resolve(&request.key, &lock, manner, errand).await,
+            let progress = match abort_policy {
+                Some(abort_policy) => self.resolve(&request.key, &lock, abort_policy, errand).await,
                 None => Progress::Undecided,
             };
 
@@ -198,10 +200,10 @@ impl Driver {
         self: &Arc<Self>,
         key: &Key,
         lock: &Lock,
-        manner: AbortPolicy,
+        abort_policy: AbortPolicy,
         errand: &CallContext,
     ) -> Progress {
-        let (mut resolution, mut progress) = Resolution::start(key, lock, manner);
+        let (mut resolution, mut progress) = Resolution::start(key, lock, abort_policy);
         while let Progress::Ask(calls) = progress {
             let sizes = self.local_sizes(calls.iter().map(|call| &call.key));
 
@@ -232,7 +234,7 @@ impl Driver {
     }
 
     /// Makes a call, and leaves other intents as they are.
-    pub(crate) async fn call(self: &Arc<Self>, call: Call, errand: &CallContext) -> Reply {
+    pub(crate) async fn call(self: &Arc<Self>, call: RegisterCall, errand: &CallContext) -> Reply {
         match self.request_for(call, errand) {
             Ok((request, view)) => self.register(request, view, errand.trace.clone()).await.result,
             Err(reply) => *reply,
@@ -241,8 +243,12 @@ impl Driver {
 
     /// Builds the request for a call. If the state of the bucket already determines the call's reply, no request is
     /// needed, and that reply is returned as the error.
-    fn request_for(&self, call: Call, errand: &CallContext) -> Result<(RegisterRequest, Arc<View>), Box<Reply>> {
-        let Call { key, operation, generation, was_attempted, .. } = call;
+    fn request_for(
+        &self,
+        call: RegisterCall,
+        errand: &CallContext,
+    ) -> Result<(RegisterRequest, Arc<View>), Box<Reply>> {
+        let RegisterCall { key, operation, generation, was_attempted, .. } = call;
         let Some(view) = (self.newest_view)() else { return Err(Box::new(Err(Failure::Busy))) };
         let bucket = self.buckets.get(key.bucket());
         let generation = generation.unwrap_or(bucket.state.generation);
@@ -295,9 +301,9 @@ impl Driver {
         !only_finishes
     }
 
-    /// How long a transaction may be undecided before others abort it. See [`Waiter::patience`].
+    /// How long a transaction may be undecided before others abort it. See [`IntentWaiter::patience`].
     pub(crate) fn patience(&self) -> Duration {
-        let Some(view) = (self.newest_view)() else { return Waiter::patience(Duration::ZERO, Duration::ZERO) };
+        let Some(view) = (self.newest_view)() else { return IntentWaiter::patience(Duration::ZERO, Duration::ZERO) };
         let longest_round_trip = view.topology().members().iter().map(|member| view.distance(member.id)).max();
 
         // The *pace* is the time that nodes currently take to respond. It counts so that transactions do not abort each
@@ -311,6 +317,6 @@ impl Driver {
             None => self.replicas.pace(),
         };
 
-        Waiter::patience(longest_round_trip.unwrap_or_default(), pace)
+        IntentWaiter::patience(longest_round_trip.unwrap_or_default(), pace)
     }
 }

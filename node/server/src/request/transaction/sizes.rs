@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rondo_coordinator::transaction::{Call, Line, READ_BYTES_MAX, Reply, TransactionRequest};
+use rondo_coordinator::transaction::{Line, READ_BYTES_MAX, RegisterCall, Reply, TransactionRequest};
 use rondo_coordinator::{Now, RegisterAnswer};
 use rondo_storage::Key;
 use rondo_storage::store::IoMode;
 
 use super::{CallContext, Caller};
-use crate::base::budget::{Budget, Reservation};
+use crate::base::budget::{MemoryBudget, Reservation};
 use crate::request::drive::Driver;
 
 /// How many keys of unknown size are measured on this node's disk. If more than this many remain unknown, a transaction
@@ -28,18 +28,18 @@ const SAMPLE_KEYS: usize = 8;
 const RESOLVING_WINDOW_BYTES: usize = 2 << 20;
 /// The rate at which even a busy cluster is assumed to replicate rows.
 const BYTES_PER_SECOND_MIN: f64 = 4e6;
-/// The maximum of [`Sizes::time_to_write`]. A dead coordinator must not hold keys for long.
+/// The maximum of [`TransactionSizes::time_to_write`]. A dead coordinator must not hold keys for long.
 const TIME_TO_WRITE_MAX: Duration = Duration::from_secs(30);
 
 /// What is known of the sizes of a transaction's rows.
-pub(crate) struct Sizes {
+pub(crate) struct TransactionSizes {
     /// The size of each key's row in bytes, if it is known.
     rows: BTreeMap<Key, Option<usize>>,
     /// How many bytes of rows may be written at a time.
     window: usize,
 }
 
-impl Sizes {
+impl TransactionSizes {
     fn unknown(&self) -> impl Iterator<Item = &Key> {
         self.rows.iter().filter(|(_, bytes)| bytes.is_none()).map(|(key, _)| key)
     }
@@ -70,7 +70,7 @@ impl Sizes {
     }
 
     /// The memory for holding all values, with a margin for the rows of unknown size.
-    pub(super) fn bytes_to_read(&self, budget: &Budget) -> usize {
+    pub(super) fn bytes_to_read(&self, budget: &MemoryBudget) -> usize {
         let margin = self.window.min(self.unknown().count() * budget.unknown_value_bytes());
         READ_BYTES_MAX.min(self.estimated_total() + margin)
     }
@@ -79,7 +79,7 @@ impl Sizes {
     fn bytes_to_write(&self) -> usize {
         let full_chunk = self.estimated_total().min(self.window);
         // A row that is being written exists several times in memory: for the commit log, and for the other replicas.
-        Budget::WRITE_COPIES * full_chunk.max(self.largest())
+        MemoryBudget::WRITE_COPIES * full_chunk.max(self.largest())
     }
 
     /// How many of the rows fit into the window, whichever they are. At least 1.
@@ -156,14 +156,18 @@ impl Driver {
     }
 
     /// The sizes of these keys, as far as this node knows them without the disk.
-    pub(crate) fn local_sizes<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> Sizes {
+    pub(crate) fn local_sizes<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> TransactionSizes {
         let rows = keys.map(|key| (key.clone(), self.stored_bytes(key))).collect();
-        Sizes { rows, window: RESOLVING_WINDOW_BYTES }
+        TransactionSizes { rows, window: RESOLVING_WINDOW_BYTES }
     }
 
     /// Estimates the sizes of a transaction's rows and reserves its memory, before it has locked any key. Returns
     /// `None` if there is no room in time.
-    pub(super) async fn reserve(self: &Arc<Self>, request: &TransactionRequest, memory: &Reservation) -> Option<Sizes> {
+    pub(super) async fn reserve(
+        self: &Arc<Self>,
+        request: &TransactionRequest,
+        memory: &Reservation,
+    ) -> Option<TransactionSizes> {
         let mut sizes = self.local_sizes(request.lines.iter().map(|line| &line.key));
         sizes.window = memory.budget().window();
 
@@ -194,14 +198,14 @@ impl Driver {
 
     /// Reads some evenly spaced keys of unknown size, in at most a quarter of the remaining time. Failures are ignored,
     /// and left for the transaction itself to meet and report.
-    async fn sample(self: &Arc<Self>, sizes: &mut Sizes, deadline: Now) {
+    async fn sample(self: &Arc<Self>, sizes: &mut TransactionSizes, deadline: Now) {
         let now = self.clock.now();
         let time_left = deadline.saturating_sub(now);
         let errand = CallContext { began: now, deadline: now + time_left / 4, trace: None, caller: Caller::Client };
 
         let spacing = sizes.unknown().count().div_ceil(SAMPLE_KEYS);
         let keys = Vec::from_iter(sizes.unknown().step_by(spacing).cloned());
-        let replies = join_all(keys.iter().map(|key| self.call(Call::read(key), &errand))).await;
+        let replies = join_all(keys.iter().map(|key| self.call(RegisterCall::read(key), &errand))).await;
 
         for (key, reply) in keys.into_iter().zip(&replies) {
             sizes.note(key, reply);
@@ -215,7 +219,7 @@ mod tests {
 
     fn chunk_lengths(rows: &[Option<usize>]) -> Vec<usize> {
         let keys = Vec::from_iter((0..rows.len()).map(|number| Key::new("b", &number.to_string()).unwrap()));
-        let sizes = Sizes { rows: keys.iter().cloned().zip(rows.iter().copied()).collect(), window: 100 };
+        let sizes = TransactionSizes { rows: keys.iter().cloned().zip(rows.iter().copied()).collect(), window: 100 };
         let chunks = sizes.chunks(keys.clone(), |key| key);
         assert_eq!(chunks.concat(), keys);
         chunks.iter().map(Vec::len).collect()

@@ -7,7 +7,7 @@
 //!
 //! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys.
 //!
-//! A `Point` is a place in this order: a stamp, and how many of the tied changes of the next stamp lie before it. For
+//! A `ChangePosition` is a place in this order: a stamp, and how many of the tied changes of the next stamp lie before it. For
 //! example, if keys a, b and c all change at stamp 8, the point before b is "after stamp 7, and 1 of 3". A change is
 //! either a write or an *expiry*, the end of a value's TTL.
 
@@ -18,7 +18,7 @@ use rondo_storage::versions::Object;
 
 use super::keys::{Arrival, VisibilityCheck};
 use super::log::Change;
-use super::place::Point;
+use super::position::ChangePosition;
 use super::{KeyStates, WatchEvent};
 
 /// The memory for the changes that are remembered while one client catches up, in bytes.
@@ -41,18 +41,18 @@ pub(super) enum Reporting {
 pub(super) struct Backlog {
     reporting: Reporting,
     /// Where the client resumes.
-    start: Point,
+    start: ChangePosition,
     /// Collects the reports of each key's writes, and decides when their events are due.
     keys: KeyStates,
     changes_max: usize,
     /// The changes that have not had their turn, each with the point before it, in order.
-    queue: VecDeque<(Point, Change)>,
+    queue: VecDeque<(ChangePosition, Change)>,
     /// For each key, the states that are due and wait for their turn, oldest first.
     due: HashMap<String, Vec<Object>>,
 }
 
 impl Backlog {
-    pub(super) fn new(reporting: Reporting, start: Point) -> Self {
+    pub(super) fn new(reporting: Reporting, start: ChangePosition) -> Self {
         let changes_max = CATCH_UP_BYTES / CHANGE_BYTES;
         Self {
             reporting,
@@ -82,7 +82,7 @@ impl Backlog {
 
                 // The stamps serve as the clock by which a write waits for further reports.
                 self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, visibility_of);
-                let before = Point::before(change.stamp, index, subjects.len());
+                let before = ChangePosition::before(change.stamp, index, subjects.len());
                 self.queue.push_back((before, change.clone()));
             }
         }
@@ -107,7 +107,7 @@ impl Backlog {
 
     /// Takes out the events that are due at this time, each with the point from which a client resumes after it. No
     /// point is beyond `read_upto`. The events have no id yet.
-    pub(super) fn events(&mut self, now_us: u64, read_upto: u64) -> Vec<(WatchEvent, Point)> {
+    pub(super) fn events(&mut self, now_us: u64, read_upto: u64) -> Vec<(WatchEvent, ChangePosition)> {
         // A write that reads do not show yet holds up all that follow. If they become too many, all are made due.
         let is_overfull = self.queue.len() > 2 * self.changes_max;
         let now_us = if is_overfull { u64::MAX } else { now_us };
@@ -115,7 +115,7 @@ impl Backlog {
             self.due.entry(key).or_default().push(object);
         }
 
-        let mut events: Vec<(WatchEvent, Point)> = Vec::new();
+        let mut events: Vec<(WatchEvent, ChangePosition)> = Vec::new();
         while let Some((before, change)) = self.queue.pop_front() {
             // No id lies between two writes of a key with the same stamp, so they get one event, once both are due.
             let event = if !self.has_tied_write(before, &change) {
@@ -154,14 +154,14 @@ impl Backlog {
     }
 
     /// Whether the queue has another state of the same key at the same point.
-    fn has_tied_write(&self, before: Point, change: &Change) -> bool {
+    fn has_tied_write(&self, before: ChangePosition, change: &Change) -> bool {
         let mut tied = self.queue.iter().take_while(|(point, _)| *point == before);
         tied.any(|(_, other)| other.key == change.key && other.object != change.object)
     }
 
     /// Drops what other replicas have reported of this key at the same point. If one of these reports stood for a later
     /// write, a client that has the event could otherwise not get past that point.
-    fn drop_same_reports(&mut self, before: Point, change: &Change) {
+    fn drop_same_reports(&mut self, before: ChangePosition, change: &Change) {
         while let Some((point, other)) = self.queue.front() {
             let is_same = *point == before && other.key == change.key && other.expired_us == change.expired_us;
             if !is_same {
@@ -199,8 +199,8 @@ impl Backlog {
     }
 
     /// The point from which a client resumes if it has all events so far.
-    pub(super) fn point(&self, read_upto: u64) -> Point {
-        let end_of_read = Point::after(read_upto);
+    pub(super) fn point(&self, read_upto: u64) -> ChangePosition {
+        let end_of_read = ChangePosition::after(read_upto);
         match self.queue.front() {
             Some((before_next, _)) => end_of_read.min(*before_next),
             None => end_of_read,
@@ -208,8 +208,8 @@ impl Backlog {
     }
 
     /// Ends the backlog, and keeps only the memory of the client's last events.
-    pub(super) fn into_sent(self) -> Sent {
-        Sent { bytes_each: CATCH_UP_BYTES / self.changes_max, keys: self.keys }
+    pub(super) fn into_sent(self) -> SentEvents {
+        SentEvents { bytes_each: CATCH_UP_BYTES / self.changes_max, keys: self.keys }
     }
 }
 
@@ -219,13 +219,13 @@ fn remembered_bytes(change: &Change) -> usize {
 }
 
 /// The last events of a client that has caught up. They are kept to filter out the live events that repeat them.
-pub struct Sent {
+pub struct SentEvents {
     /// Their keys and states.
     pub keys: KeyStates,
     bytes_each: usize,
 }
 
-impl Sent {
+impl SentEvents {
     /// An estimate of the memory that this takes.
     pub fn bytes(&self) -> usize {
         self.keys.remembered() * self.bytes_each
@@ -255,7 +255,11 @@ mod tests {
     }
 
     /// Reads the changes after a point in pages of ten stamps, with three replicas and R = 2.
-    fn read(all: &[(NodeId, Change)], reporting: Reporting, start: Point) -> Vec<(WatchEvent, Point)> {
+    fn read(
+        all: &[(NodeId, Change)],
+        reporting: Reporting,
+        start: ChangePosition,
+    ) -> Vec<(WatchEvent, ChangePosition)> {
         let evaluate =
             |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
         let (mut backlog, mut events) = (Backlog::new(reporting, start), Vec::new());
@@ -285,11 +289,11 @@ mod tests {
                 }
             }
             all.sort_by_key(|(_, change)| change.stamp);
-            let (mut point, mut told) = (Point::default(), HashMap::<String, Object>::new());
+            let (mut point, mut told) = (ChangePosition::default(), HashMap::<String, Object>::new());
             while let Some((event, next)) = read(&all, reporting, point).into_iter().next() {
                 assert!(next > point, "seed {seed}: stuck at {point:?}");
                 told.entry(event.key).or_default().merge(event.object);
-                point = Point::of_id(next.id(999), 999).unwrap();
+                point = ChangePosition::of_id(next.id(999), 999).unwrap();
             }
             let is_told = |change: &Change| told[&change.key].dominates(&Object::decode(&change.object).unwrap());
             assert!(all.iter().all(|(_, change)| is_told(change)), "seed {seed}");
@@ -302,7 +306,8 @@ mod tests {
             |node: u64| (1..=30).map(move |key| (NodeId(node.into()), change(25 * node + key, &key.to_string(), 1)));
         let mut all = Vec::from_iter((0..3).flat_map(reports));
         all.sort_by_key(|(_, change)| change.stamp);
-        let keys = read(&all, Reporting::LatestState, Point::default()).into_iter().map(|(event, _)| event.key);
+        let keys =
+            read(&all, Reporting::LatestState, ChangePosition::default()).into_iter().map(|(event, _)| event.key);
         assert_eq!(Vec::from_iter(keys), Vec::from_iter((1..=30).map(|key| key.to_string())));
     }
 
@@ -310,7 +315,7 @@ mod tests {
     fn the_changes_of_a_stamp_come_again_if_one_has_gone() {
         let all = [(1, "a"), (2, "b"), (3, "c")].map(|(node, key)| (NodeId(node), change(5, key, 1)));
         let keys = |all, start| Vec::from_iter(read(all, Reporting::LatestState, start).into_iter().map(|it| it.0.key));
-        assert_eq!(keys(&all, Point::before(5, 1, 3)), ["b", "c"]);
-        assert_eq!(keys(&all[1..], Point::before(5, 1, 3)), ["b", "c"]);
+        assert_eq!(keys(&all, ChangePosition::before(5, 1, 3)), ["b", "c"]);
+        assert_eq!(keys(&all[1..], ChangePosition::before(5, 1, 3)), ["b", "c"]);
     }
 }

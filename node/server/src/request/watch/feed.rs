@@ -27,7 +27,9 @@ use rondo_storage::versions::Object;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::{CHANGES_MAX, ChangeLog, FAILED_PAUSE, KeyStates, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
+use super::{
+    CHANGES_MAX, ChangeLog, FAILED_PAUSE, KeyStates, WatchEvent, WatchRefused, WatchScope, WatchedBucket, Watches,
+};
 use reading::{Changes, FeedReader, FeedRound};
 
 /// Pause between two reads of a watched bucket's feed. In this time, the logs report what the first read has found.
@@ -105,7 +107,7 @@ impl ChangeLog {
 
 impl Watches {
     /// When the present period of the bucket's change feed began. `None` if there is no feed, or the scope ignores it.
-    pub(super) fn period_of(&self, scope: &Scope) -> Option<u64> {
+    pub(super) fn period_of(&self, scope: &WatchScope) -> Option<u64> {
         let bucket = self.buckets.get(&scope.bucket);
         // A provisional watch does without the feed, because too few replicas were up to read it.
         if bucket.keep_changes.is_none() || scope.is_provisional {
@@ -116,7 +118,11 @@ impl Watches {
     }
 
     /// Waits until the ids of a watched bucket are of the kind and period that its properties demand.
-    pub(super) async fn until_feed_begins(&self, scope: &Scope, watched: &WatchedBucket) -> Result<(), WatchRefused> {
+    pub(super) async fn until_feed_begins(
+        &self,
+        scope: &WatchScope,
+        watched: &WatchedBucket,
+    ) -> Result<(), WatchRefused> {
         let mut progress = watched.progress.subscribe();
         let begun = async {
             while watched.period() != self.period_of(scope) {
@@ -129,7 +135,7 @@ impl Watches {
     }
 
     /// Advances the id of a bucket whenever it has a change feed. This runs for as long as the bucket is watched.
-    pub(super) async fn follow_feed(self: Arc<Self>, scope: Scope, watched: Weak<WatchedBucket>) {
+    pub(super) async fn follow_feed(self: Arc<Self>, scope: WatchScope, watched: Weak<WatchedBucket>) {
         let mut reader: Option<FeedReader> = None;
 
         while let Some(watched) = watched.upgrade() {
@@ -165,7 +171,7 @@ impl Watches {
     /// the period. If too few replicas respond, it pauses and leaves the bucket as it is, so the caller tries again.
     async fn enter_period(
         self: &Arc<Self>,
-        scope: &Scope,
+        scope: &WatchScope,
         watched: &WatchedBucket,
         period: Option<u64>,
     ) -> Option<FeedReader> {

@@ -1,5 +1,5 @@
 //! Chooses the subscription for the watch of a group, which must not fail because replicas of other partitions are down
-//! (docs/decisions/0100-groups.md). There are three kinds, each with its own [`Scope`]:
+//! (docs/decisions/0100-groups.md). There are three kinds, each with its own [`WatchScope`]:
 //!
 //! 1. Normally all watchers of a bucket share one subscription to the *whole* bucket, so that a thousand watched groups
 //!    cost no more than one.
@@ -21,7 +21,7 @@ use rondo_coordinator::{LevelUse, QuorumKind};
 use rondo_ring::{KeyGroup, Liveness, NodeId, Token};
 use rondo_simulation::reached;
 
-use super::{Scope, Subscription, WatchRefused, Watches, Witnesses};
+use super::{Subscription, WatchRefused, WatchScope, Watches, Witnesses};
 
 impl Watches {
     /// Begins to watch the group with this token. The subscription can have other keys of the bucket too.
@@ -54,7 +54,7 @@ impl Watches {
     }
 
     /// The scope that the watcher of a group should have now. `None` means that it keeps its present one.
-    fn best_scope(&self, present: &Subscription, group: Token) -> Option<Scope> {
+    fn best_scope(&self, present: &Subscription, group: Token) -> Option<WatchScope> {
         let name = &present.scope.bucket;
         if let Some(provisional) = self.provisional_scope(name, group) {
             return Some(provisional);
@@ -68,11 +68,11 @@ impl Watches {
             return if is_stuck { self.partition_scope(name, group) } else { None };
         }
 
-        if self.lacks_members(name) { self.partition_scope(name, group) } else { Some(Scope::whole(name)) }
+        if self.lacks_members(name) { self.partition_scope(name, group) } else { Some(WatchScope::whole(name)) }
     }
 
     /// The provisional scope for a group, if its change feed lacks a majority while enough nodes are left for reads.
-    fn provisional_scope(&self, name: &str, group: Token) -> Option<Scope> {
+    fn provisional_scope(&self, name: &str, group: Token) -> Option<WatchScope> {
         let view = self.membership.now().view.clone()?;
         let bucket = self.buckets.get(name);
         if bucket.keep_changes.is_none() || bucket.is_linearizable() {
@@ -100,30 +100,30 @@ impl Watches {
             return None;
         }
 
-        Some(Scope::around(name, group, view.partitions()).provisional())
+        Some(WatchScope::around(name, group, view.partitions()).provisional())
     }
 
     /// The smallest scope that has all keys with a prefix.
-    pub(super) fn scope_of(&self, name: &str, prefix: &str) -> Scope {
+    pub(super) fn scope_of(&self, name: &str, prefix: &str) -> WatchScope {
         if let Some(group) = KeyGroup::of_prefix(name, prefix)
             && let Some(partition) = self.partition_scope(name, group.token())
         {
             return partition;
         }
 
-        Scope::whole(name)
+        WatchScope::whole(name)
     }
 
     /// The scope of a group's partition. `None` until this node has a view.
-    fn partition_scope(&self, name: &str, group: Token) -> Option<Scope> {
+    fn partition_scope(&self, name: &str, group: Token) -> Option<WatchScope> {
         let partitions = self.membership.now().view.as_ref()?.partitions();
-        Some(Scope::around(name, group, partitions))
+        Some(WatchScope::around(name, group, partitions))
     }
 
     /// Whether so many members seem to be away that they may be the only ones with a write, or most replicas of a key.
     fn lacks_members(&self, name: &str) -> bool {
         let Some(view) = self.membership.now().view.clone() else { return false };
-        let witnesses = Witnesses::of(&view, &Scope::whole(name), &self.buckets.get(name));
+        let witnesses = Witnesses::of(&view, &WatchScope::whole(name), &self.buckets.get(name));
 
         let replicas = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
         let away = replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count();

@@ -25,8 +25,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::feed::PageReaders;
-use super::question::WatchQuestion;
-use super::scope::Scope;
+use super::request::WatchPageRequest;
+use super::scope::WatchScope;
 use crate::time::SystemClock;
 
 /// Maximum number of changes of one bucket.
@@ -69,7 +69,7 @@ pub(super) struct Change {
 /// A request for a page of one bucket's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogRequest {
-    /// The [`Scope`] as text.
+    /// The [`WatchScope`] as text.
     pub(super) scope: String,
     /// The page begins after this stamp.
     pub(super) after: u64,
@@ -164,7 +164,7 @@ impl ChangeLog {
     }
 
     /// Returns the encoded response to another node's request.
-    pub(crate) async fn answer_peer(&self, message: WatchQuestion) -> Vec<u8> {
+    pub(crate) async fn answer_peer(&self, message: WatchPageRequest) -> Vec<u8> {
         let requests = &message.requests;
         let pages = if message.waits { self.wait_for_pages(requests).await } else { self.pages(requests) };
         message.encode_answer(pages)
@@ -190,7 +190,7 @@ impl ChangeLog {
     }
 
     fn page(&self, request: &LogRequest, bytes_left: &mut usize) -> Option<ChangePage> {
-        let scope = Scope::parse(&request.scope)?;
+        let scope = WatchScope::parse(&request.scope)?;
         let log = self.get_or_begin(&scope.bucket)?;
         Some(log.lock().page(&scope, request.after, bytes_left))
     }
@@ -264,7 +264,7 @@ impl BucketLog {
     }
 
     /// Returns the changes of a scope after a stamp, as far as they fit, and subtracts their size from `bytes_left`.
-    fn page(&mut self, scope: &Scope, after: u64, bytes_left: &mut usize) -> ChangePage {
+    fn page(&mut self, scope: &WatchScope, after: u64, bytes_left: &mut usize) -> ChangePage {
         self.last_request = Instant::now();
 
         // The page can reach up to the present, because later changes then get a higher stamp.
@@ -377,7 +377,7 @@ mod tests {
     fn a_question_for_a_partition_passes_the_changes_of_others() {
         let (log, bucket) = (ChangeLog::new(BYTES_MAX), "b~grouped");
         let of = rondo_ring::PartitionCount::new(256).unwrap();
-        let scope = Scope::around(bucket, Key::new(bucket, "here").unwrap().token(), of);
+        let scope = WatchScope::around(bucket, Key::new(bucket, "here").unwrap().token(), of);
         let page = |after| log.pages(&[LogRequest { scope: scope.to_string(), after }]).remove(0).unwrap();
         let begun = page(0);
         (1..=PAGE_CHANGES_MAX as u64).for_each(|counter| write(&log, bucket, "there/1", counter));

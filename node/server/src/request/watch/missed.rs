@@ -17,13 +17,13 @@ use rondo_ring::NodeId;
 use tokio::sync::mpsc::{self, error::SendError};
 use tokio::task::JoinSet;
 
-use super::backlog::{Backlog, Reporting, Sent};
+use super::backlog::{Backlog, Reporting, SentEvents};
 use super::log::{Change, ChangePage, LogRequest};
-use super::place::{Point, WatchPosition};
-use super::{IfUnchanged, Scope, Subscription, WatchEvent, Watches, Witnesses};
+use super::position::{ChangePosition, WatchPosition};
+use super::{IfUnchanged, Subscription, WatchEvent, WatchScope, Watches, Witnesses};
 
 /// A part of what a client has missed.
-pub enum Missed {
+pub enum MissedChanges {
     /// Some events, each with the position from which the client resumes after it.
     Events(Vec<(Arc<WatchEvent>, WatchPosition)>),
     /// There are no events up to this position.
@@ -31,7 +31,7 @@ pub enum Missed {
     /// Writes up to this id may be missing.
     Gap(u64),
     /// The client has caught up. Live events may repeat the ones that it was sent last.
-    End(WatchPosition, Box<Sent>),
+    End(WatchPosition, Box<SentEvents>),
 }
 
 /// Merges the logs of a bucket while they are read.
@@ -67,8 +67,13 @@ impl Watches {
     /// Reads, in parts, what a client has missed of the keys with a prefix since the position `after`.
     ///
     /// The ids are of the same kind as those of the client's `live` subscription. If the bucket has a change feed and
-    /// too few replicas respond, the parts end without [`Missed::End`].
-    pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: WatchPosition) -> mpsc::Receiver<Missed> {
+    /// too few replicas respond, the parts end without [`MissedChanges::End`].
+    pub fn missed(
+        self: &Arc<Self>,
+        live: &Subscription,
+        prefix: &str,
+        after: WatchPosition,
+    ) -> mpsc::Receiver<MissedChanges> {
         let (parts, received) = mpsc::channel(1);
         // A provisional subscription does without the bucket's change feed, because too few replicas are up. Any other
         // is narrowed to one partition if the prefix lies within a group.
@@ -91,16 +96,16 @@ impl Watches {
     /// Sends to `parts` what the members' logs have after a stamp.
     async fn read_logs(
         self: Arc<Self>,
-        scope: Scope,
+        scope: WatchScope,
         prefix: String,
         after: u64,
-        parts: mpsc::Sender<Missed>,
-    ) -> Result<(), SendError<Missed>> {
+        parts: mpsc::Sender<MissedChanges>,
+    ) -> Result<(), SendError<MissedChanges>> {
         let mut merger = self.merger_after(&scope, after);
         let writes_min = merger.witnesses.writes_min;
         // The backlog merges the replicas' reports of a write into one event, which it holds back until it is due. A
-        // `Point` is a position in the order of the stamps.
-        let mut backlog = Backlog::new(Reporting::EachWrite, Point::after(after));
+        // `ChangePosition` is a position in the order of the stamps.
+        let mut backlog = Backlog::new(Reporting::EachWrite, ChangePosition::after(after));
         let mut id = after;
 
         while !merger.unread.is_empty() && !parts.is_closed() {
@@ -108,10 +113,10 @@ impl Watches {
 
             match merger.take_gap(writes_min) {
                 NewGap::None => {}
-                NewGap::NodesAbsent => parts.send(Missed::Gap(id)).await?,
+                NewGap::NodesAbsent => parts.send(MissedChanges::Gap(id)).await?,
                 NewGap::LogsBeginAt(stamp) => {
                     id = stamp;
-                    parts.send(Missed::Gap(id)).await?;
+                    parts.send(MissedChanges::Gap(id)).await?;
                 }
             }
 
@@ -127,18 +132,18 @@ impl Watches {
                 (Arc::new(WatchEvent { id, ..event }), WatchPosition::of_id(id))
             }));
             if !events.is_empty() {
-                parts.send(Missed::Events(events)).await?;
+                parts.send(MissedChanges::Events(events)).await?;
             }
 
             // The id advances only as far as no change that the backlog still holds is passed over.
             id = backlog.point(read_upto).stamp.max(id);
         }
 
-        parts.send(Missed::End(WatchPosition::of_id(id), Box::new(backlog.into_sent()))).await
+        parts.send(MissedChanges::End(WatchPosition::of_id(id), Box::new(backlog.into_sent()))).await
     }
 
     /// Chooses the logs that must be read for a scope after a stamp.
-    fn merger_after(&self, scope: &Scope, after: u64) -> LogMerger {
+    fn merger_after(&self, scope: &WatchScope, after: u64) -> LogMerger {
         let mut members = self.members();
         // The roster records when each former member left. Its logs went with it, so it counts as absent.
         let departed = self.roster.lock().departed.values().filter(|left_us| **left_us > after).count();

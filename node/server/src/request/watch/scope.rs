@@ -12,7 +12,7 @@ use rondo_ring::{PartitionCount, PartitionId, Token};
 /// Requests to other nodes carry it as text: `BUCKET`, or `BUCKET/FIRST-LAST` with the partition's tokens in
 /// hexadecimal. Only a grouped bucket has scopes of one partition, so all members understand the second form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Scope {
+pub(super) struct WatchScope {
     pub(super) bucket: String,
     /// The first and the last token of the partition. `None` for a whole bucket.
     tokens: Option<(Token, Token)>,
@@ -21,7 +21,7 @@ pub(super) struct Scope {
     pub(super) is_provisional: bool,
 }
 
-impl Scope {
+impl WatchScope {
     pub(super) fn whole(bucket: &str) -> Self {
         Self { bucket: bucket.into(), tokens: None, is_provisional: false }
     }
@@ -63,7 +63,7 @@ impl Scope {
     }
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for WatchScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.tokens {
             Some((first, last)) => write!(f, "{}/{:x}-{:x}", self.bucket, first.0, last.0),

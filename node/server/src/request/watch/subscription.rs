@@ -14,7 +14,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, timeout};
 
-use super::{LogPosition, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
+use super::{LogPosition, WatchEvent, WatchRefused, WatchScope, WatchedBucket, Watches};
 
 /// Maximum number of watched buckets and partitions.
 const SCOPES_MAX: usize = 1_000;
@@ -23,7 +23,7 @@ const BEGIN_MAX: Duration = Duration::from_secs(2);
 
 /// The events of a bucket for one client.
 pub struct Subscription {
-    pub(super) scope: Scope,
+    pub(super) scope: WatchScope,
     bucket: Arc<WatchedBucket>,
     events: broadcast::Receiver<Arc<WatchEvent>>,
     /// The subscription has every write that is not covered by this id.
@@ -33,10 +33,10 @@ pub struct Subscription {
 impl Watches {
     /// Begins to watch a bucket. All writes that begin after this are reported.
     pub async fn subscribe(self: &Arc<Self>, name: &str) -> Result<Subscription, WatchRefused> {
-        self.subscribe_to(Scope::whole(name)).await
+        self.subscribe_to(WatchScope::whole(name)).await
     }
 
-    pub(super) async fn subscribe_to(self: &Arc<Self>, scope: Scope) -> Result<Subscription, WatchRefused> {
+    pub(super) async fn subscribe_to(self: &Arc<Self>, scope: WatchScope) -> Result<Subscription, WatchRefused> {
         let bucket = self.get_or_watch(&scope)?;
         // The witnesses are the members whose logs the watch depends on. `progress` signals that a log has been read.
         self.update_witnesses(&scope, &bucket);
@@ -73,7 +73,7 @@ impl Watches {
     }
 
     /// Returns what all watchers of a scope share, and creates it for the first of them.
-    fn get_or_watch(self: &Arc<Self>, scope: &Scope) -> Result<Arc<WatchedBucket>, WatchRefused> {
+    fn get_or_watch(self: &Arc<Self>, scope: &WatchScope) -> Result<Arc<WatchedBucket>, WatchRefused> {
         let mut watched = self.watched.lock();
         if !watched.contains_key(scope) {
             if watched.len() >= SCOPES_MAX {

@@ -20,7 +20,7 @@ use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind};
 use rondo_ring::{NodeId, PartitionId, Replication, View};
 use rondo_simulation::mutant;
 
-use super::Scope;
+use super::WatchScope;
 
 /// The witnesses of a scope. They are all members except the `far` ones and the `outsiders`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Witnesses {
     }
 
     /// The witnesses of a scope. With regions or `local-quorum`, this looks at every partition.
-    pub(super) fn of(view: &View, scope: &Scope, bucket: &Bucket) -> Self {
+    pub(super) fn of(view: &View, scope: &WatchScope, bucket: &Bucket) -> Self {
         // The topology derives the N in force from the N with which the bucket began.
         let n = view.replication(&scope.bucket, bucket.first_n());
         let replicas = fewest_replicas(view, n, bucket);
@@ -64,7 +64,7 @@ impl Witnesses {
     }
 
     /// How many members have each acknowledged write, in whichever site it was made.
-    pub(super) fn writes_min_anywhere(view: &View, scope: &Scope, bucket: &Bucket) -> usize {
+    pub(super) fn writes_min_anywhere(view: &View, scope: &WatchScope, bucket: &Bucket) -> usize {
         // If reads are not local, no site is left out.
         let with_global_reads = Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() };
         Self::of(view, scope, &with_global_reads).writes_min
@@ -123,7 +123,7 @@ fn smallest_write_quorum(view: &View, n: Replication, bucket: &Bucket, site: &st
 }
 
 /// The members that have no keys of the scope.
-fn outsiders(view: &View, scope: &Scope, n: Replication) -> Vec<NodeId> {
+fn outsiders(view: &View, scope: &WatchScope, n: Replication) -> Vec<NodeId> {
     let members = view.topology().members();
     if let Some(partition) = scope.partition(view.partitions()) {
         // These are the partition's replicas, both old and new if it is moving.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondo_storage::Key;
 
-use super::members::{self, Answer, Question};
+use super::members::{self, ConversionRequest, ConversionResponse};
 use crate::control::PeerControl;
 use crate::request::drive::Driver;
 
@@ -44,13 +44,16 @@ impl DeletedKeysWalk {
         }
 
         // The age of receipts is measured at `at_us`, because no client can retry while the bucket is closed.
-        let question =
-            Question::DeletedKeys { bucket: self.bucket.clone(), after: self.after.clone(), at_us: self.closed_us };
+        let request = ConversionRequest::DeletedKeys {
+            bucket: self.bucket.clone(),
+            after: self.after.clone(),
+            at_us: self.closed_us,
+        };
 
         let mut rows = BTreeSet::new();
         let mut page_ends = Vec::new();
-        for (member, answer) in members::ask_all(driver, peers, &question).await? {
-            let Some(Answer::DeletedKeys(Some(page))) = answer else {
+        for (member, answer) in members::ask_all(driver, peers, &request).await? {
+            let Some(ConversionResponse::DeletedKeys(Some(page))) = answer else {
                 return Err(format!("{member} does not respond, or cannot read its disk"));
             };
             rows.extend(page.rows);

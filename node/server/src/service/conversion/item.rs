@@ -162,7 +162,7 @@ pub(super) fn plain_change(value: Option<Bytes>) -> Change {
         ttl: None,
         siblings_max: Bucket::SIBLINGS_MAX,
         edit: None,
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
         attempt: Attempt::default(),
         findings: Default::default(),

@@ -45,14 +45,14 @@ impl ControlMessage for ConversionMessage {
     const TAG: u8 = 34;
     const TIME_LIMIT: Duration = SLOW_REQUEST_LIMIT;
     const ON_MALFORMED: MalformedResponse = MalformedResponse::Empty;
-    type Request = Question;
-    type Response = Answer;
+    type Request = ConversionRequest;
+    type Response = ConversionResponse;
 }
 
 /// The runner's request to a member. This is a wire format (postcard).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
-    Step(StepQuestion),
+pub(crate) enum ConversionRequest {
+    Step(StepRequest),
     /// Asks for a page of deleted keys. See [`deleted_keys`](rondo_storage::store::Buckets::deleted_keys).
     /// The page begins after the encoded key `after`. The age of the keys' receipts is measured at the time `at_us`.
     DeletedKeys {
@@ -65,7 +65,7 @@ pub(crate) enum Question {
 
 /// Asks whether a step is in force on a member, and whether the member has finished all earlier work on the bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct StepQuestion {
+pub(crate) struct StepRequest {
     pub(super) bucket: String,
     /// The id of the conversion.
     pub(super) id: u64,
@@ -74,7 +74,7 @@ pub(crate) struct StepQuestion {
 
 /// The response of a member. This is a wire format (postcard).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum ConversionResponse {
     /// It has yet to learn of the step, or to finish the writes from before.
     Behind,
     /// It has intents of unfinished transactions, which could not be resolved once the bucket's registers are gone.
@@ -90,65 +90,65 @@ pub(crate) enum Answer {
 }
 
 /// Computes this node's response.
-pub(crate) async fn answer(driver: &Driver, question: Question) -> Answer {
-    match question {
-        Question::Step(question) => readiness(driver, question).await,
-        Question::DeletedKeys { bucket, after, at_us } => {
+pub(crate) async fn answer(driver: &Driver, request: ConversionRequest) -> ConversionResponse {
+    match request {
+        ConversionRequest::Step(request) => readiness(driver, request).await,
+        ConversionRequest::DeletedKeys { bucket, after, at_us } => {
             let store = driver.local.store().clone();
             let reading = spawn_blocking(move || store.buckets().deleted_keys(&bucket, after.as_deref(), at_us).ok());
-            Answer::DeletedKeys(reading.await.ok().flatten())
+            ConversionResponse::DeletedKeys(reading.await.ok().flatten())
         }
-        Question::IsDiskFull => {
+        ConversionRequest::IsDiskFull => {
             let store = driver.local.store().clone();
             let checking = spawn_blocking(move || store.status().low_disk);
-            Answer::IsDiskFull(checking.await.unwrap_or(false))
+            ConversionResponse::IsDiskFull(checking.await.unwrap_or(false))
         }
     }
 }
 
 /// Confirms a step on this node, or says what is still missing.
-async fn readiness(driver: &Driver, question: StepQuestion) -> Answer {
-    let conversion = driver.buckets.get(&question.bucket).state.conversion;
-    let is_in_force = conversion.is_some_and(|known| known.id == question.id && known.step == question.step);
+async fn readiness(driver: &Driver, request: StepRequest) -> ConversionResponse {
+    let conversion = driver.buckets.get(&request.bucket).state.conversion;
+    let is_in_force = conversion.is_some_and(|known| known.id == request.id && known.step == request.step);
 
-    let Some(view) = (driver.newest_view)() else { return Answer::Behind };
+    let Some(view) = (driver.newest_view)() else { return ConversionResponse::Behind };
     if !is_in_force {
-        return Answer::Behind;
+        return ConversionResponse::Behind;
     }
 
     let store = driver.local.store().clone();
     if !wait_for_earlier_writes(&store).await {
-        return Answer::Behind;
+        return ConversionResponse::Behind;
     }
 
-    let examining = spawn_blocking(move || match question.step {
-        ConversionStep::Draining if has_intents(&store, &question.bucket) => Answer::HasIntents,
-        ConversionStep::Copying if has_hints(&store, &question.bucket) => Answer::HasHints,
+    let examining = spawn_blocking(move || match request.step {
+        ConversionStep::Draining if has_intents(&store, &request.bucket) => ConversionResponse::HasIntents,
+        ConversionStep::Copying if has_hints(&store, &request.bucket) => ConversionResponse::HasHints,
         _ => {
             let rounds = view.partitions().all().flat_map(|partition| store.registers().promises(partition));
-            Answer::Ready(rounds.max().unwrap_or_default())
+            ConversionResponse::Ready(rounds.max().unwrap_or_default())
         }
     });
-    examining.await.unwrap_or(Answer::Behind)
+    examining.await.unwrap_or(ConversionResponse::Behind)
 }
 
 /// Asks every member that is not lost, including this node. Returns each one's name and its response, if there was one.
 pub(super) async fn ask_all(
     driver: &Driver,
     peers: &Arc<PeerControl>,
-    question: &Question,
-) -> Result<Vec<(String, Option<Answer>)>, String> {
+    request: &ConversionRequest,
+) -> Result<Vec<(String, Option<ConversionResponse>)>, String> {
     let view = (driver.newest_view)().ok_or("this node does not serve requests")?;
     let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
     let others = members.map(|member| member.id).filter(|node| *node != view.this());
 
     let requests = peers.ask_each(others, |peers, node| {
-        let question = question.clone();
-        async move { (node, peers.send::<ConversionMessage>(node, &question).await) }
+        let request = request.clone();
+        async move { (node, peers.send::<ConversionMessage>(node, &request).await) }
     });
-    let own = answer(driver, question.clone()).await;
+    let own = answer(driver, request.clone()).await;
 
-    let mut responses: Vec<(NodeId, Option<Answer>)> = vec![(view.this(), Some(own))];
+    let mut responses: Vec<(NodeId, Option<ConversionResponse>)> = vec![(view.this(), Some(own))];
     responses.extend(requests.join_all().await);
     responses.sort_by_key(|(node, _)| *node);
 
@@ -160,21 +160,21 @@ pub(super) async fn ask_all(
 pub(super) async fn are_ready(
     driver: &Driver,
     peers: &Arc<PeerControl>,
-    question: &StepQuestion,
+    request: &StepRequest,
 ) -> Result<Round, String> {
-    let responses = ask_all(driver, peers, &Question::Step(question.clone())).await?;
+    let responses = ask_all(driver, peers, &ConversionRequest::Step(request.clone())).await?;
 
     let mut highest = Round::default();
     for (member, response) in responses {
         let lack = match response {
-            Some(Answer::Ready(round)) => {
+            Some(ConversionResponse::Ready(round)) => {
                 highest = highest.max(round);
                 continue;
             }
-            Some(Answer::HasIntents) => "has unfinished transactions on the bucket",
-            Some(Answer::HasHints) => "has hints that it has yet to deliver",
-            Some(Answer::Behind) => "has not closed the bucket",
-            Some(Answer::DeletedKeys(_) | Answer::IsDiskFull(_)) | None => "does not respond",
+            Some(ConversionResponse::HasIntents) => "has unfinished transactions on the bucket",
+            Some(ConversionResponse::HasHints) => "has hints that it has yet to deliver",
+            Some(ConversionResponse::Behind) => "has not closed the bucket",
+            Some(ConversionResponse::DeletedKeys(_) | ConversionResponse::IsDiskFull(_)) | None => "does not respond",
         };
         return Err(format!("{member} {lack}"));
     }
@@ -184,8 +184,9 @@ pub(super) async fn are_ready(
 /// The name of a member whose disk is full. To the conversion's reads and writes, such a member only seems not to
 /// respond, so this is asked after a failure, to report the real cause.
 pub(super) async fn full_member(driver: &Driver, peers: &Arc<PeerControl>) -> Option<String> {
-    let responses = ask_all(driver, peers, &Question::IsDiskFull).await.ok()?;
-    let (member, _) = responses.into_iter().find(|(_, response)| *response == Some(Answer::IsDiskFull(true)))?;
+    let responses = ask_all(driver, peers, &ConversionRequest::IsDiskFull).await.ok()?;
+    let (member, _) =
+        responses.into_iter().find(|(_, response)| *response == Some(ConversionResponse::IsDiskFull(true)))?;
     Some(member)
 }
 

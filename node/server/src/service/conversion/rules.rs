@@ -19,7 +19,7 @@
 //! A *resize* is the ordinary way to change the N of an eventual bucket, by moving data. It starts from the bucket's
 //! *first N*, the one with which its rows were first placed.
 
-use rondo_coordinator::{Bucket, BucketState, Conversion, Extent, WaitReason};
+use rondo_coordinator::{Bucket, BucketState, Conversion, StagingExtent, WaitReason};
 use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_ring::{NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::ConversionStep;
@@ -88,9 +88,9 @@ pub(super) fn is_needed(current: &Bucket, wanted: &Bucket) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     /// The pages and keys that are in the staging bucket.
-    pub(super) copied: Extent,
+    pub(super) copied: StagingExtent,
     /// The pages and keys that have been written back.
-    pub(super) filled: Extent,
+    pub(super) filled: StagingExtent,
     /// What the runner is waiting for, if its last attempt failed.
     pub(super) obstacle: Option<WaitReason>,
 }
@@ -98,7 +98,7 @@ pub(super) struct Progress {
 /// What a runner knows once it has copied all values.
 pub(super) struct CompletedCopy {
     /// The pages and keys that are in the staging bucket.
-    pub(super) extent: Extent,
+    pub(super) extent: StagingExtent,
     /// The highest round that any member has promised.
     pub(super) round: Round,
     /// No write of a client has begun since this time, in µs since 1970.

@@ -9,7 +9,7 @@
 //! the catalogue. It also reports its progress there, which shows the other nodes that it is alive.
 //!
 //! A conversion gives a bucket with data another mode or N. The *staging bucket* is a temporary bucket whose values are
-//! *pages*, each a list of `Item`s. An item is one key with its value and its receipts. An `Extent` counts pages and
+//! *pages*, each a list of `Item`s. An item is one key with its value and its receipts. An `StagingExtent` counts pages and
 //! keys, and a `WaitReason` says what a failed attempt has to wait for. A *group* in this file is just a batch of keys
 //! that are read together.
 
@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use rondo_api::conversions::RefusedKey;
-use rondo_coordinator::{Bucket, Conversion, Extent, ListItem, WaitReason};
+use rondo_coordinator::{Bucket, Conversion, ListItem, StagingExtent, WaitReason};
 use rondo_gossip::catalogue::Writes;
 use rondo_simulation::reached;
 use rondo_storage::store::ConversionStep;
@@ -29,10 +29,10 @@ use tokio::time::sleep;
 use super::Order;
 use super::deleted::DeletedKeysWalk;
 use super::item::Item;
-use super::members::{self, StepQuestion};
+use super::members::{self, StepRequest};
 use super::retry::KEYS_AT_ONCE;
 use super::rules::{self, BucketEntry, CompletedCopy, Progress};
-use super::source::{self, KeyContent, Source};
+use super::source::{self, KeyContent, SourceBucket};
 use super::staging::Staging;
 use crate::catalogue::error::BucketError;
 use crate::observe::forecast::SpaceCheck;
@@ -166,7 +166,7 @@ impl Runner {
         let before = self.shared.buckets.get(&self.name);
         let wanted = rules::converted(&before, &order.fields, &self.shared.buckets.chosen());
         let wanted = wanted.map_err(|error| error.to_string())?;
-        let source = Source { driver: self.driver.clone(), name: self.name.clone(), before, wanted, closed_us };
+        let source = SourceBucket { driver: self.driver.clone(), name: self.name.clone(), before, wanted, closed_us };
 
         // The deleted keys come second. An expired value may be dropped at any time, and its key then moves from the
         // listing to the deleted keys. In the other order, such a key could be missed.
@@ -188,11 +188,11 @@ impl Runner {
 
     /// Waits until every member has confirmed this step. Returns the highest round that any has promised.
     async fn await_members(&self, step: ConversionStep) -> Result<Round, String> {
-        let question = StepQuestion { bucket: self.name.clone(), id: self.id, step };
+        let request = StepRequest { bucket: self.name.clone(), id: self.id, step };
         let until = self.shared.clock.now() + MEMBERS_PATIENCE;
 
         while self.is_in(step) {
-            let readiness = members::are_ready(&self.driver, &self.shared.admin.peers, &question).await;
+            let readiness = members::are_ready(&self.driver, &self.shared.admin.peers, &request).await;
             if readiness.is_ok() || self.shared.clock.now() >= until {
                 return readiness;
             }
@@ -203,7 +203,7 @@ impl Runner {
     }
 
     /// Copies all values to the staging bucket. Returns an estimate of the bytes that one copy of them takes on disk.
-    async fn copy_values(&self, source: &Source) -> Result<u64, String> {
+    async fn copy_values(&self, source: &SourceBucket) -> Result<u64, String> {
         /// The estimated size of a row without its key and its value.
         const ROW_OVERHEAD_BYTES: u64 = 100;
 
@@ -230,7 +230,7 @@ impl Runner {
     }
 
     /// Reads a group of listed keys, and stores them as one page.
-    async fn copy_group(&self, source: &Source, group: &[ListItem]) -> Result<(), String> {
+    async fn copy_group(&self, source: &SourceBucket, group: &[ListItem]) -> Result<(), String> {
         let mut items = Vec::new();
         for content in source.read_all(group).await? {
             match content {
@@ -246,7 +246,7 @@ impl Runner {
     }
 
     /// Copies the deleted keys that still have receipts, so that the converted bucket recognises retries for them too.
-    async fn copy_deleted_keys(&self, source: &Source) -> Result<(), String> {
+    async fn copy_deleted_keys(&self, source: &SourceBucket) -> Result<(), String> {
         let mut walk = DeletedKeysWalk::new(&self.name, source.closed_us);
         while let Some(keys) = walk.next_keys(&self.driver, &self.shared.admin.peers).await? {
             let items = source.read_deleted(&keys).await?;
@@ -263,11 +263,11 @@ impl Runner {
             return Err(INTERRUPTED.into());
         }
 
-        let Extent { pages, keys } = self.progress.lock().copied;
+        let StagingExtent { pages, keys } = self.progress.lock().copied;
         let written = self.staging.write(pages, items).await;
         written.map_err(|holdup| format!("the copy of the bucket would have to wait for {}", holdup.in_words()))?;
 
-        self.progress.lock().copied = Extent { pages: pages + 1, keys: keys + values_in(items) };
+        self.progress.lock().copied = StagingExtent { pages: pages + 1, keys: keys + values_in(items) };
         Ok(())
     }
 
@@ -291,7 +291,7 @@ impl Runner {
             let writes = Vec::from_iter(items.iter().map(|item| item.write(&self.driver, &self.name, &bucket)));
             stream::iter(writes).buffer_unordered(KEYS_AT_ONCE).try_collect::<()>().await?;
 
-            filled = Extent { pages: filled.pages + 1, keys: filled.keys + values_in(&items) };
+            filled = StagingExtent { pages: filled.pages + 1, keys: filled.keys + values_in(&items) };
             *self.progress.lock() = Progress { copied: conversion.copied, filled, obstacle: None };
         }
 

@@ -40,7 +40,7 @@ pub(super) const BEFORE_ANY_EXPIRY_US: u64 = 0;
 const UNREADABLE: &str = "some replicas of the bucket do not respond, or are missing data";
 
 /// A bucket before its conversion.
-pub(super) struct Source {
+pub(super) struct SourceBucket {
     pub(super) driver: Arc<Driver>,
     pub(super) name: String,
     /// The properties before the conversion.
@@ -73,7 +73,7 @@ pub(super) struct CheckedPage {
     pub(super) next: Option<String>,
 }
 
-impl Source {
+impl SourceBucket {
     /// Checks the next keys of a bucket that clients may still be writing.
     pub(super) async fn check_page(&self, after: Option<String>) -> Result<CheckedPage, &'static str> {
         // `slowest_us` is a time that the clock of every member has reached.

@@ -14,13 +14,13 @@ use rondo_storage::store::{DiskRecord, DiskReport};
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::background::backup::last::{Last, Noted};
+use crate::background::backup::last::{LastBackupRecord, LegacyLastBackup};
 use crate::background::backup::{self, BackupError};
 use crate::background::usage::{NodeUsage, quotas};
 use crate::base::events::Event;
 use crate::control::{encode, framed};
 use crate::problem::Problem;
-use crate::request::watch::WatchQuestion;
+use crate::request::watch::WatchPageRequest;
 use crate::service::notices::Notice;
 
 const FIRST: &str = include_str!("../../../fixtures/wire/167efcc.txt");
@@ -97,9 +97,9 @@ fn operations_keep_their_bytes() {
 fn control_messages_keep_their_bytes() {
     for (recorded, version) in ROLLING {
         let mut kinds = BTreeSet::new();
-        for (question, answer) in exchanges(recorded, "control") {
-            kinds.insert(question[0]);
-            check_control(question[0], &question[1..], &answer[1..]);
+        for (request, answer) in exchanges(recorded, "control") {
+            kinds.insert(request[0]);
+            check_control(request[0], &request[1..], &answer[1..]);
         }
         let mut known = BTreeSet::from([
             MembershipMessage::TAG,
@@ -124,7 +124,7 @@ fn control_messages_keep_their_bytes() {
 #[test]
 fn the_full_disk_of_a_member_of_release_0_5_0_is_recognised() {
     let checks = framed(OverviewMessage::TAG, &encode(&reports::Question::Checks));
-    let answers = exchanges(RELEASE_0_5_0, "control").into_iter().filter(|(question, _)| *question == checks);
+    let answers = exchanges(RELEASE_0_5_0, "control").into_iter().filter(|(request, _)| *request == checks);
     let all_advice = answers.flat_map(|(_, answer)| recode::<reports::WordedFindings>(&answer[1..]).advice);
 
     let problems = Vec::from_iter(all_advice.flat_map(|advice| Problem::from_advice("n3", advice)));
@@ -144,56 +144,60 @@ fn check_usage(bytes: &[u8]) {
     assert_eq!(again, bytes);
 }
 
-fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
+fn check_control(kind: u8, request: &[u8], answer: &[u8]) {
     match kind {
         MembershipMessage::TAG => {
-            for message in [question, answer].map(|frame| &frame[DiskReport::BYTES..]) {
+            for message in [request, answer].map(|frame| &frame[DiskReport::BYTES..]) {
                 assert_eq!(Message::decode(message).unwrap().encode(), message);
             }
         }
         RepairMessage::TAG => {
-            assert_eq!(rondo_antientropy::Question::decode(question).unwrap().encode(), question);
+            assert_eq!(rondo_antientropy::AntiEntropyRequest::decode(request).unwrap().encode(), request);
             let (_pause, answer) = answer.split_at(2);
-            assert_eq!(rondo_antientropy::Answer::decode(answer).unwrap().encode(), answer);
+            assert_eq!(rondo_antientropy::AntiEntropyResponse::decode(answer).unwrap().encode(), answer);
         }
-        DiskRecordMessage::TAG => _ = (recode::<Token>(question), recode::<DiskRecord>(answer)),
+        DiskRecordMessage::TAG => _ = (recode::<Token>(request), recode::<DiskRecord>(answer)),
         TransfersMessage::TAG => _ = recode::<Progress>(answer),
         UsageMessage::TAG => check_usage(answer),
-        SizesMessage::TAG => _ = (recode::<quotas::Question>(question), recode::<quotas::Answer>(answer)),
+        SizesMessage::TAG => _ = (recode::<quotas::SizesRequest>(request), recode::<quotas::SizesResponse>(answer)),
         NoticeMessage::TAG => {
-            recode::<Notice>(question);
+            recode::<Notice>(request);
             assert!(answer.is_empty());
         }
         WatchMessage::TAG => {
-            let asked = WatchQuestion::decode(question).unwrap();
-            assert_eq!(asked.encode(), question);
+            let asked = WatchPageRequest::decode(request).unwrap();
+            assert_eq!(asked.encode(), request);
             assert_eq!(asked.encode_answer(asked.decode_answer(answer).unwrap()), answer);
         }
         ChangeFeedMessage::TAG => {
-            let (asked, prefix) = postcard::take_from_bytes::<FeedRequest>(question).unwrap();
+            let (asked, prefix) = postcard::take_from_bytes::<FeedRequest>(request).unwrap();
             assert!(prefix.is_empty() || prefix == WATCHED_PREFIX, "{prefix:?}");
-            assert_eq!([&encode(&asked), prefix].concat(), question);
+            assert_eq!([&encode(&asked), prefix].concat(), request);
             recode::<Option<FeedPage>>(answer);
         }
-        OriginsMessage::TAG => _ = (recode::<Vec<Bytes>>(question), recode::<Vec<Option<Origin>>>(answer)),
-        EventsMessage::TAG => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
-        BackupMessage::TAG => match recode(question) {
-            backup::Question::Page(..) | backup::Question::PageWithout(..) | backup::Question::PageOfSnapshot(..) => {
+        OriginsMessage::TAG => _ = (recode::<Vec<Bytes>>(request), recode::<Vec<Option<Origin>>>(answer)),
+        EventsMessage::TAG => _ = (recode::<Option<u64>>(request), recode::<Vec<Event>>(answer)),
+        BackupMessage::TAG => match recode(request) {
+            backup::BackupRequest::Page(..)
+            | backup::BackupRequest::PageWithout(..)
+            | backup::BackupRequest::PageOfSnapshot(..) => {
                 _ = recode::<Result<Bytes, BackupError>>(answer).map(|page| check_page(&page))
             }
-            backup::Question::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
-            backup::Question::Last(_) => _ = recode::<Option<Noted>>(answer),
-            backup::Question::Survey(_) | backup::Question::SurveyWithout(..) => {
+            backup::BackupRequest::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
+            backup::BackupRequest::Last(_) => _ = recode::<Option<LegacyLastBackup>>(answer),
+            backup::BackupRequest::Survey(_) | backup::BackupRequest::SurveyWithout(..) => {
                 _ = recode::<Vec<Option<Surveyed>>>(answer)
             }
-            backup::Question::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
-            backup::Question::Mark(_) => _ = recode::<Option<backup::marks::OwnMark>>(answer),
-            backup::Question::Holds => _ = recode::<Vec<(u64, Duration)>>(answer),
-            backup::Question::LastWithConsistency(_) => _ = recode::<Option<Last>>(answer),
-            backup::Question::Snapshot(..) => _ = recode::<Option<backup::snapshot::Standing>>(answer),
-            backup::Question::SnapshotRows(..) => _ = recode::<Option<backup::snapshot::rows::DifferingRows>>(answer),
+            backup::BackupRequest::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
+            backup::BackupRequest::Mark(_) => _ = recode::<Option<backup::marks::OwnMark>>(answer),
+            backup::BackupRequest::Holds => _ = recode::<Vec<(u64, Duration)>>(answer),
+            backup::BackupRequest::LastWithConsistency(_) => _ = recode::<Option<LastBackupRecord>>(answer),
+            backup::BackupRequest::Snapshot(..) => _ = recode::<Option<backup::snapshot::TransactionActivity>>(answer),
+            backup::BackupRequest::SnapshotRows(..) => {
+                _ = recode::<Option<backup::snapshot::rows::DifferingRows>>(answer)
+            }
         },
-        OverviewMessage::TAG => match recode(question) {
+        OverviewMessage::TAG => match recode(request) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),
             reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
             reports::Question::Drain(_) => _ = recode::<bool>(answer),

@@ -125,7 +125,7 @@ impl Erasure {
     fn advance(&mut self, core: &Core, mut allowed_bytes: u64) -> Result<u64, ErasureError> {
         // Until the flush, the tables do not show which of their rows are replaced. `released` is the number of the
         // last batch that is in tables.
-        let is_flushed = || core.catalogue.released.load(Ordering::Acquire) >= self.cut.last_batch;
+        let is_flushed = || core.table_set.released.load(Ordering::Acquire) >= self.cut.last_batch;
         if !wait_until(core, is_flushed)? {
             return match core.signal.failure() {
                 Some(failure) => Err(failure.into()),
@@ -173,7 +173,7 @@ impl Erasure {
     fn finish(&self, core: &Core) -> Result<(), ErasureError> {
         // The flush thread removes the old files of the log when it wakes.
         core.signal.request();
-        let are_gone = || !core.log.has_files_before(self.cut.first_segment) && !core.catalogue.has_obsolete_files();
+        let are_gone = || !core.log.has_files_before(self.cut.first_segment) && !core.table_set.has_obsolete_files();
         if !wait_until(core, are_gone)? {
             return Err(ErasureError::Files);
         }
@@ -183,7 +183,7 @@ impl Erasure {
         }
 
         // A copy that was made during the erasure stays, so that an operator has time to examine it.
-        if core.catalogue.shared.damages.any() || !list_damaged_copies(core)?.is_empty() {
+        if core.table_set.shared.damages.any() || !list_damaged_copies(core)?.is_empty() {
             return Err(ErasureError::Damage);
         }
         Ok(())
@@ -196,7 +196,7 @@ impl Round {
     fn begin(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Option<Self> {
         let _no_merge = core.rewriting[keyspace as usize].try_lock_for(WAIT_MAX)?;
 
-        let id_limit = core.catalogue.next_id();
+        let id_limit = core.table_set.next_id();
         core.erasing.begin_round(keyspace, id_limit);
 
         // The list is worked through from its end, so old tables are examined first. Once their rows are gone, the
@@ -236,7 +236,7 @@ impl Round {
 
 /// Returns the tables that may have the rows that a round is for. Newer levels come first, and value tables last.
 fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Arc<Table>> {
-    let contents = core.catalogue.now();
+    let contents = core.table_set.now();
     let mut tables: Vec<_> = contents.tables[keyspace as usize].tables().cloned().collect();
 
     if goal == RoundGoal::Removals {
@@ -251,9 +251,9 @@ fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Ar
 ///
 /// References to the table are dropped before the rewrite, whose commit waits briefly for the table's readers.
 fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureError> {
-    let levels = Arc::clone(&core.catalogue.now().tables[keyspace as usize]);
+    let levels = Arc::clone(&core.table_set.now().tables[keyspace as usize]);
     let level_table = levels.tables().find(|table| table.info.id == id).cloned();
-    let value_table = core.catalogue.now().values.tables.iter().find(|values| values.table.info.id == id).cloned();
+    let value_table = core.table_set.now().values.tables.iter().find(|values| values.table.info.id == id).cloned();
 
     if let Some(table) = level_table {
         // A `thorough` merge also reads the other tables in its key range, so that it can drop every needless row.
@@ -317,7 +317,7 @@ fn wait_until(core: &Core, holds: impl Fn() -> bool) -> Result<bool, EngineError
 }
 
 fn list_damaged_copies(core: &Core) -> Result<Vec<PathBuf>, ErasureError> {
-    damaged_files::list(core.catalogue.dir()).map_err(|error| files_error(&error))
+    damaged_files::list(core.table_set.dir()).map_err(|error| files_error(&error))
 }
 
 fn files_error(error: &std::io::Error) -> ErasureError {

@@ -12,7 +12,7 @@ use crate::disk::levels::Levels;
 use crate::disk::memtable::Memtable;
 use crate::disk::row::{IoMode, ReadError, Row};
 use crate::disk::table::Table;
-use crate::disk::values::{Reference, ValueTable};
+use crate::disk::values::{ValueReference, ValueTable};
 
 /// The number of keys of a memtable that are looked up.
 const MEMTABLE_SAMPLES: usize = 256;
@@ -97,7 +97,7 @@ pub(super) fn hidden_by(memtable: &Memtable, levels: &Levels, enough: u64) -> u6
 
 /// The size on disk of the large value to which a row refers, or 0 if it refers to none.
 fn bytes_in_value_table(row: &Row) -> usize {
-    match Reference::of(row) {
+    match ValueReference::of(row) {
         Ok(Some((reference, _))) => reference.place.len as usize,
         Ok(None) | Err(_) => 0,
     }

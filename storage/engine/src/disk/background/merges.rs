@@ -15,7 +15,7 @@
 //!
 //! A *run* is a list of tables in key order that do not overlap or, for value tables, a list of neighbours. A reference
 //! names its value's *origin*: the id of the table to which the value was first written. Each value table stands for a
-//! range of origins. A *keyspace* is one of the engine's four separate maps, and `core.catalogue` is the engine's
+//! range of origins. A *keyspace* is one of the engine's four separate maps, and `core.table_set` is the engine's
 //! record of its tables.
 
 use std::cell::RefCell;
@@ -32,10 +32,10 @@ use crate::disk::damaged_files;
 use crate::disk::files::write_error;
 use crate::disk::levels::{Levels, Merge, MergeLimits, MergeStep, MergeStyle};
 use crate::disk::merge_iterator::MergeIterator;
-use crate::disk::row::{IoMode, ReadError, Row, Source};
+use crate::disk::row::{IoMode, ReadError, Row, RowSource};
 use crate::disk::signal::BackgroundWork;
 use crate::disk::table::{BlockHandle, Codec, Table, WriteBack};
-use crate::disk::values::{LostRange, Reference, ValueChange, ValueTable};
+use crate::disk::values::{LostRange, ValueReference, ValueChange, ValueTable};
 use crate::{EngineError, Keyspace, Order};
 
 /// A merge reads its tables in pieces of this size.
@@ -60,7 +60,7 @@ pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     let room = core.measure_space();
     let limits = merge_limits(core, keyspace, room.ample());
 
-    let next = core.catalogue.now().tables[keyspace as usize].next_merge(limits, &core.catalogue.shared.damages);
+    let next = core.table_set.now().tables[keyspace as usize].next_merge(limits, &core.table_set.shared.damages);
     let Some(merge) = next else {
         core.signal.forget_failure(work);
         return false;
@@ -96,7 +96,7 @@ fn step_bytes(core: &Core) -> u64 {
 /// Moves the tables to the target level as they are, if that is possible. Otherwise merges them.
 fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64) -> Result<(), EngineError> {
     if let Some(moved) = merge.movable(core.options.table_bytes) {
-        let committed = core.catalogue.commit_merge(keyspace, merge, moved, ValueChange::default());
+        let committed = core.table_set.commit_merge(keyspace, merge, moved, ValueChange::default());
         return committed.map_err(|error| write_error(&error));
     }
 
@@ -115,7 +115,7 @@ pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result
         return merge_in_steps(core, keyspace, merge);
     }
 
-    let merge = core.catalogue.now().tables[keyspace as usize].thorough(merge);
+    let merge = core.table_set.now().tables[keyspace as usize].thorough(merge);
     let result = merge_in_steps(core, keyspace, merge);
     if result.is_err() {
         // The error may come from a table that is read only for the erasure. Writes would soon have to wait for this
@@ -147,9 +147,9 @@ fn merge_in_steps(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(
 
         let Some(MergeStep { replaced, end_key }) = step else {
             // This is the last step, which replaces all remaining tables.
-            return new_tables.commit(|values| core.catalogue.commit_merge(keyspace, merge, tables, values));
+            return new_tables.commit(|values| core.table_set.commit_merge(keyspace, merge, tables, values));
         };
-        new_tables.commit(|values| core.catalogue.commit_merge(keyspace, replaced, tables, values))?;
+        new_tables.commit(|values| core.table_set.commit_merge(keyspace, replaced, tables, values))?;
         from = end_key;
     }
 }
@@ -262,7 +262,7 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
     let origins = *first.origins.start()..=*last.origins.end();
     copy_damaged_files(core, run.iter().map(|values| &values.table));
 
-    let levels = Arc::clone(&core.catalogue.now().tables[Keyspace::Objects as usize]);
+    let levels = Arc::clone(&core.table_set.now().tables[Keyspace::Objects as usize]);
     let mut new_tables = NewTables::new(core, WriteBack::Gently);
     let reader = SalvagingReader::new(core);
     let live_values = MergeIterator::new(run.iter().map(|values| reader.live_values(values, &levels)));
@@ -273,7 +273,7 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
 
     // The commit waits briefly for readers of the replaced tables, and would take these references for readers.
     drop(run);
-    new_tables.commit(|values| core.catalogue.commit_value_rewrite(values))
+    new_tables.commit(|values| core.table_set.commit_value_rewrite(values))
 }
 
 /// True if any value of the table is not live. Reads the table's index, but none of its values.
@@ -311,15 +311,15 @@ fn prefetched_entries<'a>(
 /// True if the newest row of the key refers to the value that this table has for it.
 pub(super) fn is_live(key: &[u8], values: &ValueTable, levels: &Levels) -> Result<bool, ReadError> {
     let Some(row) = levels.get(key, IoMode::Blocking)? else { return Ok(false) };
-    let Some((reference, _)) = Reference::of(&row)? else { return Ok(false) };
+    let Some((reference, _)) = ValueReference::of(&row)? else { return Ok(false) };
     Ok(values.origins.contains(&reference.origin))
 }
 
 /// Keeps a copy of each table whose damage is about to be dropped, so that an operator can examine it.
 fn copy_damaged_files<'a>(core: &Core, tables: impl Iterator<Item = &'a Arc<Table>>) {
     for table in tables {
-        if core.catalogue.shared.damages.is_given_up(table.info.id) {
-            damaged_files::keep(&core.catalogue.path_of(table.info.id));
+        if core.table_set.shared.damages.is_given_up(table.info.id) {
+            damaged_files::keep(&core.table_set.path_of(table.info.id));
         }
     }
 }
@@ -337,7 +337,7 @@ impl<'a> SalvagingReader<'a> {
     }
 
     /// Returns the rows with `from <= key < to` of tables that follow each other in key order.
-    fn intact_rows(&'a self, run: &'a [Arc<Table>], from: &'a [u8], to: Option<&'a [u8]>) -> Source<'a> {
+    fn intact_rows(&'a self, run: &'a [Arc<Table>], from: &'a [u8], to: Option<&'a [u8]>) -> RowSource<'a> {
         Box::new(run.iter().flat_map(move |table| {
             let rows = table.rows(from, to, MERGE_READ_BYTES);
             rows.filter_map(move |row| self.unless_given_up(table, row).transpose())
@@ -345,7 +345,7 @@ impl<'a> SalvagingReader<'a> {
     }
 
     /// Returns the live values of a value table, as rows.
-    fn live_values(&'a self, values: &'a ValueTable, levels: &'a Levels) -> Source<'a> {
+    fn live_values(&'a self, values: &'a ValueTable, levels: &'a Levels) -> RowSource<'a> {
         let entries = prefetched_entries(values, levels);
         Box::new(entries.filter_map(move |entry| self.read_if_live(entry, values, levels).transpose()))
     }
@@ -375,7 +375,7 @@ impl<'a> SalvagingReader<'a> {
             Err(error @ ReadError::Damaged(_)) => error,
             Err(error) => return Err(error),
         };
-        let Some(damage) = self.core.catalogue.shared.damages.given_up(table.info.id) else { return Err(error) };
+        let Some(damage) = self.core.table_set.shared.damages.given_up(table.info.id) else { return Err(error) };
 
         // References to large values in this range may now lead nowhere, which later reads must not take for new
         // damage. Only objects have such references.
@@ -384,7 +384,7 @@ impl<'a> SalvagingReader<'a> {
                 Some(last) => Vec::from(last),
                 None => table.info.last.clone(),
             };
-            let range = LostRange { first: damage.first.into(), last, before: self.core.catalogue.next_id() };
+            let range = LostRange { first: damage.first.into(), last, before: self.core.table_set.next_id() };
 
             let earlier = self.lost.take();
             self.lost.replace(Some(range.union(earlier)));

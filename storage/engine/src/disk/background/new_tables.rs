@@ -2,10 +2,10 @@
 //!
 //! The caller passes rows in key order to [`NewTables::write`], and then calls [`NewTables::commit`] to enter the
 //! tables into the manifest. On the way, large values of objects are diverted into *value tables*, so that later merges
-//! need not copy them. Such a row keeps a [`Reference`] to its value, and a summary from which the store can answer
+//! need not copy them. Such a row keeps a [`ValueReference`] to its value, and a summary from which the store can answer
 //! many requests without reading the value.
 //!
-//! The *manifest* is the file that lists all tables, and the *catalogue* is the part of the engine that maintains it. A
+//! The *manifest* is the file that lists all tables, and the *table set* is the part of the engine that maintains it. A
 //! value's *origin* is the id of the value table to which it was first written. References name the origin, so they
 //! stay valid when the value is rewritten to another table.
 
@@ -18,7 +18,7 @@ use crate::disk::core::Core;
 use crate::disk::files::write_error;
 use crate::disk::row::{ReadError, Row};
 use crate::disk::table::{Codec, Table, TableKind, TableWriter, WriteBack};
-use crate::disk::values::{APART_BYTES_MIN, Reference, ValueChange, ValueTable};
+use crate::disk::values::{APART_BYTES_MIN, ValueReference, ValueChange, ValueTable};
 use crate::{EngineError, Keyspace};
 
 /// A summary may be as long as its value divided by this.
@@ -92,7 +92,7 @@ impl<'a> NewTables<'a> {
         self.finish_value_table(Some(origins))
     }
 
-    /// Calls `enter`, which must enter the tables into the catalogue. If it succeeds, their files are kept.
+    /// Calls `enter`, which must enter the tables into the table set. If it succeeds, their files are kept.
     pub(super) fn commit(mut self, enter: impl FnOnce(ValueChange) -> io::Result<()>) -> Result<(), EngineError> {
         let value_change = std::mem::take(&mut self.value_change);
         enter(value_change).map_err(|error| write_error(&error))?;
@@ -121,7 +121,7 @@ impl<'a> NewTables<'a> {
     }
 
     /// Appends a row to the current value table, which is created if there is none.
-    fn add_value(&mut self, row: &Row) -> Result<Reference, EngineError> {
+    fn add_value(&mut self, row: &Row) -> Result<ValueReference, EngineError> {
         let writer = match self.value_writer.take() {
             Some(writer) => writer,
             None => self.begin_table(TableKind::Values, Codec::Lz4)?,
@@ -129,7 +129,7 @@ impl<'a> NewTables<'a> {
         let writer = self.value_writer.insert(writer);
 
         let place = writer.add_in_own_block(row).map_err(|error| write_error(&error))?;
-        Ok(Reference { origin: writer.id(), place })
+        Ok(ValueReference { origin: writer.id(), place })
     }
 
     /// Finishes the current value table, if there is one. Without `origins`, its values are new, and it is their
@@ -149,10 +149,10 @@ impl<'a> NewTables<'a> {
     }
 
     fn begin_table(&mut self, kind: TableKind, codec: Codec) -> Result<TableWriter, EngineError> {
-        let id = self.core.catalogue.take_id();
+        let id = self.core.table_set.take_id();
         self.uncommitted_ids.push(id);
 
-        let dir = self.core.catalogue.tables_dir();
+        let dir = self.core.table_set.tables_dir();
         let mut writer = TableWriter::create(&dir, id, kind, codec).map_err(|error| write_error(&error))?;
         writer.write_back = self.write_back;
         Ok(writer)
@@ -163,8 +163,8 @@ impl<'a> NewTables<'a> {
         let kind = writer.kind();
         let info = writer.finish().map_err(|error| write_error(&error))?;
 
-        let catalogue = &self.core.catalogue;
-        let table = Table::open(&catalogue.tables_dir(), info, keyspace, kind, &catalogue.shared)?;
+        let table_set = &self.core.table_set;
+        let table = Table::open(&table_set.tables_dir(), info, keyspace, kind, &table_set.shared)?;
         if !table.is_whole() {
             return Err(EngineError::Write("a table that was just written cannot be read back".to_owned()));
         }
@@ -175,7 +175,7 @@ impl<'a> NewTables<'a> {
 impl Drop for NewTables<'_> {
     fn drop(&mut self) {
         for &id in &self.uncommitted_ids {
-            self.core.catalogue.remove_table_file(id);
+            self.core.table_set.remove_table_file(id);
         }
     }
 }

@@ -130,7 +130,7 @@ impl<'a> Reclaimer<'a> {
     pub(super) fn step(&mut self, has_merged: bool) -> bool {
         let core = self.core;
         let room = core.measure_space();
-        let table_bytes = core.catalogue.now().table_bytes();
+        let table_bytes = core.table_set.now().table_bytes();
         let is_busy = self.is_under_load();
 
         // No more garbage is tolerated than the disk has room for. With 100 GB of tables and 10 GB of `ample` room
@@ -195,7 +195,7 @@ impl<'a> Reclaimer<'a> {
     /// Returns the levels, and the value tables that may be rewritten.
     fn current_tables(&self) -> (Arc<Levels>, Vec<ValueTable>) {
         let flushing_from = self.core.flushing_from.load(Ordering::SeqCst);
-        let contents = self.core.catalogue.now();
+        let contents = self.core.table_set.now();
 
         let levels = Arc::clone(&contents.tables[self.keyspace as usize]);
         if self.keyspace != Keyspace::Objects {
@@ -224,7 +224,7 @@ impl<'a> Reclaimer<'a> {
         let logged_bytes_before = self.last_memtable_check.logged_bytes;
         self.last_memtable_check = LogProgress { logged_bytes, at: Instant::now() };
 
-        let contents = Arc::clone(&core.catalogue.now());
+        let contents = Arc::clone(&core.table_set.now());
         // There is nothing to flush, or a flush of full memtables is already due.
         if contents.active().is_empty() || !contents.waiting().is_empty() {
             return;
@@ -325,7 +325,7 @@ impl<'a> Reclaimer<'a> {
 
     fn estimate(&self, candidate: Candidate<'_>, levels: &Levels, samples: u64) -> GarbageEstimate {
         let flushes = self.load.flushes;
-        let next_id = self.core.catalogue.next_id();
+        let next_id = self.core.table_set.next_id();
 
         match candidate.garbage_share(levels, samples) {
             Ok(share) => GarbageEstimate { share, samples, flushes, next_id },
@@ -354,7 +354,7 @@ impl<'a> Reclaimer<'a> {
         available: u64,
     ) -> Option<Rewrite> {
         // First comes a damaged value table, once the store has allowed the engine to drop its unreadable values.
-        let damages = &self.core.catalogue.shared.damages;
+        let damages = &self.core.table_set.shared.damages;
         for value_table in values {
             if value_table.table.has_damage() && damages.is_given_up(value_table.table.info.id) {
                 return Some(Rewrite::Values(vec![value_table.clone()]));

@@ -21,7 +21,7 @@ use crate::disk::core::ScanLimits;
 use crate::disk::levels::Levels;
 use crate::disk::row::{IoMode, ReadError, Row};
 use crate::disk::table::{Table, TableBlock, request_blocks};
-use crate::disk::values::{Reference, Values};
+use crate::disk::values::{ValueReference, Values};
 
 /// The most reads that one caller has in progress. More would delay the reads of clients, which share the disk's queue.
 const READS_AT_ONCE: usize = 128;
@@ -86,7 +86,7 @@ fn request_values<'a, 'r>(
     let mut moved = Vec::new();
 
     for row in rows {
-        let Ok(Some((reference, summary))) = Reference::of(row) else { continue };
+        let Ok(Some((reference, summary))) = ValueReference::of(row) else { continue };
         let Some(table) = values.table_of(reference) else { continue };
         if !needs_value(&summary) {
             continue;

@@ -4,7 +4,7 @@
 //! and tables in key order.
 //!
 //! A removed row stays in the tables as a marker until they are merged, and a scan has to step over it. In
-//! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as [`Gap`]s. A later
+//! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as [`EmptyRange`]s. A later
 //! scan that runs into a gap continues on its far side.
 //!
 //! Such a gap is unrelated to the gap event of a watch. A large value is stored apart from its row, which has only a
@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::{Core, Snapshot};
 use crate::disk::contents::PrefetchedValues;
-use crate::disk::gaps::{Gap, GapFinder};
+use crate::disk::gaps::{EmptyRange, GapFinder};
 use crate::disk::row::IoMode;
 use crate::{EngineError, Keyspace, Order, ScanPart, ValueOrSummary};
 
@@ -55,7 +55,7 @@ impl Core {
         let (mut gap_finder, (snapshot, contents)) = GapFinder::begin(&self.gaps, || Snapshot::take(self, keyspace));
 
         // Each pass of this loop reads until it runs into a known gap. The next pass begins behind that gap.
-        let mut reached_gap: Option<Arc<Gap>> = None;
+        let mut reached_gap: Option<Arc<EmptyRange>> = None;
         loop {
             let skipped_gap = reached_gap.take();
             let (from, to) = match (&skipped_gap, order) {

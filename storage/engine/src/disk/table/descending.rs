@@ -5,12 +5,12 @@
 
 use super::Table;
 use super::block::Block;
-use crate::disk::row::{IoMode, ReadError, Source};
+use crate::disk::row::{IoMode, ReadError, RowSource};
 
 impl Table {
     /// Returns the rows with `from <= key < to`, the highest key first. Waits for the disk. After an error it continues
     /// with the block before.
-    pub(in crate::disk) fn rows_descending<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> Source<'a> {
+    pub(in crate::disk) fn rows_descending<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> RowSource<'a> {
         let top = match self.top() {
             Ok(top) => top,
             Err(error) => return only_error(error),
@@ -24,7 +24,7 @@ impl Table {
     }
 
     /// Returns the rows below `to` to which one part of the index leads, the highest key first.
-    fn rows_of_part<'a>(&'a self, top: &'a Block, part_number: usize, to: Option<&'a [u8]>) -> Source<'a> {
+    fn rows_of_part<'a>(&'a self, top: &'a Block, part_number: usize, to: Option<&'a [u8]>) -> RowSource<'a> {
         let part = match self.index_part(top, part_number, IoMode::Blocking) {
             Ok(part) => part,
             Err(error) => return only_error(error),
@@ -42,7 +42,7 @@ impl Table {
 }
 
 /// Returns the rows of a block that are below `to`, the highest key first.
-fn rows_of_block(block: Block, to: Option<&[u8]>) -> Source<'static> {
+fn rows_of_block(block: Block, to: Option<&[u8]>) -> RowSource<'static> {
     let end = match to {
         Some(to) => block.lower_bound(to),
         None => block.rows(),
@@ -61,6 +61,6 @@ fn entries_below(index: &Block, to: Option<&[u8]>) -> impl Iterator<Item = usize
     (0..end).rev()
 }
 
-fn only_error<'a>(error: ReadError) -> Source<'a> {
+fn only_error<'a>(error: ReadError) -> RowSource<'a> {
     Box::new(std::iter::once(Err(error)))
 }

@@ -6,7 +6,7 @@
 //!
 //! Rows that are copied from other nodes may bypass the commit log. Only a flush makes these *copies* durable.
 //!
-//! A batch is *published* once readers can see it. `core.catalogue` lists the engine's current memtables and tables,
+//! A batch is *published* once readers can see it. `core.table_set` lists the engine's current memtables and tables,
 //! and is unrelated to the cluster's catalogue.
 
 use std::sync::atomic::Ordering;
@@ -113,7 +113,7 @@ impl Writer {
             self.active.insert(published, row, keyspace_snapshots);
         }
 
-        self.active = self.core.catalogue.rotate();
+        self.active = self.core.table_set.rotate();
         self.logged_before_active = self.core.log.bytes_total.load(Ordering::Relaxed);
         self.core.signal.request();
     }
@@ -128,7 +128,7 @@ impl Writer {
     /// Adds the active memtables to a flush that does not fit on the disk, because their rows make it smaller. This may
     /// exceed [`WAITING_MAX`] by one set.
     pub(super) fn rotate_beyond_limit(&mut self) {
-        let waiting_sets = self.core.catalogue.now().waiting().len();
+        let waiting_sets = self.core.table_set.now().waiting().len();
         if waiting_sets <= WAITING_MAX {
             self.rotate_memtables();
         }
@@ -137,6 +137,6 @@ impl Writer {
 
 /// Names the flush as the work to wait for, if at least `sets_min` sets of memtables wait for it.
 fn flush_if_waiting(core: &Core, sets_min: usize) -> Option<BackgroundWork> {
-    let waiting_sets = core.catalogue.now().waiting().len();
+    let waiting_sets = core.table_set.now().waiting().len();
     if waiting_sets >= sets_min { Some(BackgroundWork::Flush) } else { None }
 }

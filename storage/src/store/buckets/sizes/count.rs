@@ -17,7 +17,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rondo_ring::{PartitionCount, PartitionId};
 
-use super::{Sizes, Tallies};
+use super::{QuotaSizes, Tallies};
 use crate::Key;
 use crate::engine::{EngineError, Keyspace, ValueOrSummary};
 use crate::store::RowPart;
@@ -166,7 +166,7 @@ impl Schedule {
     }
 }
 
-impl Sizes<'_> {
+impl QuotaSizes<'_> {
     /// Counts the next page, if a count is due. Waits for the disk. After an error, the partition keeps its sizes until
     /// the next round.
     /// The result says when to call again: at once (`Advanced`), a little later because earlier writes are still queued

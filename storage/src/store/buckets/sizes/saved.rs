@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rondo_ring::PartitionId;
 
-use super::{Footprint, SizeTable, Sizes, Tallies, Tally, TrackedBucket};
+use super::{Footprint, QuotaSizes, SizeTable, Tallies, Tally, TrackedBucket};
 use crate::engine::{Batch, Durability, Engine, Keyspace, Write};
 
 /// The prefix of the rows. The name of the bucket follows. The value is a [`SavedSizes`] (postcard).
@@ -94,7 +94,7 @@ fn due_buckets(tallies: &Tallies, until: u64, count_max: usize) -> Vec<UnsavedBu
     due
 }
 
-impl Sizes<'_> {
+impl QuotaSizes<'_> {
     /// Saves the sizes that have waited longest. Runs once a second.
     pub(in crate::store) fn save_due(&self) {
         if let Some(until) = self.core.clock.seconds().checked_sub(SAVE_AFTER_SECONDS) {

@@ -1,7 +1,7 @@
 //! The first step of a migration: copies the rows of an engine of format 1 into a new engine. Objects and hints keep
 //! their bytes, and so their contexts and ETags.
 //!
-//! The rows are written in batches. Each batch includes the [`Ledger`], which says how far the copy has come, so a
+//! The rows are written in batches. Each batch includes the [`MigrationLedger`], which says how far the copy has come, so a
 //! migration that is interrupted resumes after its last batch.
 
 use std::collections::BTreeMap;
@@ -12,13 +12,13 @@ use bytes::Bytes;
 use rondo_format1::{Keyspace as OldKeyspace, OldEngine};
 use rondo_ring::NodeId;
 
-use super::ledger::Ledger;
+use super::ledger::MigrationLedger;
 use super::{MigrationProgress, exists, remove};
 use crate::engine::{Batch, DiskEngine, Engine, EngineError, EngineOptions, Keyspace, Write};
 use crate::store::directory::files;
 use crate::store::recovery::peer_disks;
 use crate::store::rows::index::{IndexChange, IndexEntries};
-use crate::store::{DirectoryError, ReportedDisk, Start};
+use crate::store::{DirectoryError, NodeStart, ReportedDisk};
 use crate::versions::Object;
 
 /// A batch ends after this many bytes, or at the size of a memtable if that is smaller.
@@ -33,14 +33,14 @@ const KEYSPACES: [(OldKeyspace, Keyspace); 3] = [
 /// The engine that is being filled.
 pub(super) struct NewEngine {
     engine: DiskEngine,
-    ledger: Ledger,
+    ledger: MigrationLedger,
     batch: Batch,
     batch_bytes: u64,
     batch_bytes_max: u64,
 }
 
 impl NewEngine {
-    fn new(engine: DiskEngine, ledger: Ledger, options: &EngineOptions) -> Self {
+    fn new(engine: DiskEngine, ledger: MigrationLedger, options: &EngineOptions) -> Self {
         let batch_bytes_max = BATCH_BYTES.min(options.memtable_bytes);
         Self { engine, ledger, batch: Batch::new(), batch_bytes: 0, batch_bytes_max }
     }
@@ -53,7 +53,7 @@ impl NewEngine {
     ) -> Result<Option<Self>, DirectoryError> {
         if exists(path)?
             && let Ok(engine) = DiskEngine::open(path, options)
-            && let Some(ledger) = Ledger::read(&engine)
+            && let Some(ledger) = MigrationLedger::read(&engine)
             // The fingerprint changes whenever the first release opens the old engine.
             && ledger.source == old.fingerprint()
             && engine.damage().is_empty()
@@ -74,7 +74,7 @@ impl NewEngine {
         starts_file: &Path,
     ) -> Result<Self, DirectoryError> {
         let engine = DiskEngine::create_after(path, old.last_sequence(), options)?;
-        let ledger = Ledger { source: old.fingerprint(), ..Ledger::default() };
+        let ledger = MigrationLedger { source: old.fingerprint(), ..MigrationLedger::default() };
 
         let mut new = Self::new(engine, ledger, options);
         new.add(Keyspace::Meta, Bytes::from_static(peer_disks::ROW), reported_disks(starts_file)?);
@@ -91,7 +91,7 @@ impl NewEngine {
         mut self,
         old: &OldEngine,
         report: &dyn Fn(MigrationProgress),
-    ) -> Result<Ledger, DirectoryError> {
+    ) -> Result<MigrationLedger, DirectoryError> {
         for (from, to) in KEYSPACES {
             for row in old.rows(from, &self.ledger.after[to as usize])? {
                 let (key, value) = row?;
@@ -171,7 +171,7 @@ impl NewEngine {
 /// Converts the file with the last starts of the other nodes into the row that the present format uses. The starts are
 /// needed to notice when one of these nodes starts on an old copy of its disk.
 fn reported_disks(starts_file: &Path) -> Result<Bytes, DirectoryError> {
-    let starts: BTreeMap<NodeId, Start> = match files::read_sealed(starts_file) {
+    let starts: BTreeMap<NodeId, NodeStart> = match files::read_sealed(starts_file) {
         Err(error @ DirectoryError::Damaged { .. }) => {
             tracing::error!(%error, "the last starts of the other nodes were dropped");
             BTreeMap::new()

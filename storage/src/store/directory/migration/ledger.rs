@@ -16,7 +16,7 @@ const PAGE_ROWS: usize = 4_096;
 
 /// The progress of a migration.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Ledger {
+pub(super) struct MigrationLedger {
     /// The fingerprint of the old engine: a number that changes if the first release opens it again. A migration
     /// resumes only if it is unchanged.
     pub(super) source: u64,
@@ -45,7 +45,7 @@ impl RowSum {
     }
 }
 
-impl Ledger {
+impl MigrationLedger {
     /// Reads the ledger of an engine. `None` if it is missing or cannot be read.
     pub(super) fn read(engine: &dyn Engine) -> Option<Self> {
         let Ok(Some(value)) = engine.get(Keyspace::Meta, ROW) else { return None };

@@ -16,7 +16,7 @@
 
 use rondo_simulation::reached;
 
-use super::{Counter, Run, Tally};
+use super::{Counter, RunId, Tally};
 use crate::document::draft::Draft;
 use crate::document::entries::{Entry, Kind};
 use crate::wire::{from_zigzag, zigzag};
@@ -31,7 +31,7 @@ const ENDED_MAX: usize = 6;
 pub(super) struct Carry<'a> {
     pub(super) entry: Entry<'a>,
     /// The run of the oldest tally, to which the carry adds.
-    pub(super) run: Run,
+    pub(super) run: RunId,
     /// How many runs were folded into it.
     runs: u64,
     /// The highest dot counter in those runs.
@@ -42,13 +42,13 @@ pub(super) struct Carry<'a> {
 impl<'a> Carry<'a> {
     pub(super) fn of(entry: Entry<'a>) -> Self {
         let [actor, origin, runs, upto, total] = entry.numbers();
-        Self { entry, run: Run { actor: ActorId(actor), origin }, runs, upto, total: from_zigzag(total) }
+        Self { entry, run: RunId { actor: ActorId(actor), origin }, runs, upto, total: from_zigzag(total) }
     }
 }
 
 impl<'a> Counter<'a> {
     /// The carry that counts for a run.
-    pub(super) fn carry_of(&self, run: Run) -> Option<&Carry<'a>> {
+    pub(super) fn carry_of(&self, run: RunId) -> Option<&Carry<'a>> {
         self.carries.iter().filter(|carry| carry.run == run).max_by_key(|carry| (carry.runs, carry.entry.rank()))
     }
 
@@ -116,7 +116,7 @@ impl<'a> Draft<'a> {
             self.discard(&carry.entry);
         }
 
-        let Run { actor, origin } = oldest.run;
+        let RunId { actor, origin } = oldest.run;
         self.add_numbers(oldest.entry.path, Kind::Carry, [actor.0, origin, runs, upto, zigzag(total)]);
     }
 }

@@ -17,7 +17,7 @@
 
 use rondo_simulation::mutant;
 
-use super::{Counter, Run, Tally};
+use super::{Counter, RunId, Tally};
 use crate::Metadata;
 use crate::document::draft::Draft;
 use crate::document::entries::{Entry, Kind};
@@ -44,7 +44,7 @@ pub(super) struct Receipt<'a> {
     id: u64,
     amount: i64,
     /// The run in whose tally the amount still is.
-    counted_in: Option<Run>,
+    counted_in: Option<RunId>,
     /// Whether the amount must not count, because the request counts elsewhere or was removed.
     is_void: bool,
     /// Whether any receipt with this id is void. All receipts with the id stay until the void amount is taken.
@@ -93,13 +93,13 @@ impl<'a> Counter<'a> {
     }
 
     /// The amounts of the void receipts in a run.
-    pub(super) fn void_receipts(&self, run: Run) -> impl Iterator<Item = i64> {
+    pub(super) fn void_receipts(&self, run: RunId) -> impl Iterator<Item = i64> {
         let void = self.receipts.iter().filter(move |receipt| receipt.is_void && receipt.counted_in == Some(run));
         void.map(|receipt| receipt.amount)
     }
 
     /// Whether an instance has taken over this run, and that takeover is void.
-    pub(super) fn has_void_takeover(&self, run: Run) -> bool {
+    pub(super) fn has_void_takeover(&self, run: RunId) -> bool {
         self.receipts.iter().any(|receipt| receipt.is_void && receipt.id == run.id())
     }
 }
@@ -143,7 +143,7 @@ impl<'a> Draft<'a> {
 
     /// Removes the author's void receipts once they are old, and its oldest receipts if it has too many. An increment
     /// calls this with the `run` that it continues, if any.
-    pub(super) fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<Run>) {
+    pub(super) fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<RunId>) {
         let author = self.author;
         let is_own = |receipt: &&Receipt<'_>| receipt.entry.dot.actor == author.dot.actor;
         let mut candidates: Vec<_> = counter.receipts.iter().filter(is_own).collect();

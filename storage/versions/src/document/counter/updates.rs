@@ -17,7 +17,7 @@
 
 use rondo_simulation::mutant;
 
-use super::{Counter, Run, Tally};
+use super::{Counter, RunId, Tally};
 use crate::CausalContext;
 use crate::document::draft::Draft;
 use crate::document::entries::{self, Entry, Kind};
@@ -228,7 +228,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Replaces the notes of how much of a run was taken with a new one.
-    pub(super) fn note_taken(&mut self, path: &[u8], counter: &Counter<'a>, run: Run, upto: u64, total: i64) {
+    pub(super) fn note_taken(&mut self, path: &[u8], counter: &Counter<'a>, run: RunId, upto: u64, total: i64) {
         for earlier in counter.taken.iter().filter(|taken| taken.run == run) {
             self.discard(&earlier.entry);
         }

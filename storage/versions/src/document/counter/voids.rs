@@ -16,8 +16,8 @@
 
 use rondo_simulation::mutant;
 
-use super::{Counter, Run};
-use crate::document::duplicates::Trace;
+use super::{Counter, RunId};
+use crate::document::duplicates::AttemptExtent;
 use crate::document::entries::{Entries, Entry, Kind, varints};
 use crate::document::head::fields_dot;
 use crate::wire::{from_zigzag, zigzag};
@@ -28,7 +28,7 @@ use crate::{ActorId, Dot, Receipt, Receipts};
 pub(super) struct Increment {
     /// The counter of the increment's dot.
     pub(super) counter: u64,
-    pub(super) run: Run,
+    pub(super) run: RunId,
     pub(super) amount: i64,
 }
 
@@ -36,7 +36,7 @@ impl Increment {
     /// Decodes an entry of [`Kind::Void`].
     pub(super) fn of_void(entry: Entry<'_>) -> Self {
         let [actor, origin, counter, amount] = entry.numbers();
-        Self { counter, run: Run { actor: ActorId(actor), origin }, amount: from_zigzag(amount) }
+        Self { counter, run: RunId { actor: ActorId(actor), origin }, amount: from_zigzag(amount) }
     }
 
     /// The increment that a receipt records. `None` for any other kind of write.
@@ -45,8 +45,8 @@ impl Increment {
         // A write takes two consecutive dots. The receipt has the second, and the tally the first. For an increment,
         // the `extent` in the receipt is the distance from the dot counter at which its run began.
         let Dot { actor, counter } = fields_dot(receipt.dot);
-        let origin = counter.saturating_sub(Trace::of(receipt).extent);
-        Some(Self { counter, run: Run { actor, origin }, amount })
+        let origin = counter.saturating_sub(AttemptExtent::of(receipt).extent);
+        Some(Self { counter, run: RunId { actor, origin }, amount })
     }
 }
 

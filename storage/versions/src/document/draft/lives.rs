@@ -17,7 +17,7 @@ use rondo_simulation::mutant;
 
 use super::Draft;
 use crate::document::entries::{self, Entry, Kind};
-use crate::document::head::{Head, Lineage, Span};
+use crate::document::head::{Head, LifeSpan, Lineage};
 use crate::document::life::EndedLife;
 use crate::document::{Action, merge, path};
 use crate::{CausalContext, Dot};
@@ -222,14 +222,14 @@ impl<'a> Draft<'a> {
     }
 
     /// The span for the head of a write that leaves a field.
-    fn span(&self) -> Span {
+    fn span(&self) -> LifeSpan {
         let author = self.author;
         // A span has the time (`born_us`) and the dot counter (`since`) of the document's creation, the time when its
         // TTL was set (`set_at`), and the dot counter of the TTL mark. The last is 0 until `add_head` adds a mark.
         let mut span = if self.is_alive {
             self.life.span
         } else {
-            Span {
+            LifeSpan {
                 born_us: author.now_us.max(self.life.earliest_us()),
                 since: author.dot.counter,
                 set_at: self.last_set_at(),
@@ -247,15 +247,15 @@ impl<'a> Draft<'a> {
         // The new TTL must count as later than every TTL that this node knows, whatever the clocks say.
         let last_set_at = span.set_at.max(self.last_set_at());
         let set_at = author.now_us.max(last_set_at.saturating_add(1));
-        Span { set_at, expires_us: author.expires_us, ttl_mark: 0, ..span }
+        LifeSpan { set_at, expires_us: author.expires_us, ttl_mark: 0, ..span }
     }
 
     /// The span for the head of a write that leaves no field. It passes the time of the delete on to the next life, so
     /// that no TTL from before the delete counts there.
-    fn span_of_deletion(&self) -> Span {
+    fn span_of_deletion(&self) -> LifeSpan {
         let last_set_at = self.last_set_at();
         let set_at = if self.is_alive { self.author.now_us.max(last_set_at.saturating_add(1)) } else { last_set_at };
-        Span { born_us: self.life.earliest_us(), set_at, ..Span::default() }
+        LifeSpan { born_us: self.life.earliest_us(), set_at, ..LifeSpan::default() }
     }
 
     /// When a TTL was last set in any life of the key, in µs since 1970.

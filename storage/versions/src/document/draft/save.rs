@@ -15,7 +15,7 @@
 //! whether there are any. The node is *behind* if the client has seen writes that have not arrived here.
 //! `footing.is_exact` is true from cluster version 8 on.
 //!
-//! A `Node` is what readers get at one path. Everything inside an object begins with the object's path, and the whole
+//! A `ShownNode` is what readers get at one path. Everything inside an object begins with the object's path, and the whole
 //! document has the empty path. A *tally* is the sum of one storage instance's increments. A `Kind::Doubtful` value
 //! loses against any concurrent ordinary one. A *mark* is an entry that only records what a write has done, such as the
 //! removal of an object.
@@ -26,15 +26,15 @@ use super::Draft;
 use crate::Dot;
 use crate::document::entries::{self, Entry, Kind};
 use crate::document::seen_fields::ValueChange;
-use crate::document::shown::{self, Node};
+use crate::document::shown::{self, ShownNode};
 use crate::document::{DocumentError, Fields, merge, path, spelling};
 
 /// The leaves of a PUT's body, which are its values and empty objects, divided by whether they are written.
 struct DividedLeaves<'n> {
     /// Each with the kind of entry that it becomes.
-    written: Vec<(&'n Node<'n>, Kind)>,
+    written: Vec<(&'n ShownNode<'n>, Kind)>,
     /// Sorted by path.
-    unchanged: Vec<&'n Node<'n>>,
+    unchanged: Vec<&'n ShownNode<'n>>,
 }
 
 /// What a PUT does to a stored entry.
@@ -70,7 +70,7 @@ impl<'a> Draft<'a> {
         // 1. Ann reads 100 increments from a replica that is then cut off.
         // 2. Her PUT stores the 100 here as a plain number.
         // 3. Once the increments arrive, readers would get 200.
-        let is_number = |leaf: &Node<'_>| leaf.value.as_deref().and_then(shown::parse_integer).is_some();
+        let is_number = |leaf: &ShownNode<'_>| leaf.value.as_deref().and_then(shown::parse_integer).is_some();
         let writes_number = written.iter().any(|(leaf, _)| is_number(leaf));
         if writes_number && self.may_lack_seen_increments() {
             self.refuse_if_exact()?;
@@ -91,7 +91,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Adds the entries for these leaves, and for the objects around them.
-    fn add_leaves(&mut self, written: &[(&Node<'_>, Kind)]) {
+    fn add_leaves(&mut self, written: &[(&ShownNode<'_>, Kind)]) {
         let mut objects = path::enclosing(written.iter().map(|(leaf, _)| leaf.path));
         for (leaf, kind) in written {
             match &leaf.value {
@@ -106,7 +106,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Decides for each leaf of the body whether the client has changed it.
-    fn divide_leaves<'n>(&self, sent: &[&'n Node<'n>]) -> Result<DividedLeaves<'n>, DocumentError> {
+    fn divide_leaves<'n>(&self, sent: &[&'n ShownNode<'n>]) -> Result<DividedLeaves<'n>, DocumentError> {
         let intact = shown::nodes_where(self.held, |entry| self.is_intact(entry));
         let changes = self.seen_fields.compare(sent, &intact);
         assert_eq!(changes.len(), sent.len(), "a value that is not compared would be lost");
@@ -154,7 +154,11 @@ impl<'a> Draft<'a> {
 
     /// Decides on a leaf for which the seen fields do not tell what the client has read. Returns the kind of entry to
     /// write, or `None` to leave the field alone.
-    fn decide_without_hash(&self, leaf: &Node<'_>, has_unseen_removal: bool) -> Result<Option<Kind>, DocumentError> {
+    fn decide_without_hash(
+        &self,
+        leaf: &ShownNode<'_>,
+        has_unseen_removal: bool,
+    ) -> Result<Option<Kind>, DocumentError> {
         let at_path = entries::at(self.held, leaf.path);
         let Some(stored) = shown::node(at_path, false, |entry| self.life.shows(entry)) else {
             // If no field has gone since the read, the client has added this one. But if Bob has removed some field, it
@@ -181,7 +185,7 @@ impl<'a> Draft<'a> {
     fn objects_to_restore<'n>(
         &self,
         changed: &[&'n [u8]],
-        unchanged: &[&Node<'_>],
+        unchanged: &[&ShownNode<'_>],
     ) -> Result<Vec<&'n [u8]>, DocumentError> {
         let mut objects = path::enclosing(changed.iter().copied());
         if objects.is_empty() && self.changes_without_a_value(unchanged) {
@@ -236,7 +240,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Whether a PUT that writes no value still counts as a change of the whole document.
-    fn changes_without_a_value(&self, unchanged: &[&Node<'_>]) -> bool {
+    fn changes_without_a_value(&self, unchanged: &[&ShownNode<'_>]) -> bool {
         // Ann sends back what she has read. That stores an expired document again, but it does not undo Bob's delete.
         let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
         let has_expired = !self.is_alive && !is_deleted;
@@ -252,7 +256,7 @@ impl<'a> Draft<'a> {
     ///
     /// 1. Ann reads `{"count":1,"price":3}` from a replica that is then cut off, and changes `count`.
     /// 2. Only `count` would be written, so readers here would get a count without a price (D5).
-    fn would_tear(&self, changed: &[&[u8]], unchanged: &[&Node<'_>]) -> bool {
+    fn would_tear(&self, changed: &[&[u8]], unchanged: &[&ShownNode<'_>]) -> bool {
         let may_lack_members = self.is_behind && self.is_alive;
         if !may_lack_members {
             return false;
@@ -287,7 +291,7 @@ impl<'a> Draft<'a> {
     ///    own, whose loss would show a further removal.
     /// 2. When she adds `milk`, `jam` is gone. Bob may have removed either the member or the whole object.
     /// 3. If he has removed the member, restoring the object would bring it back.
-    fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&Node<'_>]) -> bool {
+    fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&ShownNode<'_>]) -> bool {
         let had_no_entry = self.seen_fields.is_complete() && self.seen_fields.object_entries(object) == 0;
         if !had_no_entry || !self.exists(object) {
             return false;
@@ -326,7 +330,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Removes what the client has seen, except for its unchanged values and the objects that its body still has.
-    fn replace_all_but(&mut self, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> Result<(), DocumentError> {
+    fn replace_all_but(&mut self, sent: &[Entry<'_>], unchanged: &[&ShownNode<'_>]) -> Result<(), DocumentError> {
         for (index, entry) in self.held.iter().enumerate() {
             match self.fate_of(entry, sent, unchanged) {
                 EntryFate::Stays => {}
@@ -337,7 +341,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    fn fate_of(&self, entry: &Entry<'_>, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> EntryFate {
+    fn fate_of(&self, entry: &Entry<'_>, sent: &[Entry<'_>], unchanged: &[&ShownNode<'_>]) -> EntryFate {
         let Some(field) = entries::at(sent, entry.path).first() else {
             // The client has taken the field out.
             return EntryFate::Replaced;
@@ -395,7 +399,7 @@ impl<'a> Draft<'a> {
 }
 
 /// Whether any of these sorted leaves is at or below the path.
-fn has_leaf_within(leaves: &[&Node<'_>], path: &[u8]) -> bool {
+fn has_leaf_within(leaves: &[&ShownNode<'_>], path: &[u8]) -> bool {
     let first = leaves.partition_point(|leaf| leaf.path < path);
     leaves.get(first).is_some_and(|leaf| leaf.path.starts_with(path))
 }

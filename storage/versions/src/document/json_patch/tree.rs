@@ -17,7 +17,7 @@ use super::{Cursor, DocumentError, Name, PARTS_MAX, Result, json};
 /// holds the key's lock while it applies the patch.
 pub(super) struct Tree {
     /// `None` if the key has no value.
-    root: Option<Node>,
+    root: Option<TreeNode>,
     /// How many more members and items may be parsed or created.
     parts_left: usize,
     /// The bytes that may still be copied or compared. Without a limit, each `copy` could double the value.
@@ -25,17 +25,17 @@ pub(super) struct Tree {
 }
 
 /// A part of the value.
-pub(super) enum Node {
+pub(super) enum TreeNode {
     /// Any value, as [canonical](json::canonical) JSON: the compact form, with sorted members, in which Rondo stores
     /// it.
     Text(Bytes),
-    Object(BTreeMap<String, Node>),
-    Array(Vec<Node>),
+    Object(BTreeMap<String, TreeNode>),
+    Array(Vec<TreeNode>),
 }
 
 impl Tree {
     pub(super) fn new(text: Option<Bytes>, bytes_left: usize) -> Self {
-        Self { root: text.map(Node::Text), parts_left: PARTS_MAX, bytes_left }
+        Self { root: text.map(TreeNode::Text), parts_left: PARTS_MAX, bytes_left }
     }
 
     pub(super) fn has_value(&self) -> bool {
@@ -43,7 +43,7 @@ impl Tree {
     }
 
     pub(super) fn into_text(self) -> Option<Bytes> {
-        self.root.as_ref().map(Node::text)
+        self.root.as_ref().map(TreeNode::text)
     }
 
     /// The JSON at a path, if there is any.
@@ -65,34 +65,34 @@ impl Tree {
     }
 
     /// Takes out the value at a path, if there is one.
-    pub(super) fn remove(&mut self, path: &[String]) -> Result<Option<Node>> {
+    pub(super) fn remove(&mut self, path: &[String]) -> Result<Option<TreeNode>> {
         let Some((name, parent)) = path.split_last() else { return Ok(self.root.take()) };
 
         let removed = match self.open(parent)? {
-            Some(Node::Object(members)) => members.remove(name),
-            Some(Node::Array(items)) => match json::array_index(name) {
+            Some(TreeNode::Object(members)) => members.remove(name),
+            Some(TreeNode::Array(items)) => match json::array_index(name) {
                 Some(index) if index < items.len() => Some(items.remove(index)),
                 _ => None,
             },
-            Some(Node::Text(_)) | None => None,
+            Some(TreeNode::Text(_)) | None => None,
         };
         Ok(removed)
     }
 
     /// Sets a member, or inserts an item. Returns false if there is no such place.
-    pub(super) fn insert(&mut self, path: &[String], node: Node) -> Result<bool> {
+    pub(super) fn insert(&mut self, path: &[String], node: TreeNode) -> Result<bool> {
         let Some((name, parent)) = path.split_last() else {
             self.root = Some(node);
             return Ok(true);
         };
 
         match (self.open(parent)?, json::array_index(name)) {
-            (Some(Node::Object(members)), _) => {
+            (Some(TreeNode::Object(members)), _) => {
                 members.insert(name.clone(), node);
             }
-            (Some(Node::Array(items)), Some(index)) if index <= items.len() => items.insert(index, node),
+            (Some(TreeNode::Array(items)), Some(index)) if index <= items.len() => items.insert(index, node),
             // In a pointer, `-` stands for the end of an array.
-            (Some(Node::Array(items)), None) if name == "-" => items.push(node),
+            (Some(TreeNode::Array(items)), None) if name == "-" => items.push(node),
             _ => return Ok(false),
         }
         Ok(true)
@@ -104,7 +104,7 @@ impl Tree {
             let object = &path[..depth];
             if self.open(object)?.is_none() && self.is_member(object)? {
                 self.parts_left = self.parts_left.checked_sub(1).ok_or(DocumentError::PatchTooLarge)?;
-                self.insert(object, Node::Object(BTreeMap::new()))?;
+                self.insert(object, TreeNode::Object(BTreeMap::new()))?;
             }
         }
         Ok(())
@@ -113,11 +113,11 @@ impl Tree {
     /// Whether the path is that of the whole value, or leads into an object that exists.
     pub(super) fn is_member(&mut self, path: &[String]) -> Result<bool> {
         let Some((_, parent)) = path.split_last() else { return Ok(true) };
-        Ok(matches!(self.open(parent)?, Some(Node::Object(_))))
+        Ok(matches!(self.open(parent)?, Some(TreeNode::Object(_))))
     }
 
     /// Opens the node at a path and those above it, and returns it.
-    fn open(&mut self, path: &[String]) -> Result<Option<&mut Node>> {
+    fn open(&mut self, path: &[String]) -> Result<Option<&mut TreeNode>> {
         let Some(mut node) = self.root.as_mut() else { return Ok(None) };
         node.open(path, &mut self.parts_left)?;
 
@@ -130,7 +130,7 @@ impl Tree {
     }
 }
 
-impl Node {
+impl TreeNode {
     /// If the node is the text of an object or an array, parses it, and the parts along a path in the same pass.
     fn open(&mut self, path: &[String], parts_left: &mut usize) -> Result<()> {
         if let Self::Text(text) = &*self

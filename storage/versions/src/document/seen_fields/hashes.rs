@@ -1,6 +1,6 @@
 //! Tells which values in a PUT its client has changed (D3), from hashes of the values that the client has read.
 //!
-//! A read puts these hashes into the context token, as part of the [seen fields](super). A `Node` is what the document
+//! A read puts these hashes into the context token, as part of the [seen fields](super). A `ShownNode` is what the document
 //! shows at one path. Each *leaf*, which is a node with a value or an empty object, is hashed together with its path. A
 //! small document gets one hash for each leaf. In a large one, the leaves are divided into *groups* by the hashes of
 //! their paths, and only the sum of each group's hashes is kept. These groups have nothing to do with grouped buckets.
@@ -15,7 +15,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::document::shown::{Node, leaves};
+use crate::document::shown::{ShownNode, leaves};
 use crate::document::spelling;
 use crate::wire::{Reader, Sink};
 
@@ -46,7 +46,7 @@ impl ValueChange {
         if is_unchanged { Self::Unchanged } else { Self::Changed }
     }
 
-    fn of_values(seen: &Node<'_>, sent: &Node<'_>) -> Self {
+    fn of_values(seen: &ShownNode<'_>, sent: &ShownNode<'_>) -> Self {
         Self::unchanged_if(spelling::is_same(seen.value.as_deref(), sent.value.as_deref()))
     }
 }
@@ -60,7 +60,7 @@ enum HashWidth {
     Long,
 }
 
-type HashFunction = fn(&Node<'_>) -> u64;
+type HashFunction = fn(&ShownNode<'_>) -> u64;
 
 impl HashWidth {
     fn bytes(self) -> usize {
@@ -88,21 +88,21 @@ impl HashWidth {
 }
 
 /// The hash of a path and its value. It is the same for every spelling of the value, such as `9.9` and `9.90`.
-fn hash(leaf: &Node<'_>) -> u64 {
+fn hash(leaf: &ShownNode<'_>) -> u64 {
     xxh3_64_with_seed(&spelling::normal(leaf.value.as_deref().unwrap_or_default()), xxh3_64(leaf.path))
 }
 
 /// The hash that nodes of release 0.2 make and look for. It depends on the spelling.
-fn literal_hash(leaf: &Node<'_>) -> u64 {
+fn literal_hash(leaf: &ShownNode<'_>) -> u64 {
     xxh3_64_with_seed(leaf.value.as_deref().unwrap_or_default(), xxh3_64(leaf.path))
 }
 
-fn group_of(leaf: &Node<'_>, groups: usize) -> usize {
+fn group_of(leaf: &ShownNode<'_>, groups: usize) -> usize {
     (xxh3_64(leaf.path) % groups as u64) as usize
 }
 
 /// The sum of the hashes in each of this many groups.
-fn sums<'a>(leaves: impl Iterator<Item = &'a Node<'a>>, groups: usize, hash: HashFunction) -> Vec<u64> {
+fn sums<'a>(leaves: impl Iterator<Item = &'a ShownNode<'a>>, groups: usize, hash: HashFunction) -> Vec<u64> {
     let mut sums = vec![0_u64; groups];
     for leaf in leaves {
         let sum = &mut sums[group_of(leaf, groups)];
@@ -130,7 +130,7 @@ pub(super) struct Hashes {
 
 impl Hashes {
     /// The hashes that nodes of earlier releases can read.
-    pub(super) fn short(nodes: &[Node<'_>]) -> Self {
+    pub(super) fn short(nodes: &[ShownNode<'_>]) -> Self {
         let values = leaves(nodes).count();
         if values >= HASHES_MAX {
             return Self::of_groups(HashWidth::Short, nodes, HASHES_MAX);
@@ -149,7 +149,7 @@ impl Hashes {
     }
 
     /// As many long hashes as fit into this number of bytes.
-    pub(super) fn long(nodes: &[Node<'_>], room: usize) -> Self {
+    pub(super) fn long(nodes: &[ShownNode<'_>], room: usize) -> Self {
         let count_max = (room / HashWidth::Long.bytes()).clamp(HASHES_MIN, HASHES_MAX);
         if leaves(nodes).count() > count_max {
             Self::of_groups(HashWidth::Long, nodes, count_max)
@@ -158,7 +158,7 @@ impl Hashes {
         }
     }
 
-    fn of_groups(width: HashWidth, nodes: &[Node<'_>], groups: usize) -> Self {
+    fn of_groups(width: HashWidth, nodes: &[ShownNode<'_>], groups: usize) -> Self {
         let all = cut_all(width, sums(leaves(nodes), groups, hash));
         Self { width, is_grouped: true, all }
     }
@@ -210,15 +210,16 @@ impl Hashes {
 
     /// Tells for each value of a PUT whether the client has changed it. `intact` has the stored nodes that the client
     /// has seen, and that no write has changed since.
-    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<ValueChange> {
+    pub(super) fn compare(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>]) -> Vec<ValueChange> {
         if self.has_each_value() {
             return self.compare_values(sent, intact);
         }
 
-        let compare_with_intact = |leaf: &&Node<'_>| match intact.binary_search_by_key(&leaf.path, |node| node.path) {
-            Ok(index) => ValueChange::of_values(&intact[index], leaf),
-            Err(_) => ValueChange::Unknown,
-        };
+        let compare_with_intact =
+            |leaf: &&ShownNode<'_>| match intact.binary_search_by_key(&leaf.path, |node| node.path) {
+                Ok(index) => ValueChange::of_values(&intact[index], leaf),
+                Err(_) => ValueChange::Unknown,
+            };
         let mut changes: Vec<_> = sent.iter().map(compare_with_intact).collect();
 
         if self.is_grouped {
@@ -235,7 +236,7 @@ impl Hashes {
     /// 1. Ann reads `"a"`, which hides the concurrent `"b"`.
     /// 2. Bob removes only `"a"`, so `"b"` is the intact value.
     /// 3. If the `"a"` in Ann's PUT were compared with `"b"`, it would count as her change, and come back.
-    fn compare_values(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<ValueChange> {
+    fn compare_values(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>]) -> Vec<ValueChange> {
         // A hash does not say which field it belongs to. So the hashes of intact values are crossed off, and cannot
         // vouch for the new value of another field. The remaining hashes are of values that are gone.
         let mut of_gone_values = self.all.clone();
@@ -253,7 +254,7 @@ impl Hashes {
             }
         }
 
-        let compare_leaf = |leaf: &&Node<'_>| match confirmed.binary_search_by_key(&leaf.path, |seen| seen.path) {
+        let compare_leaf = |leaf: &&ShownNode<'_>| match confirmed.binary_search_by_key(&leaf.path, |seen| seen.path) {
             Ok(index) => ValueChange::of_values(confirmed[index], leaf),
             Err(_) => {
                 let was_read = self.possible_hashes(leaf).any(|hash| of_gone_values.binary_search(&hash).is_ok());
@@ -264,7 +265,7 @@ impl Hashes {
     }
 
     /// The one or two different hashes that a token can have for this value.
-    fn possible_hashes(&self, leaf: &Node<'_>) -> impl Iterator<Item = u64> + use<> {
+    fn possible_hashes(&self, leaf: &ShownNode<'_>) -> impl Iterator<Item = u64> + use<> {
         let normal = self.width.cut(hash(leaf));
         let literal = match self.width {
             HashWidth::Short => Some(self.width.cut(literal_hash(leaf))),
@@ -274,7 +275,7 @@ impl Hashes {
     }
 
     /// Decides on the values that have no intact counterpart, as far as the sums of their groups tell.
-    fn compare_groups(&self, sent: &[&Node<'_>], intact: &[Node<'_>], changes: &mut [ValueChange]) {
+    fn compare_groups(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>], changes: &mut [ValueChange]) {
         let group_count = self.all.len();
         let functions = self.width.functions();
         let intact_sums = Vec::from_iter(functions.iter().map(|hash| sums(leaves(intact), group_count, *hash)));

@@ -8,13 +8,13 @@
 //! [`prepare`] and [`resolve`] handle these two kinds of request. An intent leaves a receipt only when it is applied,
 //! so a receipt on any key shows that the transaction has committed.
 //!
-//! Both return a `Verdict`: the register is kept as it is, or gets a next version, for which the store then chooses a
+//! Both return a `RegisterVerdict`: the register is kept as it is, or gets a next version, for which the store then chooses a
 //! dot. Even storing or removing an intent writes the present value again under a new dot. Clients do not notice,
 //! because they know a version by its *name*: its first dot, which is stored in its last `past_writes` entry. An intent
-//! is identified by its `Serial`, which has the counter of the version that laid it.
+//! is identified by its `IntentSerial`, which has the counter of the version that laid it.
 //!
 //! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. So a prepare first
-//! looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The `Purpose` says what to do:
+//! looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The `PreparePurpose` says what to do:
 //!
 //! - `Lay` lays the intent, and reports any doubt. `LayOrRefuse` is its form at cluster version 9.
 //! - `Trial` evaluates the line, but lays no intent.
@@ -27,10 +27,12 @@ use std::sync::Arc;
 use rondo_simulation::{mutant, reached};
 
 use super::{
-    Facts, Kept, NextVersion, Origin, Refusal, RegisterOutcome, RequestHistory, Verdict, evaluate_anew, is_as_expected,
-    without_dot,
+    NextVersion, Origin, Refusal, RegisterOutcome, RegisterVerdict, RequestHistory, UnchangedRegister, WriteFacts,
+    evaluate_anew, is_as_expected, without_dot,
 };
-use crate::intent::{Action, Effect, Intent, IntentAnswer, IntentId, Lock, Prepare, Purpose, Role, Serial, Step};
+use crate::intent::{
+    Action, Intent, IntentAnswer, IntentEffect, IntentId, IntentSerial, IntentStep, Lock, Prepare, PreparePurpose, Role,
+};
 use crate::{ActorId, Attempt, Change, Dot, Generation, Metadata, Object, Receipt, Round, Sibling};
 
 /// What is left to do once the next version has its dot.
@@ -39,7 +41,7 @@ use crate::{ActorId, Attempt, Change, Dot, Generation, Metadata, Object, Receipt
 pub(super) enum Completion {
     /// The present version gets this intent, and keeps its name. The function builds the response from the intent's
     /// serial, which is not known before the dot.
-    Lay(Intent, fn(Serial) -> IntentAnswer),
+    Lay(Intent, fn(IntentSerial) -> IntentAnswer),
     /// The version comes from an intent that is applied, and gets its name only now. If it were named after the
     /// intent's counter, it would match the context of a client that has read the old value while the intent was there.
     Write(Receipt),
@@ -59,9 +61,9 @@ impl Completion {
         let dot = version.dot;
         let receipt = match self {
             Self::Lay(mut intent, respond) => {
-                let serial = Serial { generation, counter: dot.counter };
+                let serial = IntentSerial { generation, counter: dot.counter };
                 intent.lock.serial = serial;
-                if let Effect::Write(next) | Effect::Renewal(next) = &mut intent.effect {
+                if let IntentEffect::Write(next) | IntentEffect::Renewal(next) = &mut intent.effect {
                     next.dot = dot;
                 }
 
@@ -89,17 +91,17 @@ impl Completion {
     }
 }
 
-fn keep(outcome: RegisterOutcome) -> Verdict<'static> {
-    Verdict::Keep(Kept { outcome, history: None })
+fn keep(outcome: RegisterOutcome) -> RegisterVerdict<'static> {
+    RegisterVerdict::Keep(UnchangedRegister { outcome, history: None })
 }
 
-fn answer(answer: IntentAnswer) -> Verdict<'static> {
+fn answer(answer: IntentAnswer) -> RegisterVerdict<'static> {
     keep(RegisterOutcome::Intent(answer))
 }
 
 /// The verdict on a request that has met this intent.
-pub(super) fn locked(intent: &Intent) -> Verdict<'static> {
-    Verdict::locked(intent.lock.clone())
+pub(super) fn locked(intent: &Intent) -> RegisterVerdict<'static> {
+    RegisterVerdict::locked(intent.lock.clone())
 }
 
 impl Object {
@@ -120,11 +122,15 @@ enum EarlierAttempts {
     Unknown,
 }
 
-/// Evaluates a line like a single request, but stores the result as an intent. With [`Purpose::Recall`], it only
+/// Evaluates a line like a single request, but stores the result as an intent. With [`PreparePurpose::Recall`], it only
 /// reports whether the transaction has committed before.
-pub(super) fn prepare<'a>(current: &Object, prepare: &'a Prepare, facts: &Facts<'_>) -> Result<Verdict<'a>, Refusal> {
+pub(super) fn prepare<'a>(
+    current: &Object,
+    prepare: &'a Prepare,
+    facts: &WriteFacts<'_>,
+) -> Result<RegisterVerdict<'a>, Refusal> {
     let change = prepare.line.change().expect("invariant: a line is a write, an addition or a check");
-    let is_recall = prepare.purpose == Purpose::Recall;
+    let is_recall = prepare.purpose == PreparePurpose::Recall;
 
     // The intent is checked before the receipts. It may be that of an earlier attempt which has committed, and it
     // leaves no receipt until it is applied.
@@ -142,7 +148,7 @@ pub(super) fn prepare<'a>(current: &Object, prepare: &'a Prepare, facts: &Facts<
 
     if let Some(serial) = own_serial {
         let is_certainly_new = matches!(earlier, Ok(EarlierAttempts::NoneCommitted));
-        let is_in_doubt = matches!(prepare.purpose, Purpose::Lay { .. }) && !is_certainly_new;
+        let is_in_doubt = matches!(prepare.purpose, PreparePurpose::Lay { .. }) && !is_certainly_new;
         return Ok(answer(if is_in_doubt { IntentAnswer::LaidInDoubt(serial) } else { IntentAnswer::Laid(serial) }));
     }
 
@@ -161,20 +167,20 @@ fn earlier_attempts(
     history: &RequestHistory,
     prepare: &Prepare,
     change: &Change,
-    facts: &Facts<'_>,
+    facts: &WriteFacts<'_>,
 ) -> Result<EarlierAttempts, Refusal> {
     let id = change.metadata.write_id;
 
     let mut may_have_forgotten = false;
     let receipt = match prepare.purpose {
         // The key only reports its doubt. The coordinator can go on if any other written key is certain.
-        Purpose::Lay { .. } | Purpose::Recall => {
+        PreparePurpose::Lay { .. } | PreparePurpose::Recall => {
             let receipt = history.find_receipt(change, facts)?;
             may_have_forgotten = !history.would_remember(change, facts);
             receipt
         }
         // At cluster version 9, the primary decides alone, and refuses the transaction if it is in doubt.
-        Purpose::LayOrRefuse if prepare.primary.is_none() => {
+        PreparePurpose::LayOrRefuse if prepare.primary.is_none() => {
             let receipt = history.check_attempt(change, facts)?;
             if receipt.is_none() && history.may_lack_retry(change, facts) {
                 return Err(Refusal::OutcomeForgotten);
@@ -182,7 +188,7 @@ fn earlier_attempts(
             receipt
         }
         // The coordinator relies on other keys to rule out a forgotten receipt.
-        Purpose::LayOrRefuse | Purpose::Trial => history.receipts.of(id),
+        PreparePurpose::LayOrRefuse | PreparePurpose::Trial => history.receipts.of(id),
     };
 
     let ignores_receipt = mutant("prepares in spite of a receipt");
@@ -204,15 +210,20 @@ fn earlier_attempts(
 }
 
 /// The verdict on a transaction that has committed before.
-fn replay(current: &Object, change: &Change, earlier: Receipt, mut history: RequestHistory) -> Verdict<'static> {
-    if !change.attempt.is_repeated {
+fn replay(
+    current: &Object,
+    change: &Change,
+    earlier: Receipt,
+    mut history: RequestHistory,
+) -> RegisterVerdict<'static> {
+    if !change.attempt.is_retry {
         return answer(IntentAnswer::Repeated);
     }
 
     // A majority must learn that the transaction was retried, so that its receipt outlasts a further attempt.
     history.record_retry(earlier);
     let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Repeated));
-    Verdict::Write(NextVersion { version: present_version(current), origin, history: Some(history) })
+    RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: Some(history) })
 }
 
 /// Evaluates a line on a key that is not locked. If the line holds, lays its intent, except in a trial.
@@ -221,26 +232,26 @@ fn evaluate_line<'a>(
     prepare: &Prepare,
     change: &'a Change,
     earlier: EarlierAttempts,
-    facts: &Facts<'_>,
-) -> Verdict<'a> {
+    facts: &WriteFacts<'_>,
+) -> RegisterVerdict<'a> {
     assert!(current.intent().is_none(), "invariant: a line is evaluated only on a key without an intent (N1)");
 
     // The line is evaluated like a single request. A check that holds has the outcome `Read`.
     let effect = match evaluate_anew(current, &prepare.line, change, None, facts) {
-        Verdict::Write(NextVersion { version, origin: Origin::Write(_), .. }) => Effect::Write(version),
-        Verdict::Write(NextVersion { version, .. }) => Effect::Renewal(version),
-        Verdict::Keep(Kept { outcome: RegisterOutcome::Read, .. }) => Effect::Nothing,
-        refused @ Verdict::Keep(_) => return refused,
+        RegisterVerdict::Write(NextVersion { version, origin: Origin::Write(_), .. }) => IntentEffect::Write(version),
+        RegisterVerdict::Write(NextVersion { version, .. }) => IntentEffect::Renewal(version),
+        RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Read, .. }) => IntentEffect::Nothing,
+        refused @ RegisterVerdict::Keep(_) => return refused,
     };
 
-    if prepare.purpose == Purpose::Trial {
+    if prepare.purpose == PreparePurpose::Trial {
         return answer(IntentAnswer::Holds);
     }
 
-    let is_check = effect == Effect::Nothing;
+    let is_check = effect == IntentEffect::Nothing;
     let skips_checks = mutant("checks lay no intent");
     if skips_checks && is_check && prepare.primary.is_some() {
-        return answer(IntentAnswer::Laid(Serial { generation: current.generation, counter: 0 }));
+        return answer(IntentAnswer::Laid(IntentSerial { generation: current.generation, counter: 0 }));
     }
 
     let role = match &prepare.primary {
@@ -253,17 +264,17 @@ fn evaluate_line<'a>(
     let laid_us = facts.node.fastest_us(facts.now_us);
     let intent = Intent {
         // The serial is filled in when the version gets its dot.
-        lock: Lock { serial: Serial::default(), role },
+        lock: Lock { serial: IntentSerial::default(), role },
         attempt: prepare.attempt,
         receipt: receipt_of(change, laid_us),
-        blocks_reads: prepare.purpose == Purpose::Lay { blocks_reads: true } && !is_check,
+        blocks_reads: prepare.purpose == PreparePurpose::Lay { blocks_reads: true } && !is_check,
         effect,
     };
 
     let respond =
         if earlier == EarlierAttempts::NoneCommitted { IntentAnswer::Laid } else { IntentAnswer::LaidInDoubt };
     let origin = Origin::Intent(Box::new(Completion::Lay(intent, respond)));
-    Verdict::Write(NextVersion { version: present_version(current), origin, history: None })
+    RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: None })
 }
 
 fn present_version(current: &Object) -> Sibling {
@@ -272,7 +283,8 @@ fn present_version(current: &Object) -> Sibling {
 
 /// The receipt that the line's intent leaves if it is applied. Its dot is filled in then.
 fn receipt_of(change: &Change, now_us: u64) -> Receipt {
-    let Attempt { is_repeated, is_resent, series, fingerprint, asked_us, .. } = change.attempt;
+    let Attempt { is_retry: is_repeated, is_client_retry: is_resent, series, fingerprint, asked_us, .. } =
+        change.attempt;
     let first = Receipt::new(change.metadata.write_id, Round(0).dot(0), asked_us.max(now_us));
     Receipt { is_retried: is_repeated, is_resent, series, fingerprint, ..first }
 }
@@ -281,10 +293,10 @@ fn receipt_of(change: &Change, now_us: u64) -> Receipt {
 /// same step.
 pub(super) fn resolve(
     current: &Object,
-    step: &Step,
+    step: &IntentStep,
     was_attempted: bool,
-    facts: &Facts<'_>,
-) -> Result<Verdict<'static>, Refusal> {
+    facts: &WriteFacts<'_>,
+) -> Result<RegisterVerdict<'static>, Refusal> {
     let mut intent = current.intent().filter(|intent| intent.lock.serial == step.serial);
     if mutant("finishes any intent") {
         intent = current.intent();
@@ -333,15 +345,15 @@ fn apply(
     present: &Sibling,
     intent: &Intent,
     secondaries: Option<&[IntentId]>,
-    facts: &Facts<'_>,
-) -> Verdict<'static> {
+    facts: &WriteFacts<'_>,
+) -> RegisterVerdict<'static> {
     assert!(!intent.is_committed(), "invariant: an intent is applied once (N3)");
 
     let receipt = Receipt { at_us: facts.now_us.max(intent.receipt.at_us), ..intent.receipt };
     let (mut version, completion) = match &intent.effect {
-        Effect::Nothing => (present.clone(), Completion::Note(receipt)),
-        Effect::Renewal(version) => (version.clone(), Completion::Note(receipt)),
-        Effect::Write(version) => {
+        IntentEffect::Nothing => (present.clone(), Completion::Note(receipt)),
+        IntentEffect::Renewal(version) => (version.clone(), Completion::Note(receipt)),
+        IntentEffect::Write(version) => {
             let metadata = Metadata { modified_us: facts.now_us, ..version.metadata.clone() };
             (without_dot(version.value.clone(), metadata), Completion::Write(receipt))
         }
@@ -355,19 +367,19 @@ fn apply(
 
     let origin = Origin::Intent(Box::new(completion));
     let history = Some(RequestHistory::of(current, facts));
-    Verdict::Write(NextVersion { version, origin, history })
+    RegisterVerdict::Write(NextVersion { version, origin, history })
 }
 
 /// Writes the present version again, without its intent.
-fn remove(present: &Sibling) -> Verdict<'static> {
+fn remove(present: &Sibling) -> RegisterVerdict<'static> {
     let mut version = present.clone();
     version.metadata.intent = None;
     let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Removed));
-    Verdict::Write(NextVersion { version, origin, history: None })
+    RegisterVerdict::Write(NextVersion { version, origin, history: None })
 }
 
 /// What the transaction with this write id has written here, as far as the key remembers.
-fn result_from_receipt(current: &Object, request: u64) -> Verdict<'static> {
+fn result_from_receipt(current: &Object, request: u64) -> RegisterVerdict<'static> {
     let Some(earlier) = current.receipts().of(request) else { return answer(IntentAnswer::Gone) };
 
     // A renewal has kept the name of its version.
@@ -382,7 +394,7 @@ fn result_from_receipt(current: &Object, request: u64) -> Verdict<'static> {
 ///
 /// A retry may find the receipt on another key first. Its client must not get a response before all the intents are
 /// applied (N5).
-fn result_once_applied(current: &Object, request: u64) -> Verdict<'static> {
+fn result_once_applied(current: &Object, request: u64) -> RegisterVerdict<'static> {
     if let Some(intent) = current.intent() {
         let is_own_secondary = intent.receipt.id == request && matches!(intent.lock.role, Role::Secondary(_));
         if is_own_secondary && intent.writes() {
@@ -399,10 +411,10 @@ fn result_once_applied(current: &Object, request: u64) -> Verdict<'static> {
 /// can have happened.
 fn commit_without_primary(
     current: &Object,
-    step: &Step,
+    step: &IntentStep,
     was_attempted: bool,
-    facts: &Facts<'_>,
-) -> Result<Verdict<'static>, Refusal> {
+    facts: &WriteFacts<'_>,
+) -> Result<RegisterVerdict<'static>, Refusal> {
     if mutant("commits without its primary") {
         return Ok(keep(RegisterOutcome::Written { dot: Round(0).dot(1), sum: None }));
     }

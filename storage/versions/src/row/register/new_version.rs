@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rondo_simulation::mutant;
 
-use super::{Facts, Operation, without_dot};
+use super::{Operation, WriteFacts, without_dot};
 use crate::document::DocumentError;
 use crate::register::number_text;
 use crate::{Change, Metadata, Object, PastWrite, Sibling};
@@ -62,7 +62,7 @@ pub(super) fn new_value(
 
 /// Builds the version with this value. Its dot, and the counter of its own past write, are filled in when it is
 /// written.
-pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, facts: &Facts<'_>) -> Sibling {
+pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, facts: &WriteFacts<'_>) -> Sibling {
     let NewValue { value, sum } = new;
     let now_us = facts.now_us;
 

@@ -5,7 +5,7 @@
 
 use rondo_storage_engine::Durability;
 
-use crate::intent::{Prepare, Step};
+use crate::intent::{IntentStep, Prepare};
 use crate::register::Bounds;
 use crate::{Change, Condition, Conflict, Metadata};
 
@@ -26,7 +26,7 @@ pub enum Operation {
     /// Evaluate a line of a transaction, and store the result as an intent. Only from cluster version 9 on.
     Prepare(Box<Prepare>),
     /// Decide, apply or remove an intent. Only from cluster version 9 on.
-    Resolve(Box<Step>),
+    Resolve(Box<IntentStep>),
 }
 
 impl Operation {
@@ -42,7 +42,7 @@ impl Operation {
             ttl: None,
             siblings_max: 1,
             edit: None,
-            beside: None,
+            further_versions: None,
             durability: Durability::Fsync,
             attempt: Default::default(),
             findings: Default::default(),
@@ -64,7 +64,7 @@ impl Operation {
         }
 
         let Some(Change { attempt, .. }) = self.change() else { return false };
-        attempt.is_repeated || attempt.series.is_some() || attempt.fingerprint.is_some()
+        attempt.is_retry || attempt.series.is_some() || attempt.fingerprint.is_some()
     }
 
     /// The change that a client has sent.

@@ -8,7 +8,7 @@
 //! - **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
 //!
 //! A *round* here is one such writing of the value, not a leader's term. The request is a `Change`: it has an `edit` if
-//! it changes a document, and `beside` if it stores further versions as siblings of its own.
+//! it changes a document, and `further_versions` if it stores further versions as siblings of its own.
 
 use crate::row::value;
 use crate::{Change, Conflict, Metadata, Object, Receipt};
@@ -40,7 +40,7 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
     }
 
     // Edits, conditional writes and writes of several siblings have read the replicas as well.
-    let stores_siblings = change.beside.is_some() && change.conflict != Conflict::Lww;
+    let stores_siblings = change.further_versions.is_some() && change.conflict != Conflict::Lww;
     if change.edit.is_some() || change.condition.is_some() || stores_siblings {
         return RequestProgress::Done;
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use rondo_storage_versions::document::{Action, Edit, JsonPatch};
 use rondo_storage_versions::register::Bounds;
-use rondo_storage_versions::row::Facts;
-use rondo_storage_versions::row::register::{Operation, RegisterOutcome, Verdict, evaluate};
+use rondo_storage_versions::row::WriteFacts;
+use rondo_storage_versions::row::register::{Operation, RegisterOutcome, RegisterVerdict, evaluate};
 use rondo_storage_versions::{Change, Condition, ETag, Expiration, Object, Round, StableContext};
 
 use crate::rows::{Instance, SECOND, change, check_and_catch, id_of_key};
@@ -75,10 +75,10 @@ impl Leader {
         self.sent.push(request);
         let operation = self.operation(request, is_repeated);
         let (instance, stable) = (Instance::new(1, 0), StableContext::default());
-        let facts = Facts { has_exact_writes: self.has_exact_writes, ..instance.facts(NOW_US, &stable) };
+        let facts = WriteFacts { has_exact_writes: self.has_exact_writes, ..instance.facts(NOW_US, &stable) };
         let outcome = match evaluate(&self.row, &operation, None, &facts).unwrap() {
-            Verdict::Keep(kept) => kept.outcome,
-            Verdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.sent.len() as u32)),
+            RegisterVerdict::Keep(kept) => kept.outcome,
+            RegisterVerdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.sent.len() as u32)),
         };
         self.row = Object::decode(&self.row.encode()).unwrap();
         match outcome {
@@ -104,7 +104,7 @@ impl Leader {
             }
         };
         change.metadata.write_id = id_of_key(1 + self.sent.iter().position(|it| *it == request).unwrap() as u64);
-        change.attempt.is_repeated = is_repeated && self.has_exact_writes;
+        change.attempt.is_retry = is_repeated && self.has_exact_writes;
         change.attempt.since_us = NOW_US;
         match request {
             Request::Add(amount) => Operation::Add(amount, Bounds { max: SUM_MAX, ..Bounds::NONE }, Box::new(change)),
@@ -160,8 +160,8 @@ fn fail_over(earlier: u32, is_carried_out: bool, later: u32, [first_us, second_u
         let mut change = change(Some(""));
         (change.metadata.write_id, change.attempt.asked_us, sequence) = (id, asked_us, sequence + 1);
         let operation = Operation::Add(1, Bounds::NONE, Box::new(change));
-        let facts = Facts { has_exact_writes: true, ..instance.facts(now_us, &stable) };
-        if let Verdict::Write(next) = evaluate(&row, &operation, attempted_after, &facts).ok()? {
+        let facts = WriteFacts { has_exact_writes: true, ..instance.facts(now_us, &stable) };
+        if let RegisterVerdict::Write(next) = evaluate(&row, &operation, attempted_after, &facts).ok()? {
             next.write(&mut row, Round(1).dot(sequence));
         }
         row.number(now_us)

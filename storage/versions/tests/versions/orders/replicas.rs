@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_storage_versions::document::{Action, Edit, Fields, Path, note_counters};
-use rondo_storage_versions::row::{self, Applied, Facts, Refusal};
+use rondo_storage_versions::row::{self, AppliedWrite, Refusal, WriteFacts};
 use rondo_storage_versions::{
-    Attempt, CausalContext, Change, Citations, Condition, Dot, ETag, Expiration, Findings, Metadata, Object,
+    Attempt, CausalContext, Change, Citations, Condition, Dot, ETag, Expiration, Metadata, Object, ReadFindings,
     StableContext,
 };
 use serde_json::{Value, json};
@@ -127,7 +127,7 @@ impl<'a> Replicas<'a> {
         let mut instance = Instance::new(actor, 0);
         // Its counters go on above those of a row that was reaped.
         *instance.last.get_mut() = stable.seen.highest(instance.actor);
-        let facts = Facts {
+        let facts = WriteFacts {
             has_exact_writes: self.scenario.bucket.has_exact_writes,
             has_fallback_receipts: self.scenario.bucket.has_exact_writes,
             knows_after: if step.is_at_fallback { now_us - 1 } else { 0 },
@@ -138,10 +138,10 @@ impl<'a> Replicas<'a> {
             for client in 1..100 * CROWD_SECONDS {
                 now_us += SECOND / 100;
                 change.metadata.write_id = id_of_key(1_000 + client);
-                applied = row::apply(applied.row, &change, &Facts { now_us, ..facts })?;
+                applied = row::apply(applied.row, &change, &WriteFacts { now_us, ..facts })?;
             }
         }
-        let Applied { row, updated, .. } = applied;
+        let AppliedWrite { row, updated, .. } = applied;
         assert_eq!(updated.object, row.encode());
         let mut notes = match change.edit.as_ref().map(|edit| &edit.action) {
             Some(Action::Replace(fields)) => fields.seen_fields(),
@@ -175,16 +175,16 @@ impl<'a> Replicas<'a> {
             (_, Expects::WhatWasRead) => Some(etag.map_or(Condition::Absent, |etag| Condition::AnyOf([etag].into()))),
         };
         let attempt = Attempt {
-            is_repeated: step.is_repeated && bucket.has_exact_writes,
+            is_retry: step.is_repeated && bucket.has_exact_writes,
             since_us: Moment::default().clock_us(self.scenario.first_attempt(place)),
             citations: if bucket.holds_documents() { Bytes::new() } else { token.notes.clone() },
             ..Attempt::default()
         };
-        let findings = Findings {
+        let findings = ReadFindings {
             learnt: learnt.map(|learnt| Arc::new(self.object(learnt))),
             is_weak: learnt.is_none(),
             is_final: learnt.is_some() || !step.reaches_others,
-            ..Findings::default()
+            ..ReadFindings::default()
         };
         let expiration = |second| Expiration::until(Moment { second, ..moment }.now_us(), START_US).unwrap();
         Change {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rondo_storage_versions::document::{Action, DocumentError, Edit, Fields, Path, note_counters};
-use rondo_storage_versions::row::{self, Applied, Facts, Refusal};
-use rondo_storage_versions::{CausalContext, Change, Conflict, Findings, Metadata, Object, StableContext, Ttl};
+use rondo_storage_versions::row::{self, AppliedWrite, Refusal, WriteFacts};
+use rondo_storage_versions::{CausalContext, Change, Conflict, Metadata, Object, ReadFindings, StableContext, Ttl};
 use serde_json::Value;
 
 pub(super) use crate::rows::SECOND;
@@ -101,12 +101,16 @@ impl Replicas {
             metadata: request.metadata.clone(),
             ttl: request.ttl_s.map(|seconds| Ttl::new(seconds).unwrap().into()),
             edit: Some(Box::new(request.edit.clone())),
-            findings: Findings { learnt: self.has_quorum.then(Arc::default), is_final: true, ..Findings::default() },
+            findings: ReadFindings {
+                learnt: self.has_quorum.then(Arc::default),
+                is_final: true,
+                ..ReadFindings::default()
+            },
             ..change(Some(""))
         };
         let facts = self.instances[at].facts(self.now_us + 3_000 * at as u64, &self.stable);
-        let facts = Facts { has_exact_writes: self.is_exact, ..facts };
-        let Applied { row, updated, .. } = match row::apply(self.copies[at].clone(), &change, &facts) {
+        let facts = WriteFacts { has_exact_writes: self.is_exact, ..facts };
+        let AppliedWrite { row, updated, .. } = match row::apply(self.copies[at].clone(), &change, &facts) {
             Ok(applied) => applied,
             Err(Refusal::Document(error)) => return Err(error),
             Err(refusal) => panic!("{refusal:?}"),

@@ -12,7 +12,7 @@ use rondo_sim::exclusions::Loss;
 use rondo_sim::history::{History, Violation};
 use rondo_sim::invariants::{self, answers, hints};
 use rondo_storage::Key;
-use rondo_storage::store::Stored;
+use rondo_storage::store::StoredKey;
 use rondo_storage::versions::{ContextTokens, Dot, Object};
 use rondo_tests::{Cluster, Node, eventually, holds, request, ticks};
 use serde_json::Value;
@@ -200,7 +200,7 @@ impl World {
     }
 
     fn has_healed(&self) -> bool {
-        let is_equal = |(_, held): &(Key, Vec<(usize, Stored)>)| held.windows(2).all(|two| two[0].1 == two[1].1);
+        let is_equal = |(_, held): &(Key, Vec<(usize, StoredKey)>)| held.windows(2).all(|two| two[0].1 == two[1].1);
         self.kept().is_empty() && self.held().iter().all(is_equal)
     }
 
@@ -216,7 +216,7 @@ impl World {
     }
 
     /// Returns what the replicas' disks hold.
-    fn held(&self) -> Vec<(Key, Vec<(usize, Stored)>)> {
+    fn held(&self) -> Vec<(Key, Vec<(usize, StoredKey)>)> {
         let of_key = |key: &Key| {
             let nodes = self.cluster.nodes().iter().enumerate().filter(|(_, node)| node.has_process());
             let held = nodes.filter_map(|(number, node)| Some((number, self.held_by(node, key)?)));
@@ -226,21 +226,21 @@ impl World {
     }
 
     /// Returns what a node's disk holds of a key, or `None` if the node is not a replica.
-    fn held_by(&self, node: &Node, key: &Key) -> Option<Stored> {
+    fn held_by(&self, node: &Node, key: &Key) -> Option<StoredKey> {
         let local = node.local(key.bucket(), key.key());
         if local["owner"] != true {
             return None;
         }
         if local["damaged"] == true {
-            return Some(Stored::Unknown(None));
+            return Some(StoredKey::Unknown(None));
         }
-        let Some(token) = local["context"].as_str() else { return Some(Stored::Missing) };
+        let Some(token) = local["context"].as_str() else { return Some(StoredKey::Missing) };
         let context = http_history::opened(&self.stage.tokens, key, token);
         let mut object = http_history::versions(&context, local["versions"].as_array().unwrap());
         let mut history = self.stage.history();
         self.stage.learn(&mut history, key, &object);
         self.name_tombstones(&mut history, key, &mut object);
-        Some(Stored::Found(object.encode()))
+        Some(StoredKey::Found(object.encode()))
     }
 
     /// Finds the labels of tombstones, which are stored without them. An unknown dot belongs to a delete that has no

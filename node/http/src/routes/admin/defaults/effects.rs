@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use rondo_api::defaults::{AffectedBucket, Copies, DefaultsChange, RegionCopies};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
-use rondo_ring::{Compatibility, Places, Topology};
+use rondo_ring::{Compatibility, ReplicaSlots, Topology};
 use rondo_server::Defaults;
 
 /// The smallest number of replicas in a region with which a local quorum survives the failure of a node.
@@ -25,7 +25,7 @@ pub(super) struct Effects<'a> {
     pub(super) before: &'a Defaults,
     pub(super) after: &'a Defaults,
     /// The places after the change.
-    pub(super) places: &'a Places,
+    pub(super) places: &'a ReplicaSlots,
 }
 
 impl Effects<'_> {
@@ -241,13 +241,13 @@ fn own_properties_note(name: &str, bucket: &Bucket, after: &Copies) -> Option<St
 }
 
 /// A bucket's N, R and W, and its number of replicas in each region.
-fn copies_of(bucket: &Bucket, places: &Places) -> Copies {
+fn copies_of(bucket: &Bucket, places: &ReplicaSlots) -> Copies {
     // A bucket uses the first N slots. With `eu=3 us=3` and N=4, it has three replicas in `eu` and one in `us`.
     let regions = by_region(&places.of_bucket(bucket.n));
     Copies { n: bucket.n.get(), r: bucket.r.to_string(), w: bucket.w.to_string(), regions }
 }
 
-fn by_region(places: &Places) -> Vec<RegionCopies> {
+fn by_region(places: &ReplicaSlots) -> Vec<RegionCopies> {
     places.iter().map(|(name, copies)| RegionCopies { name: name.into(), copies }).collect()
 }
 

@@ -9,7 +9,7 @@ use http::header::{ETAG, USER_AGENT};
 use rondo_storage::store::Condition;
 
 use crate::problem::{Kind, Problem};
-use crate::routes::kv::majority::Need;
+use crate::routes::kv::majority::MajorityReason;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::reply::Reply;
@@ -70,7 +70,7 @@ impl ExpiredPuts {
             // return Err(Need:: => If no majority could be reached, the error says that it is the expired put that
             // needs one.
             Err(problem) if problem.kind() == Kind::ConditionFailed => problem,
-            Err(problem) => return Err(Need::ExpiredPut.explain(state, request, problem)),
+            Err(problem) => return Err(MajorityReason::ExpiredPut.explain(state, request, problem)),
         };
 
         let key_has_value = refusal.header_text(&ETAG).is_some();

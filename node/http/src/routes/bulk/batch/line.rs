@@ -3,7 +3,7 @@
 //! The line is authorised, admitted and checked, and then becomes the same read or write as a single request, so that
 //! the same rules apply.
 //!
-//! A batch runs a fixed number of lines at a time. Beyond that it may start *extra* lines (`Weight::Extra`), which are
+//! A batch runs a fixed number of lines at a time. Beyond that it may start *extra* lines (`LineWeight::Extra`), which are
 //! plain overwrites. They count towards the node's *spare room*, a separate allowance that takes nothing from other
 //! clients.
 
@@ -16,13 +16,13 @@ use crate::admission::Class;
 use crate::admission::siblings::ExpectedSiblings;
 use crate::problem::Problem;
 use crate::request::content_negotiation::ResponseFormat;
-pub(super) use crate::routes::bulk::line::{ObjectName, Parsed, name};
-use crate::routes::bulk::line::{Task, check, check_scopes, verb};
+use crate::routes::bulk::line::{LineTask, check, check_scopes, verb};
+pub(super) use crate::routes::bulk::line::{ObjectName, ParsedLine, name};
 use crate::routes::bulk::result;
-use crate::routes::kv::get::NotRead;
+use crate::routes::kv::get::ReadFailure;
 use crate::routes::kv::operation::Write;
 use crate::routes::kv::reply::Reply;
-use crate::routes::kv::request::Checked;
+use crate::routes::kv::request::CheckedRequest;
 use crate::routes::kv::{get, objects, write};
 use crate::state::HttpState;
 use crate::telemetry::metrics;
@@ -31,7 +31,7 @@ use crate::telemetry::request_timing::RequestTiming;
 use super::BatchRequest;
 use super::names::LineIdempotency;
 use super::replace::replace;
-use super::width::{Ending, Weight};
+use super::width::{LineOutcome, LineWeight};
 
 /// The result of a line that has run.
 pub(super) struct LineResult {
@@ -40,18 +40,18 @@ pub(super) struct LineResult {
     pub(super) text: Vec<u8>,
     /// Whether the line succeeded, was turned away before it wrote anything, or failed otherwise. The scheduler uses
     /// this to decide how many lines to run at a time, and whether to run this one again.
-    pub(super) ending: Ending,
+    pub(super) ending: LineOutcome,
 }
 
 impl LineResult {
-    pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &str, ending: Ending) -> Self {
+    pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &str, ending: LineOutcome) -> Self {
         let (status, text) = result::failed(name, problem, request_id);
         Self { status, text, ending }
     }
 }
 
 /// The kind of request as which a line counts in the metrics.
-pub(super) fn metric(line: &Parsed) -> metrics::Operation {
+pub(super) fn metric(line: &ParsedLine) -> metrics::Operation {
     let Ok(Some(line)) = line else { return metrics::Operation::Other };
 
     for (op, operation) in metrics::LINE_OPS {
@@ -69,9 +69,9 @@ pub(super) fn metric(line: &Parsed) -> metrics::Operation {
 pub(super) async fn run(
     state: &HttpState,
     batch: &BatchRequest,
-    line: Parsed,
+    line: ParsedLine,
     idempotency: LineIdempotency,
-    weight: &Weight,
+    weight: &LineWeight,
     siblings: ExpectedSiblings,
     timing: &mut RequestTiming,
 ) -> Result<LineResult, ExpectedSiblings> {
@@ -80,18 +80,18 @@ pub(super) async fn run(
         // An `end` line, such as the last line of a dump, has no effect.
         Ok(None) => Ok(Reply::default()),
         Ok(Some(line)) => carry_out(state, batch, line, idempotency, weight, siblings, timing).await,
-        Err(error) => Err(NotRead::Failed(error.into())),
+        Err(error) => Err(ReadFailure::Failed(error.into())),
     };
 
     match reply {
         Ok(reply) => {
             let status = reply.status().as_u16();
             let text = result::succeeded(name.as_ref(), reply).await;
-            Ok(LineResult { status, text, ending: Ending::Done })
+            Ok(LineResult { status, text, ending: LineOutcome::Done })
         }
-        Err(NotRead::NeedsMemory(larger)) => Err(larger),
-        Err(NotRead::Failed(problem)) => {
-            let ending = if problem.is_turned_away() { Ending::TurnedAway } else { Ending::Failed };
+        Err(ReadFailure::NeedsMemory(larger)) => Err(larger),
+        Err(ReadFailure::Failed(problem)) => {
+            let ending = if problem.is_turned_away() { LineOutcome::TurnedAway } else { LineOutcome::Failed };
             Ok(LineResult::failed(name.as_ref(), problem, &batch.request_id, ending))
         }
     }
@@ -115,22 +115,22 @@ async fn carry_out(
     batch: &BatchRequest,
     line: Line,
     idempotency: LineIdempotency,
-    weight: &Weight,
+    weight: &LineWeight,
     siblings: ExpectedSiblings,
     timing: &mut RequestTiming,
-) -> Result<Reply, NotRead> {
+) -> Result<Reply, ReadFailure> {
     check_access(state, &line, batch)?;
     let BatchRequest { client, expired_puts, absent_etag, .. } = batch;
 
     // A line beyond the batch's usual number already counts in the node's spare room, instead of among the requests.
     // No line counts among the uploads, because the batch as a whole does.
-    let has_spare_room = matches!(weight, Weight::Extra(_));
+    let has_spare_room = matches!(weight, LineWeight::Extra(_));
     let class = if has_spare_room { Class::Free } else { Class::Request };
     let _admitted = state.admit(class, client)?;
 
     let value_bytes_max = state.value_bytes_max(&state.service().bucket(&line.bucket), client);
     let (checked, task) = check(state, client, &line, value_bytes_max)?;
-    let Checked { asked: mut request, condition, read_conditions } = checked;
+    let CheckedRequest { mut request, condition, read_conditions } = checked;
 
     let kind = verb(&line).kind();
     // Counts the line towards the limits of its bucket, which may refuse it.
@@ -146,22 +146,22 @@ async fn carry_out(
     };
 
     let reply = match task {
-        Task::Get => {
+        LineTask::Get => {
             // Asks for the plain value. If the key has siblings, the result is a 409.
             let format = ResponseFormat::Value(None);
             let began = request.began();
             return match get::read(state, &request, began, siblings, &format, &read_conditions, timing).await {
-                Err(NotRead::Failed(problem)) => Err(absent_etag.add_to(problem).into()),
+                Err(ReadFailure::Failed(problem)) => Err(absent_etag.add_to(problem).into()),
                 other => other,
             };
         }
-        Task::Write(operation) => {
+        LineTask::Write(operation) => {
             write::answer(state, Write::of_body(state, &request, operation, condition).await?, timing).await
         }
         // A put whose `expires` time has passed. It is answered without being stored.
-        Task::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &request, put, condition, timing)).await,
+        LineTask::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &request, put, condition, timing)).await,
         // A put with `siblings`, which replace all versions of the key.
-        Task::Replace(versions) => Box::pin(replace(state, *request, versions, *expired_puts, timing)).await,
+        LineTask::Replace(versions) => Box::pin(replace(state, *request, versions, *expired_puts, timing)).await,
     };
     Ok(reply?)
 }

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_server::{Budget, Reservation};
+use rondo_server::{MemoryBudget, Reservation};
 
 use crate::admission::budget::{self, OPERATION_BYTES};
 use crate::admission::siblings::ExpectedSiblings;
@@ -45,7 +45,7 @@ impl ValueSize {
     }
 
     /// The number of bytes to reserve. A guess is raised to the budget's allowance for a value of unknown size.
-    fn to_reserve(self, budget: &Budget) -> usize {
+    fn to_reserve(self, budget: &MemoryBudget) -> usize {
         match self {
             Self::Known(_) | Self::Siblings(_) => self.expected(),
             Self::Estimated(bytes) => bytes.max(budget.unknown_value_bytes()),
@@ -93,7 +93,7 @@ impl LineMemory {
     /// Enlarges the reservation if that is necessary.
     pub(super) fn may_keep(&self, bytes: usize) -> bool {
         // Base64 and escapes make a result somewhat larger than its value.
-        let expected_bytes_max = Budget::SMALL_BYTES.max(2 * self.size.expected());
+        let expected_bytes_max = MemoryBudget::SMALL_BYTES.max(2 * self.size.expected());
         // A result of up to `SMALL_BYTES` always stays, because a reservation of that size never has to wait.
         if bytes <= expected_bytes_max {
             return true;

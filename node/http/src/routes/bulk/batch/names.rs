@@ -15,7 +15,7 @@ use rondo_storage::versions::LinePosition;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::LINES_MAX;
-use super::line::{ObjectName, Parsed};
+use super::line::{ObjectName, ParsedLine};
 use crate::telemetry::request_id::IdempotencyKey;
 
 // A `LinePosition` counts lines in 16 bits.
@@ -58,7 +58,7 @@ impl LineKeys {
     /// The idempotency key of the next line. Must be called once for each line, in order.
     ///
     /// `version` is the cluster version, if this node knows it. Receipts can record positions from `EXACT_BATCHES` on.
-    pub(super) fn next(&mut self, index: usize, line: &Parsed, version: Option<ClusterVersion>) -> LineIdempotency {
+    pub(super) fn next(&mut self, index: usize, line: &ParsedLine, version: Option<ClusterVersion>) -> LineIdempotency {
         // `Ok(None)` is a line without effect, and so a placeholder.
         if matches!(line, Ok(None)) {
             self.has_placeholders = true;

@@ -23,7 +23,7 @@ use super::expired::ExpiredPuts;
 use crate::problem::Problem;
 use crate::request::params::RequestKind;
 use crate::routes::kv::get;
-use crate::routes::kv::majority::Need;
+use crate::routes::kv::majority::MajorityReason;
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::reply::Reply;
@@ -144,7 +144,7 @@ impl ExistingObject {
         let read = get::fetch(state, request, timing).await.map_err(|failure| {
             let problem = failed(state, failure, request, RequestKind::Write);
             // If no majority could be reached, the error says that it is the replacement that needs one.
-            Need::Replacement.explain(state, request, problem)
+            MajorityReason::Replacement.explain(state, request, problem)
         })?;
 
         // The writes pass on the receipts that the read has seen, as they would with a client's context.

@@ -32,13 +32,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::BatchRequest;
-use super::line::{self, LineResult, ObjectName, Parsed};
+use super::line::{self, LineResult, ObjectName, ParsedLine};
 use super::memory::{LineMemory, ValueSize};
 use super::names::{LineIdempotency, LineKeys};
-use super::width::{self, Ending, Rows, USUAL_LINES, Weight, Width};
-use crate::admission::spare_room::Room;
+use super::width::{self, LineOutcome, LineWeight, Rows, USUAL_LINES, Width};
+use crate::admission::spare_room::LineRoom;
 use crate::problem::Kind;
-use crate::routes::bulk::stream::{BodySender, Stopped};
+use crate::routes::bulk::stream::{BodySender, StopReason};
 use crate::state::HttpState;
 use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_timing::RequestTiming;
@@ -119,13 +119,13 @@ fn line_timeout(state: &HttpState) -> Duration {
 }
 
 /// Parses a line, on another thread if it is large.
-async fn parse(batch: &BatchRequest, index: usize) -> Parsed {
+async fn parse(batch: &BatchRequest, index: usize) -> ParsedLine {
     let text = batch.lines[index].clone();
     aside(text.len(), move || Line::parse(&text)).await
 }
 
 impl Scheduler {
-    async fn run_all_lines(mut self) -> Result<(), Stopped> {
+    async fn run_all_lines(mut self) -> Result<(), StopReason> {
         for index in 0..self.batch.lines.len() {
             let line = parse(&self.batch, index).await;
             let name = line::name(&line);
@@ -153,9 +153,9 @@ impl Scheduler {
     async fn wait_for_turn(
         &mut self,
         index: usize,
-        line: &Parsed,
+        line: &ParsedLine,
         name: Option<&ObjectName>,
-    ) -> Result<(Weight, LineMemory), Stopped> {
+    ) -> Result<(LineWeight, LineMemory), StopReason> {
         // Lines on the same key wait for each other, because otherwise they would be concurrent writes.
         while name.is_some_and(|name| self.running_names.contains(name)) {
             self.send_next_result().await?;
@@ -171,9 +171,9 @@ impl Scheduler {
 
     /// Sends the results of earlier lines until fewer than [`USUAL_LINES`] are running, or this line may be an extra
     /// one.
-    async fn wait_for_width(&mut self, index: usize, is_light: bool) -> Result<Weight, Stopped> {
+    async fn wait_for_width(&mut self, index: usize, is_light: bool) -> Result<LineWeight, StopReason> {
         if is_light && let Some(room) = self.room_by_chance(index) {
-            return Ok(Weight::Extra(room));
+            return Ok(LineWeight::Extra(room));
         }
 
         while self.running.len() >= USUAL_LINES {
@@ -181,15 +181,20 @@ impl Scheduler {
                 && self.width.allows_extra(self.running.len())
                 && let Some(room) = self.state.spare_room(self.batch.lines[index].len())
             {
-                return Ok(Weight::Extra(room));
+                return Ok(LineWeight::Extra(room));
             }
             self.send_next_result().await?;
         }
-        Ok(if is_light { Weight::Light } else { Weight::Heavy })
+        Ok(if is_light { LineWeight::Light } else { LineWeight::Heavy })
     }
 
     /// Sends the results of earlier lines until there is memory for this one, or it is the oldest.
-    async fn wait_for_memory(&mut self, index: usize, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
+    async fn wait_for_memory(
+        &mut self,
+        index: usize,
+        line: &ParsedLine,
+        is_light: bool,
+    ) -> Result<LineMemory, StopReason> {
         let known_size = self.value_size(index, line, is_light).await;
 
         loop {
@@ -217,7 +222,7 @@ impl Scheduler {
     }
 
     /// The size of the stored value that a line loads. `None` for a read of unknown size.
-    async fn value_size(&mut self, index: usize, line: &Parsed, is_light: bool) -> Option<ValueSize> {
+    async fn value_size(&mut self, index: usize, line: &ParsedLine, is_light: bool) -> Option<ValueSize> {
         const LOADS_NOTHING: Option<ValueSize> = Some(ValueSize::Known(0));
         let Ok(Some(line)) = line else { return LOADS_NOTHING };
 
@@ -248,7 +253,7 @@ impl Scheduler {
 
     /// In a simulation, makes half of the light lines extra ones. The batches of simulated clients are too short to
     /// have extra lines otherwise.
-    fn room_by_chance(&self, index: usize) -> Option<Room> {
+    fn room_by_chance(&self, index: usize) -> Option<LineRoom> {
         if !rondo_simulation::is_running() || rondo_simulation::random()?.is_multiple_of(2) {
             return None;
         }
@@ -262,9 +267,9 @@ impl Scheduler {
     fn spawn_line(
         &self,
         index: usize,
-        line: Parsed,
+        line: ParsedLine,
         idempotency: LineIdempotency,
-        weight: Weight,
+        weight: LineWeight,
         memory: LineMemory,
     ) -> JoinHandle<TaskOutcome> {
         let state = self.state.clone();
@@ -280,7 +285,7 @@ impl Scheduler {
             let mut timing = RequestTiming::of(trace.clone());
             let disk_jobs_before = state.service().disk_jobs_total();
 
-            let failed = |problem| Ok(LineResult::failed(name.as_ref(), problem, request_id, Ending::Failed));
+            let failed = |problem| Ok(LineResult::failed(name.as_ref(), problem, request_id, LineOutcome::Failed));
             let panicked = |panicked: Panicked| failed(panicked.into());
             let siblings = memory.size.siblings();
 
@@ -293,7 +298,7 @@ impl Scheduler {
             // `contained` catches a panic, so that it fails only this line.
             let mut result = contained(request_id, first_turn).await.unwrap_or_else(panicked);
 
-            let ending = result.as_ref().map_or(Ending::Failed, |result| result.ending);
+            let ending = result.as_ref().map_or(LineOutcome::Failed, |result| result.ending);
             // Fewer extra lines start while the node reads from its disk, whichever request caused the read.
             let has_read_disk = state.service().disk_jobs_total() != disk_jobs_before;
             let rows = if has_read_disk { Rows::OnDisk } else { Rows::InMemory };
@@ -307,7 +312,7 @@ impl Scheduler {
 
                 // Boxed, so that the future of every other line stays small.
                 let second_turn =
-                    Box::pin(line::run(&state, &batch, line, idempotency, &Weight::Light, siblings, &mut timing));
+                    Box::pin(line::run(&state, &batch, line, idempotency, &LineWeight::Light, siblings, &mut timing));
                 result = contained(request_id, second_turn).await.unwrap_or_else(panicked);
             }
 
@@ -330,7 +335,7 @@ impl Scheduler {
     }
 
     /// Waits for the oldest line's result and appends it to the output.
-    async fn send_next_result(&mut self) -> Result<(), Stopped> {
+    async fn send_next_result(&mut self) -> Result<(), StopReason> {
         let Some(RunningLine { index, name, idempotency, value_bytes, mut task }) = self.running.pop_front() else {
             return Ok(());
         };
@@ -345,7 +350,7 @@ impl Scheduler {
                 TaskOutcome::NeedsMemory(size) => {
                     let line = parse(&self.batch, index).await;
                     let memory = self.memory_for_oldest(size);
-                    task = self.spawn_line(index, line, idempotency, Weight::Heavy, memory);
+                    task = self.spawn_line(index, line, idempotency, LineWeight::Heavy, memory);
                 }
             }
         };
@@ -369,18 +374,18 @@ impl Scheduler {
         } else {
             // A large result counts in the budget until it is sent. A copy in `out` would not.
             self.flush().await?;
-            self.pieces.send(text).await.map_err(|_| Stopped::Gone)?;
+            self.pieces.send(text).await.map_err(|_| StopReason::Gone)?;
         }
         self.out.push(b'\n');
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), Stopped> {
+    async fn flush(&mut self) -> Result<(), StopReason> {
         if self.out.is_empty() {
             return Ok(());
         }
 
         let piece = std::mem::take(&mut self.out);
-        self.pieces.send(piece.into()).await.map_err(|_| Stopped::Gone)
+        self.pieces.send(piece.into()).await.map_err(|_| StopReason::Gone)
     }
 }

@@ -19,8 +19,8 @@ use rondo_storage::store::BlindPut;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::BatchRequest;
-use super::line::Parsed;
-use crate::admission::spare_room::{Room, SpareRoom};
+use super::line::ParsedLine;
+use crate::admission::spare_room::{LineRoom, SpareRoom};
 use crate::routes::kv::write::has_frugal_reads;
 use crate::state::HttpState;
 
@@ -38,16 +38,16 @@ const DISK_WORK_MAX: Duration = Duration::from_millis(100);
 
 /// How a line counts towards the width.
 #[derive(Debug)]
-pub(super) enum Weight {
+pub(super) enum LineWeight {
     Heavy,
     Light,
     /// A light line beyond the usual number.
-    Extra(#[expect(dead_code, reason = "held until the line ends")] Room),
+    Extra(#[expect(dead_code, reason = "held until the line ends")] LineRoom),
 }
 
 /// How a line has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum LineOutcome {
     Done,
     /// It was refused and has written nothing, perhaps because a queue was full, or because the old value is large.
     TurnedAway,
@@ -63,7 +63,7 @@ pub(super) enum Rows {
 }
 
 /// Whether a line is light, which means that its own size tells what it costs.
-pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &Parsed) -> bool {
+pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &ParsedLine) -> bool {
     let Ok(Some(line)) = line else { return false };
 
     // Reads, deletes and conditional writes load values of unknown size.
@@ -130,7 +130,7 @@ enum Phase {
 /// A running line. [`Width::begin`] returns it, and [`Width::end`] takes it back.
 #[derive(Debug)]
 pub(super) struct StartedLine {
-    pub(super) weight: Weight,
+    pub(super) weight: LineWeight,
     /// The number of light lines that were running when it started, including itself.
     light_at_start: usize,
 }
@@ -149,14 +149,14 @@ impl Width {
     }
 
     /// Records that a line starts.
-    pub(super) fn begin(&self, weight: Weight) -> StartedLine {
+    pub(super) fn begin(&self, weight: LineWeight) -> StartedLine {
         let mut state = self.state.lock();
         match weight {
-            Weight::Heavy => state.heavy_running += 1,
-            Weight::Light | Weight::Extra(_) => state.light_running += 1,
+            LineWeight::Heavy => state.heavy_running += 1,
+            LineWeight::Light | LineWeight::Extra(_) => state.light_running += 1,
         }
 
-        if matches!(weight, Weight::Extra(_)) && state.phase == Phase::Usual {
+        if matches!(weight, LineWeight::Extra(_)) && state.phase == Phase::Usual {
             state.phase = Phase::Widened;
         }
         StartedLine { weight, light_at_start: state.light_running }
@@ -164,22 +164,22 @@ impl Width {
 
     /// Records that a line has ended, and adapts the width. Returns whether the line gets a
     /// [second turn](Self::second_turn).
-    pub(super) fn end(&self, line: StartedLine, ending: Ending, rows: Rows, took: Duration) -> bool {
+    pub(super) fn end(&self, line: StartedLine, ending: LineOutcome, rows: Rows, took: Duration) -> bool {
         let mut state = self.state.lock();
-        if matches!(line.weight, Weight::Heavy) {
+        if matches!(line.weight, LineWeight::Heavy) {
             state.heavy_running -= 1;
             return false;
         }
         state.light_running -= 1;
 
         state.lines_max = match ending {
-            Ending::Done => self.lines_in_time(line.light_at_start, took, rows),
+            LineOutcome::Done => self.lines_in_time(line.light_at_start, took, rows),
             // The duration of a failure says nothing about the duration of a write.
-            Ending::TurnedAway | Ending::Failed => 0,
+            LineOutcome::TurnedAway | LineOutcome::Failed => 0,
         };
 
         // The line may have been turned away for being an extra line, or by a queue that extra lines have filled.
-        let is_crowded_out = ending == Ending::TurnedAway && state.phase != Phase::Usual;
+        let is_crowded_out = ending == LineOutcome::TurnedAway && state.phase != Phase::Usual;
         if is_crowded_out {
             state.phase = Phase::Narrowed;
         }
@@ -218,13 +218,13 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    fn extra() -> Weight {
-        Weight::Extra(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap())
+    fn extra() -> LineWeight {
+        LineWeight::Extra(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap())
     }
 
     /// Begins as many light lines as may be in progress, and ends them. Returns their number.
-    fn wave(width: &Width, ending: Ending, took: impl Fn(usize) -> Duration) -> usize {
-        let mut lines = Vec::from_iter((0..USUAL_LINES).map(|_| width.begin(Weight::Light)));
+    fn wave(width: &Width, ending: LineOutcome, took: impl Fn(usize) -> Duration) -> usize {
+        let mut lines = Vec::from_iter((0..USUAL_LINES).map(|_| width.begin(LineWeight::Light)));
         while width.allows_extra(lines.len()) {
             lines.push(width.begin(extra()));
         }
@@ -235,46 +235,46 @@ mod tests {
         count
     }
 
-    fn waves(timeout: Duration, ending: Ending, took_ms: fn(usize) -> usize) -> [usize; 4] {
+    fn waves(timeout: Duration, ending: LineOutcome, took_ms: fn(usize) -> usize) -> [usize; 4] {
         let width = Width::new(timeout);
         [(); 4].map(|()| wave(&width, ending, |lines| Duration::from_millis(took_ms(lines) as u64)))
     }
 
     #[test]
     fn lines_that_wait_for_the_same_syncs_become_many() {
-        assert_eq!(waves(TIMEOUT, Ending::Done, |_| 2), [32, 512, 512, 512]);
-        assert_eq!(waves(TIMEOUT, Ending::Done, |_| 200), [32, 160, 512, 512]);
+        assert_eq!(waves(TIMEOUT, LineOutcome::Done, |_| 2), [32, 512, 512, 512]);
+        assert_eq!(waves(TIMEOUT, LineOutcome::Done, |_| 200), [32, 160, 512, 512]);
     }
 
     #[test]
     fn lines_that_wait_for_each_other_stay_far_from_their_timeout() {
-        assert_eq!(waves(TIMEOUT, Ending::Done, |lines| 10 * lines), [32, 100, 100, 100]);
-        assert_eq!(waves(Duration::from_secs(2), Ending::Done, |lines| 10 * lines), [32, 50, 50, 50]);
-        assert_eq!(waves(TIMEOUT, Ending::Done, |_| 1_500), [USUAL_LINES; 4]);
+        assert_eq!(waves(TIMEOUT, LineOutcome::Done, |lines| 10 * lines), [32, 100, 100, 100]);
+        assert_eq!(waves(Duration::from_secs(2), LineOutcome::Done, |lines| 10 * lines), [32, 50, 50, 50]);
+        assert_eq!(waves(TIMEOUT, LineOutcome::Done, |_| 1_500), [USUAL_LINES; 4]);
     }
 
     #[test]
     fn lines_that_wait_for_reads_of_the_disk_stay_within_its_patience() {
         let width = Width::new(TIMEOUT);
-        let lines = Vec::from_iter((0..USUAL_LINES).map(|_| width.begin(Weight::Light)));
+        let lines = Vec::from_iter((0..USUAL_LINES).map(|_| width.begin(LineWeight::Light)));
         for line in lines {
-            width.end(line, Ending::Done, Rows::OnDisk, Duration::from_millis(50));
+            width.end(line, LineOutcome::Done, Rows::OnDisk, Duration::from_millis(50));
         }
         assert!(width.allows_extra(63) && !width.allows_extra(64));
     }
 
     #[test]
     fn quick_failures_widen_nothing() {
-        assert_eq!(waves(TIMEOUT, Ending::Failed, |_| 1), [USUAL_LINES; 4]);
+        assert_eq!(waves(TIMEOUT, LineOutcome::Failed, |_| 1), [USUAL_LINES; 4]);
     }
 
     #[test]
     fn no_extra_line_begins_beside_a_heavy_one() {
         let width = Width::new(TIMEOUT);
-        wave(&width, Ending::Done, |_| Duration::ZERO);
-        let heavy = width.begin(Weight::Heavy);
+        wave(&width, LineOutcome::Done, |_| Duration::ZERO);
+        let heavy = width.begin(LineWeight::Heavy);
         assert!(!width.allows_extra(USUAL_LINES));
-        width.end(heavy, Ending::Done, Rows::InMemory, Duration::ZERO);
+        width.end(heavy, LineOutcome::Done, Rows::InMemory, Duration::ZERO);
         assert!(width.allows_extra(USUAL_LINES));
     }
 
@@ -282,10 +282,13 @@ mod tests {
     fn a_refusal_counts_at_once_unless_there_were_extra_lines_and_then_ends_them() {
         let width = Width::new(TIMEOUT);
         let gets_second_turn = |weight, ending| width.end(width.begin(weight), ending, Rows::InMemory, Duration::ZERO);
-        assert!(!gets_second_turn(Weight::Light, Ending::TurnedAway));
-        assert!(!gets_second_turn(extra(), Ending::Failed), "it may have been stored");
-        assert!(gets_second_turn(extra(), Ending::TurnedAway) && gets_second_turn(Weight::Light, Ending::TurnedAway));
-        assert_eq!([(); 2].map(|()| wave(&width, Ending::Done, |_| Duration::ZERO)), [USUAL_LINES; 2]);
+        assert!(!gets_second_turn(LineWeight::Light, LineOutcome::TurnedAway));
+        assert!(!gets_second_turn(extra(), LineOutcome::Failed), "it may have been stored");
+        assert!(
+            gets_second_turn(extra(), LineOutcome::TurnedAway)
+                && gets_second_turn(LineWeight::Light, LineOutcome::TurnedAway)
+        );
+        assert_eq!([(); 2].map(|()| wave(&width, LineOutcome::Done, |_| Duration::ZERO)), [USUAL_LINES; 2]);
     }
 
     #[test]

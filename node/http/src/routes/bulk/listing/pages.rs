@@ -17,7 +17,7 @@ use rondo_text::counted;
 
 use super::memory::LATER_PAGE_WAIT;
 use super::{ITEM_BYTES, ListingRequest};
-use crate::admission::backlog::Work;
+use crate::admission::backlog::RequestWork;
 use crate::admission::{Class, Reason};
 use crate::problem::{Kind, Problem};
 use crate::request::params::RequestOptions;
@@ -61,7 +61,7 @@ impl ListingRequest {
         let limit = self.page_limit(paging, 0);
         self.began = began;
 
-        let work = Work { bytes: ITEM_BYTES * limit, now: began, deadline };
+        let work = RequestWork { bytes: ITEM_BYTES * limit, now: began, deadline };
         // `turn` is this page's place among the node's admitted listings. `wait_for_page` then waits until the node has
         // the capacity to read another page.
         let turn = state.admit(Class::Page(work), &self.client)?;

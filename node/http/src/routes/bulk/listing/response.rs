@@ -22,7 +22,7 @@ use crate::admission::{Permit, budget};
 use crate::request::retry::retried;
 use crate::router::Body;
 use crate::routes::bulk::dump;
-use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
+use crate::routes::bulk::stream::{self, BodySender, StopReason, push_line};
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 
@@ -84,8 +84,8 @@ impl ListingRequest {
         let mut last_lines = Vec::new();
         match self.send_pages(&state, first, &pieces).await {
             Ok(lines) => last_lines = lines,
-            Err(Stopped::Failed(problem)) => stream::push_error(&mut last_lines, &problem, &request_id),
-            Err(Stopped::Gone) => return,
+            Err(StopReason::Failed(problem)) => stream::push_error(&mut last_lines, &problem, &request_id),
+            Err(StopReason::Gone) => return,
         }
 
         // An error means that the client is gone.
@@ -98,7 +98,7 @@ impl ListingRequest {
         state: &Arc<HttpState>,
         mut page: ListAnswer,
         pieces: &BodySender,
-    ) -> Result<Vec<u8>, Stopped> {
+    ) -> Result<Vec<u8>, StopReason> {
         let mut line_count = 0;
         let mut towards_limit = 0;
 
@@ -129,10 +129,10 @@ impl ListingRequest {
             // the next page takes over its memory reservation.
             self.note_progress(state, &page);
             drop(page);
-            pieces.send(lines.into()).await.map_err(|_| Stopped::Gone)?;
+            pieces.send(lines.into()).await.map_err(|_| StopReason::Gone)?;
 
             let limit = self.page_limit(Paging::AllPages, towards_limit);
-            page = retried(|| self.later_page(state, &after, limit)).await.map_err(Stopped::Failed)?;
+            page = retried(|| self.later_page(state, &after, limit)).await.map_err(StopReason::Failed)?;
         }
     }
 

@@ -18,7 +18,7 @@ use rondo_storage::store::Change;
 
 use super::failure;
 use crate::admission::Class;
-use crate::admission::backlog::Work;
+use crate::admission::backlog::RequestWork;
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::state::HttpState;
@@ -58,7 +58,7 @@ pub(super) async fn run(
     }
 
     // The transaction now takes a place in the backlog, its `turn`. The memory is reserved while it runs.
-    let work = Work { bytes, now: state.service().now(), deadline };
+    let work = RequestWork { bytes, now: state.service().now(), deadline };
     let turn = admit(Class::Transaction(work))?;
     let result = state.service().transaction(ready, memory).await;
     turn.complete(&failure::for_backlog(&result), state.service().now());

@@ -21,11 +21,11 @@ use super::failure;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::path;
-use crate::routes::bulk::line::{self, ObjectName, Task};
+use crate::routes::bulk::line::{self, LineTask, ObjectName};
 use crate::routes::bulk::result;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write, WriteKind};
-use crate::routes::kv::request::Checked;
+use crate::routes::kv::request::CheckedRequest;
 use crate::routes::kv::{quota, registers, ttl_guard};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
@@ -38,9 +38,9 @@ pub(super) struct CommonOptions {
 }
 
 impl CommonOptions {
-    fn applied_to(&self, mut line: Checked) -> Checked {
-        line.asked.idempotency_key = self.idempotency_key;
-        line.asked.options.timeout = self.timeout;
+    fn applied_to(&self, mut line: CheckedRequest) -> CheckedRequest {
+        line.request.idempotency_key = self.idempotency_key;
+        line.request.options.timeout = self.timeout;
         line
     }
 }
@@ -116,15 +116,15 @@ impl CheckedLine {
 
         let value_bytes_max = state.value_bytes_max(&bucket, &common.client);
         let (checked, task) = line::check(state, &common.client, line, value_bytes_max)?;
-        let Checked { asked: mut request, condition, .. } = common.applied_to(checked);
+        let CheckedRequest { mut request, condition, .. } = common.applied_to(checked);
 
         match task {
-            Task::Get => {
+            LineTask::Get => {
                 let line = Self { request, kind: LineKind::Get, bytes: 0, fingerprint: 0 };
                 Ok((line, RegisterOperation::Read))
             }
-            Task::Write(operation) => Self::of_write(state, request, operation, condition).await,
-            Task::ExpiredPut(put) => {
+            LineTask::Write(operation) => Self::of_write(state, request, operation, condition).await,
+            LineTask::ExpiredPut(put) => {
                 // The line's own conditions give way to one that never holds. So the put is never stored, but a retry
                 // of a transaction that has committed is still recognised.
                 // `AnyOf` requires one of the listed ETags, and this list is empty.
@@ -134,12 +134,12 @@ impl CheckedLine {
                 let (line, operation) = Self::of_write(state, request, put, Some(never)).await?;
                 Ok((Self { kind: LineKind::ExpiredPut, ..line }, operation))
             }
-            Task::Replace(_) => unreachable!("invariant: a line of a transaction has no siblings"),
+            LineTask::Replace(_) => unreachable!("invariant: a line of a transaction has no siblings"),
         }
     }
 
-    fn of_check(state: &HttpState, checked: Checked) -> Result<(Self, RegisterOperation), Problem> {
-        let Checked { asked: request, condition, .. } = checked;
+    fn of_check(state: &HttpState, checked: CheckedRequest) -> Result<(Self, RegisterOperation), Problem> {
+        let CheckedRequest { request, condition, .. } = checked;
 
         // A check needs only a condition and a context. It is built as a delete, which consists of nothing else.
         let change = Write::new(state, &request, Operation::Delete, condition)?.change;

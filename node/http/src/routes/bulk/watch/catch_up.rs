@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_server::{Missed, Sent, Subscription, WatchEvent, WatchPosition};
+use rondo_server::{MissedChanges, SentEvents, Subscription, WatchEvent, WatchPosition};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,7 +34,7 @@ pub(super) struct ActiveTurn {
 
 /// What the last catch-up has sent, and when it ended.
 pub(super) struct RecentlySent {
-    sent: Box<Sent>,
+    sent: Box<SentEvents>,
     at: Instant,
     /// Counts `sent` towards the node's limit on such memory.
     _room: OwnedSemaphorePermit,
@@ -112,8 +112,8 @@ impl Watcher {
 
         loop {
             match missed.recv().await.ok_or(Stopped::Ended)? {
-                Missed::Events(events) => self.send_events(events).await?,
-                Missed::Gap(oldest) => {
+                MissedChanges::Events(events) => self.send_events(events).await?,
+                MissedChanges::Gap(oldest) => {
                     self.position = WatchPosition::of_id(oldest);
 
                     // Writes may be lost, so a key can return to a state that the client has got before. `sent_ahead`
@@ -122,12 +122,12 @@ impl Watcher {
                     self.send(text::gap(oldest)).await?;
                 }
                 // With a prefix, days of the change feed may have no event to send. A comment reports the progress.
-                Missed::Passed(position) => {
+                MissedChanges::Passed(position) => {
                     self.wait_for_client_in_turn().await?;
                     self.position = position;
                     self.send_comment("").await?;
                 }
-                Missed::End(position, mut sent) => {
+                MissedChanges::End(position, mut sent) => {
                     // This may forget a part of `sent` to fit the limit. The client can then get those events twice.
                     let room = state.shared.catch_ups.make_room(&mut sent);
                     self.position = position;

@@ -10,7 +10,7 @@
 //! that the client has seen if the value is a document, and otherwise *citations*: the receipts of recent writes (V14).
 //!
 //! A version is *live* if it is neither deleted nor expired. Its *name* is the dot by which clients know it, and an
-//! ETag is made from the names of one or more versions. `asked` is the checked request.
+//! ETag is made from the names of one or more versions. `request` is the checked request.
 
 use http::HeaderValue;
 use rondo_coordinator::ReadAnswer;
@@ -33,31 +33,31 @@ const NAMED_VERSIONS_MAX: usize = 10;
 
 /// Returns the only version of a key. If there is none or more than one, returns the error that a GET would get.
 pub(crate) fn only_version<'a>(
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     read: &'a ReadAnswer,
     now_us: u64,
 ) -> Result<&'a Sibling, Problem> {
-    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, request.bucket.conflict).collect();
     let etag = ETag::of(live.iter().map(|sibling| sibling.name()));
 
     match (live.as_slice(), etag) {
         ([only], _) => Ok(only),
-        (several, Some(etag)) => Err(conflict(&etag, token_for_all(asked, read, now_us), several, read)),
-        (_, None) => Err(not_found(asked, read, now_us)),
+        (several, Some(etag)) => Err(conflict(&etag, token_for_all(request, read, now_us), several, read)),
+        (_, None) => Err(not_found(request, read, now_us)),
     }
 }
 
 /// Builds the reply in the format that the client has asked for, and applies the client's conditions.
 pub(super) fn present(
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     read: &ReadAnswer,
     now_us: u64,
     format: &ResponseFormat,
     conditions: &ReadConditions,
 ) -> Result<Reply, Problem> {
-    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, request.bucket.conflict).collect();
     let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
-        return Err(not_found(asked, read, now_us));
+        return Err(not_found(request, read, now_us));
     };
 
     let (etag, payload, token) = match (format, live.as_slice()) {
@@ -65,26 +65,26 @@ pub(super) fn present(
         (ResponseFormat::Version(wanted), all) => {
             let Some(version) = find_version(wanted, all) else {
                 // The error has an empty context, so a write with it replaces no version.
-                let nothing_seen = objects::header_text(token_for(asked, read, &CausalContext::default(), now_us));
+                let nothing_seen = objects::header_text(token_for(request, read, &CausalContext::default(), now_us));
                 return Err(no_such_version(wanted, all, read).header(CONTEXT, nothing_seen));
             };
 
-            let context = if all.len() == 1 { asked.seen(&read.object).into_owned() } else { covering(version.dot) };
+            let context = if all.len() == 1 { request.seen(&read.object).into_owned() } else { covering(version.dot) };
             let payload = value_payload(version, wanted, conditions);
-            (wanted.clone(), payload, token_for(asked, read, &context, now_us))
+            (wanted.clone(), payload, token_for(request, read, &context, now_us))
         }
         // The usual case: the client wants the value, and there is only one.
         (ResponseFormat::Value(_), [only]) => {
             let payload = value_payload(only, &etag, conditions);
-            (etag, payload, token_for_all(asked, read, now_us))
+            (etag, payload, token_for_all(request, read, now_us))
         }
         // There are siblings, and the client does not accept a list.
         (ResponseFormat::Value(None), several) => {
-            return Err(conflict(&etag, token_for_all(asked, read, now_us), several, read));
+            return Err(conflict(&etag, token_for_all(request, read, now_us), several, read));
         }
         // The client always wants a list, or accepts one if there are siblings.
         (ResponseFormat::List(list_format) | ResponseFormat::Value(Some(list_format)), all) => {
-            let token = token_for_all(asked, read, now_us);
+            let token = token_for_all(request, read, now_us);
             let payload = if conditions.knows(etag.as_str()) {
                 Payload::Unchanged(None)
             } else {
@@ -99,11 +99,11 @@ pub(super) fn present(
         let holds = match (condition, format) {
             // If the client has named one version, the condition is about that version's ETag, not the whole key's.
             (Condition::AnyOf(etags), ResponseFormat::Version(_)) => etags.contains(&etag),
-            _ => condition.holds(&read.object, now_us, asked.bucket.conflict),
+            _ => condition.holds(&read.object, now_us, request.bucket.conflict),
         };
         if !holds {
-            let seen = asked.seen(&read.object);
-            return Err(objects::condition_failed(Some(&etag), &seen, &read.citations(now_us), asked));
+            let seen = request.seen(&read.object);
+            return Err(objects::condition_failed(Some(&etag), &seen, &read.citations(now_us), request));
         }
     }
 
@@ -142,26 +142,26 @@ fn find_version<'a>(wanted: &ETag, live: &[&'a Sibling]) -> Option<&'a Sibling> 
 }
 
 /// The context token that a GET of all versions returns. For a document, this has to go through all its fields.
-pub(crate) fn context_of(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
-    let seen = asked.seen(&read.object);
+pub(crate) fn context_of(state: &HttpState, request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
+    let seen = request.seen(&read.object);
     if !read.object.is_document() {
-        return token_for(asked, read, &seen, now_us);
+        return token_for(request, read, &seen, now_us);
     }
 
     let seen_fields = read.object.seen_fields_at(documents::seen_fields_version(state), &seen);
-    asked.tokens.seal_with_seen_fields(&asked.key, &seen, &seen_fields)
+    request.tokens.seal_with_seen_fields(&request.key, &seen, &seen_fields)
 }
 
 /// The token for a client that has seen all versions of this read.
 #[inline]
-fn token_for_all(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
-    token_for(asked, read, &asked.seen(&read.object), now_us)
+fn token_for_all(request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
+    token_for(request, read, &request.seen(&read.object), now_us)
 }
 
 /// The token for a context from this read. It holds the seen fields of an expired document, and otherwise citations.
-fn token_for(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
+fn token_for(request: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
     let attachment = read.object.seen_fields_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
-    asked.tokens.seal_with_seen_fields(&asked.key, context, &attachment)
+    request.tokens.seal_with_seen_fields(&request.key, context, &attachment)
 }
 
 /// The context for one of several versions. A write with it replaces this version and none of the others.
@@ -175,7 +175,7 @@ fn covering(version: Dot) -> CausalContext {
 ///
 /// It has a context, which is empty if nothing is stored. Unlike a write without a context, a write with this one does
 /// not replace what another client has written since the read.
-fn not_found(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
+fn not_found(request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
     let has_nothing_stored = *read.object == Object::default() || read.object.is_unwritten_register();
     let problem = if has_nothing_stored {
         Problem::new(Kind::NoSuchKey, "the key was never written, or its tombstone has been reaped")
@@ -184,7 +184,7 @@ fn not_found(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
         problem.header(DELETED, HeaderValue::from_static("true"))
     };
 
-    let token = token_for_all(asked, read, now_us);
+    let token = token_for_all(request, read, now_us);
     add_acks(problem, read).header(CONTEXT, objects::header_text(token))
 }
 

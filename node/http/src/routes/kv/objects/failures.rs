@@ -3,7 +3,7 @@
 //! The handlers call [`failed`] whenever a read or a write of a key fails. The error of a write also states its
 //! *outcome*, which tells the client whether the write may have taken effect despite the error.
 //!
-//! `asked` is the request that has failed. Some errors give the client a context for its next attempt, encoded as a
+//! `request` is the request that has failed. Some errors give the client a context for its next attempt, encoded as a
 //! *token* by `seal_with_seen_fields`. Beside the context, a token carries either citations or, for a document, a
 //! record of the fields that the client has seen.
 
@@ -23,7 +23,7 @@ use crate::routes::kv::objects::{CONTEXT, ObjectRequest, header_text, quoted};
 use crate::state::HttpState;
 
 /// The error response for a failed request. For a write, it contains the outcome.
-pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest, kind: RequestKind) -> Problem {
+pub(crate) fn failed(state: &HttpState, failure: Failure, request: &ObjectRequest, kind: RequestKind) -> Problem {
     let (problem, outcome) = match failure {
         // The errors in this first group state no outcome.
         Failure::ContextNotReached => {
@@ -31,18 +31,18 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             return Problem::new(Kind::ContextNotReached, detail);
         }
         Failure::TooManySiblings { count, max, context, citations } => {
-            return too_many_siblings(count, max, &context, &citations, asked);
+            return too_many_siblings(count, max, &context, &citations, request);
         }
         Failure::ConditionFailed { etag, context, citations } => {
-            return condition_failed(etag.as_ref(), &context, &citations, asked);
+            return condition_failed(etag.as_ref(), &context, &citations, request);
         }
 
         Failure::Unavailable { required, acked, n, outcome } => {
-            let detail = unavailable_detail(state, asked, kind, acked, required);
+            let detail = unavailable_detail(state, request, kind, acked, required);
             (Problem::new(Kind::Unavailable, detail).counting(required, acked, n), outcome)
         }
         Failure::TimedOut { required, acked, n, outcome } => {
-            let detail = timed_out_detail(state, asked, kind, acked, required);
+            let detail = timed_out_detail(state, request, kind, acked, required);
             (Problem::new(Kind::TimedOut, detail).counting(required, acked, n), outcome)
         }
         Failure::IdempotencyKeyReused => {
@@ -61,7 +61,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             (Problem::new(Kind::Overtaken, detail), Outcome::NotApplied)
         }
         Failure::Locked(_) => {
-            let shown = format_duration(asked.options.timeout);
+            let shown = format_duration(request.options.timeout);
             let detail = format!("after {shown}, the key is still locked by transactions; nothing was written");
             (Problem::new(Kind::TimedOut, detail), Outcome::NotApplied)
         }
@@ -72,8 +72,8 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         Failure::Document(error @ DocumentError::ContextTooOld) => {
             // Clients that were generated from an earlier release's OpenAPI document expect a context in every 409 of a
             // PUT, so they get their own context back.
-            let refused = asked.context.clone().unwrap_or_default();
-            let token = asked.tokens.seal_with_seen_fields(&asked.key, &refused, &asked.document.seen_fields);
+            let refused = request.context.clone().unwrap_or_default();
+            let token = request.tokens.seal_with_seen_fields(&request.key, &refused, &request.document.seen_fields);
             (Problem::from(error).member("context", &token), Outcome::NotApplied)
         }
         Failure::Document(error) => (Problem::from(error), Outcome::NotApplied),
@@ -98,8 +98,14 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
     }
 }
 
-fn unavailable_detail(state: &HttpState, asked: &ObjectRequest, kind: RequestKind, acked: u8, required: u8) -> String {
-    let why = missing_replicas(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
+fn unavailable_detail(
+    state: &HttpState,
+    request: &ObjectRequest,
+    kind: RequestKind,
+    acked: u8,
+    required: u8,
+) -> String {
+    let why = missing_replicas(state, request, kind).unwrap_or_else(|| "the others cannot be reached".into());
 
     let detail = if acked < required {
         format!("{}: {why}", answered(acked, required))
@@ -107,19 +113,23 @@ fn unavailable_detail(state: &HttpState, asked: &ObjectRequest, kind: RequestKin
         let acked = counted(acked, "replica", "replicas");
         format!("{acked} responded, but more are required, for example while a partition is moving: {why}")
     };
-    detail + majority_rule(asked)
+    detail + majority_rule(request)
 }
 
-fn timed_out_detail(state: &HttpState, asked: &ObjectRequest, kind: RequestKind, acked: u8, required: u8) -> String {
-    let shown = format_duration(asked.options.timeout);
-    let rule = majority_rule(asked);
-    let why = missing_replicas(state, asked, kind).map(|why| format!(": {why}{rule}")).unwrap_or_default();
+fn timed_out_detail(state: &HttpState, request: &ObjectRequest, kind: RequestKind, acked: u8, required: u8) -> String {
+    let shown = format_duration(request.options.timeout);
+    let rule = majority_rule(request);
+    let why = missing_replicas(state, request, kind).map(|why| format!(": {why}{rule}")).unwrap_or_default();
     format!("after {shown}, {}{why}", answered(acked, required))
 }
 
 /// Ends a message about missing replicas in a linearizable bucket, where a lower R or W would not help.
-fn majority_rule(asked: &ObjectRequest) -> &'static str {
-    if asked.bucket.is_linearizable() { "; a linearizable bucket always needs a majority of all replicas" } else { "" }
+fn majority_rule(request: &ObjectRequest) -> &'static str {
+    if request.bucket.is_linearizable() {
+        "; a linearizable bucket always needs a majority of all replicas"
+    } else {
+        ""
+    }
 }
 
 /// A phrase such as `1 of 2 required replicas responded`.
@@ -128,11 +138,11 @@ pub(crate) fn answered(acked: u8, required: u8) -> String {
 }
 
 /// Names the key's replicas that are missing at the moment, if this node knows of any.
-pub(crate) fn missing_replicas(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
+pub(crate) fn missing_replicas(state: &HttpState, request: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let view = state.view().ok()?;
-    let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
+    let n = view.replication(request.key.bucket(), request.bucket.first_n());
 
-    let missing = absence::of_replicas(&view, asked.key.token(), n, kind, |node| state.service().is_failing(node));
+    let missing = absence::of_replicas(&view, request.key.token(), n, kind, |node| state.service().is_failing(node));
     if missing.is_empty() { None } else { Some(missing) }
 }
 
@@ -142,9 +152,9 @@ fn too_many_siblings(
     max: u16,
     context: &CausalContext,
     citations: &Citations,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
 ) -> Problem {
-    let token = asked.tokens.seal_with_seen_fields(&asked.key, context, &citations.0);
+    let token = request.tokens.seal_with_seen_fields(&request.key, context, &citations.0);
 
     // If the number of siblings is within its limit, the write has exceeded the limit on their size.
     let why = if count > max.into() {
@@ -163,11 +173,11 @@ pub(crate) fn condition_failed(
     etag: Option<&ETag>,
     context: &CausalContext,
     citations: &Citations,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
 ) -> Problem {
-    let token = asked.tokens.seal_with_seen_fields(&asked.key, context, &citations.0);
+    let token = request.tokens.seal_with_seen_fields(&request.key, context, &citations.0);
     let detail = match etag {
-        Some(_) if !asked.document.if_fields.is_empty() => {
+        Some(_) if !request.document.if_fields.is_empty() => {
             "a field is missing or does not have the value that the condition expects"
         }
         Some(_) => {

@@ -10,7 +10,7 @@
 //! A retry needs more care, because its first attempt may have changed what it reads: a short TTL may have ended the
 //! value. So before a renewal is refused, the key's receipts are searched for an earlier attempt that succeeded.
 //!
-//! A version's *name* is the dot by which clients know it. `asked` is the checked request.
+//! A version's *name* is the dot by which clients know it. `request` is the checked request.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use rondo_ring::ClusterVersion;
 use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::{CausalContext, ETag, Metadata, Receipt, Sibling};
 
-use super::{Written, keyed_attempt, send};
+use super::{CompletedWrite, keyed_attempt, send};
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
 use crate::request::params::RequestKind;
@@ -34,36 +34,40 @@ use crate::telemetry::request_timing::RequestTiming;
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Gives the key's value the TTL of this write.
-pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Written, Problem> {
+pub(super) async fn renew(
+    state: &HttpState,
+    write: Write<'_>,
+    timing: &mut RequestTiming,
+) -> Result<CompletedWrite, Problem> {
     // `EXACT_WRITES` is the cluster version from which keys have receipts, without which a retry cannot be recognised.
     let has_receipts = state.view()?.cluster_version() >= ClusterVersion::EXACT_WRITES;
-    let idempotency_key = if has_receipts { write.asked.idempotency_key } else { None };
-    let mut asked = ObjectRequest { idempotency_key, ..write.asked.clone() };
+    let idempotency_key = if has_receipts { write.request.idempotency_key } else { None };
+    let mut request = ObjectRequest { idempotency_key, ..write.request.clone() };
     let client_condition = write.change.condition.as_ref();
 
     // A read of fewer replicas than a majority could miss the value. The write needs a majority in any case.
-    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
+    request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.options.w);
 
     // The value that is written back counts as an upload.
-    let mut upload_permit = state.admit(Class::Upload, &asked.client)?;
+    let mut upload_permit = state.admit(Class::Upload, &request.client)?;
     let mut has_met_other_write = false;
 
-    while state.service().now() < asked.deadline {
-        let read = match get::fetch(state, &asked, timing).await {
+    while state.service().now() < request.deadline {
+        let read = match get::fetch(state, &request, timing).await {
             Ok(read) => read,
             // The other write is still in its coordinator's queue.
             Err(Failure::ContextNotReached) if has_met_other_write => {
                 tokio::time::sleep(READ_RETRY_PAUSE).await;
                 continue;
             }
-            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+            Err(failure) => return Err(failed(state, failure, &request, RequestKind::Write)),
         };
 
         let earlier_receipt = idempotency_key.and_then(|key| read.object.receipts().of(key.of_renewal().id.get()));
-        let version = match version_to_renew(&asked, &read, client_condition, state.service().wall_us()) {
+        let version = match version_to_renew(&request, &read, client_condition, state.service().wall_us()) {
             Ok(version) => version,
             // A retry still succeeds if an earlier attempt did.
-            Err(refusal) => return replay_earlier_attempt(state, &asked, &read)?.ok_or(refusal),
+            Err(refusal) => return replay_earlier_attempt(state, &request, &read)?.ok_or(refusal),
         };
 
         let unchanged = unchanged_condition(state, version)?;
@@ -74,10 +78,10 @@ pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut Requ
         // A receipt `follows` a version that was written no later than the receipt's attempt.
         let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.follows(version));
 
-        match send(state, Write { asked: &asked, change, ..write }, timing).await? {
+        match send(state, Write { request: &request, change, ..write }, timing).await? {
             // The first attempt renewed a version that a later write has replaced, so the TTL that it set is gone.
-            Ok(Written { answer, .. }) if was_replaced_since_first_attempt => {
-                return Ok(Written::of(WriteAnswer { expires_us: 0, ..answer }));
+            Ok(CompletedWrite { answer, .. }) if was_replaced_since_first_attempt => {
+                return Ok(CompletedWrite::of(WriteAnswer { expires_us: 0, ..answer }));
             }
             Ok(mut written) => {
                 // The client knows the version by the dot that is its name. A replica that recognises this renewal as a
@@ -90,17 +94,17 @@ pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut Requ
             Err(Failure::ConditionFailed { etag, context, .. }) => {
                 // If the condition failed only because the clocks disagree on an expiry, the evaluator's clock counts.
                 // Otherwise the renewal would be attempted again and again until the clocks agree.
-                if let Some(evaluator_us) = time_of_evaluator(&asked, &read, etag.as_ref(), &context) {
-                    version_to_renew(&asked, &read, client_condition, evaluator_us)?;
+                if let Some(evaluator_us) = time_of_evaluator(&request, &read, etag.as_ref(), &context) {
+                    version_to_renew(&request, &read, client_condition, evaluator_us)?;
                 }
 
                 // The next read must see the write that came in between, which only the write's coordinator may have.
                 let mut must_see = read.object.context.clone();
                 must_see.join(&context);
-                asked.context = Some(must_see);
+                request.context = Some(must_see);
                 has_met_other_write = true;
             }
-            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+            Err(failure) => return Err(failed(state, failure, &request, RequestKind::Write)),
         }
     }
 
@@ -111,18 +115,18 @@ pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut Requ
 /// Returns the version that gets the new TTL. Fails if, at this time, the key has no value, has siblings, or does not
 /// meet the client's condition.
 fn version_to_renew<'a>(
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     read: &'a ReadAnswer,
     condition: Option<&Condition>,
     now_us: u64,
 ) -> Result<&'a Sibling, Problem> {
-    let version = get::only_version(asked, read, now_us)?;
+    let version = get::only_version(request, read, now_us)?;
 
-    let conflict = asked.bucket.conflict;
+    let conflict = request.bucket.conflict;
     let etag = read.object.etag(now_us, conflict);
     if condition.is_some_and(|condition| !condition.holds(&read.object, now_us, conflict)) {
-        let context = asked.seen(&read.object).into_owned();
-        return Err(objects::condition_failed(etag.as_ref(), &context, &read.citations(now_us), asked));
+        let context = request.seen(&read.object).into_owned();
+        return Err(objects::condition_failed(etag.as_ref(), &context, &read.citations(now_us), request));
     }
 
     Ok(version)
@@ -157,13 +161,13 @@ fn write_back(requested: &Change, version: &Sibling, unchanged: Condition) -> Bo
 /// different ETag, the two nodes disagree on whether a version has expired. The result is then a time, just before or
 /// at an expiry, at which the object has the evaluator's ETag.
 fn time_of_evaluator(
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     read: &ReadAnswer,
     etag: Option<&ETag>,
     context: &CausalContext,
 ) -> Option<u64> {
     let mut candidates_us = read.object.expiries_us().flat_map(|expires_us| [expires_us - 1, expires_us]);
-    let time_us = candidates_us.find(|time_us| read.object.etag(*time_us, asked.bucket.conflict).as_ref() == etag)?;
+    let time_us = candidates_us.find(|time_us| read.object.etag(*time_us, request.bucket.conflict).as_ref() == etag)?;
 
     let knows_same_writes = read.object.context == *context;
     knows_same_writes.then_some(time_us)
@@ -175,11 +179,11 @@ fn time_of_evaluator(
 /// may have forgotten that attempt's receipt (V12), the outcome is unknown, and this function returns an error.
 fn replay_earlier_attempt(
     state: &HttpState,
-    asked: &ObjectRequest,
+    request: &ObjectRequest,
     read: &ReadAnswer,
-) -> Result<Option<Written>, Problem> {
-    let Some(idempotency_key) = asked.idempotency_key else { return Ok(None) };
-    let Some(Attempt { is_repeated: true, since_us, .. }) = keyed_attempt(state, asked) else { return Ok(None) };
+) -> Result<Option<CompletedWrite>, Problem> {
+    let Some(idempotency_key) = request.idempotency_key else { return Ok(None) };
+    let Some(Attempt { is_retry: true, since_us, .. }) = keyed_attempt(state, request) else { return Ok(None) };
 
     let id = idempotency_key.of_renewal().id.get();
     let receipts = read.object.receipts();
@@ -191,17 +195,17 @@ fn replay_earlier_attempt(
         return Ok(Some(result_from_receipt(read, &receipt)));
     }
     if may_be_reaped || receipts.may_lack_since(id, since_us) {
-        return Err(failed(state, Failure::OutcomeForgotten, asked, RequestKind::Write));
+        return Err(failed(state, Failure::OutcomeForgotten, request, RequestKind::Write));
     }
     Ok(None)
 }
 
 /// Rebuilds the result of an earlier attempt from its receipt, and from the renewed version if the key still has it.
-fn result_from_receipt(read: &ReadAnswer, receipt: &Receipt) -> Written {
+fn result_from_receipt(read: &ReadAnswer, receipt: &Receipt) -> CompletedWrite {
     let version = read.object.siblings.iter().find(|version| receipt.follows(version));
     let dot = version.map_or(receipt.dot, Sibling::name);
 
-    Written::of(WriteAnswer {
+    CompletedWrite::of(WriteAnswer {
         dot,
         context: [dot].into_iter().collect(),
         siblings: 1,

@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use super::SnapshotPart;
 use crate::background::backup::marks::meets_every_majority;
 use crate::background::backup::source::{BYTES_MAX, ScannedPage};
-use crate::background::backup::{BackupError, Backups, Question, interrupted};
+use crate::background::backup::{BackupError, BackupRequest, Backups, interrupted};
 use crate::catalogue::buckets::Buckets;
 
 /// Time limit for the rows of another replica, which may have to be read from disk.
@@ -103,7 +103,7 @@ impl Backups {
         let ChangedRegisters { mut rows, replicas } = changed;
 
         let wanted = rows.iter().map(|register| register.to_wanted_row(&scanned)).collect();
-        let responses = self.ask_replicas(&view, partition, &replicas, Question::SnapshotRows(id, wanted)).await?;
+        let responses = self.ask_replicas(&view, partition, &replicas, BackupRequest::SnapshotRows(id, wanted)).await?;
 
         for differing in responses {
             // A response ends early if its rows are large. The page must then end there too.
@@ -128,18 +128,18 @@ impl Backups {
         view: &View,
         partition: PartitionId,
         replicas: &BTreeSet<NodeList>,
-        question: Question,
+        request: BackupRequest,
     ) -> Result<Vec<DifferingRows>, BackupError> {
-        let question = Arc::new(question);
+        let request = Arc::new(request);
         let is_live_peer = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
         let peers = BTreeSet::from_iter(replicas.iter().flatten().copied().filter(is_live_peer));
 
         let mut requests = JoinSet::new();
         for node in peers {
             let backups = self.clone();
-            let question = question.clone();
+            let request = request.clone();
             requests.spawn(rondo_host::task(async move {
-                let response = backups.ask::<Option<DifferingRows>>(node, &question, ROWS_LIMIT).await;
+                let response = backups.ask::<Option<DifferingRows>>(node, &request, ROWS_LIMIT).await;
                 (node, response)
             }));
         }
@@ -175,7 +175,7 @@ impl Backups {
         Ok(responses)
     }
 
-    /// Answers [`Question::SnapshotRows`]. `None` if this member does not hold the snapshot, or cannot read it.
+    /// Answers [`BackupRequest::SnapshotRows`]. `None` if this member does not hold the snapshot, or cannot read it.
     pub(in crate::background::backup) async fn own_snapshot_rows(
         &self,
         id: u64,

@@ -22,7 +22,7 @@
 //! | after round 3 | Nothing. A majority has the intents before the commit is sent, so a witness would have had one. |
 //!
 //! The steps of the three rounds are `Pause` (or `Look`, when the round is repeated), `Take` and `Look`. A member
-//! responds to each with its `Standing`: its mark, whether it is quiet, and its epoch. `Confirm` then makes the
+//! responds to each with its `TransactionActivity`: its mark, whether it is quiet, and its epoch. `Confirm` then makes the
 //! snapshot readable. The backup's later requests to renew and release it also pass through this file.
 
 use std::collections::BTreeMap;
@@ -35,9 +35,9 @@ use rondo_simulation::{mutant, reached};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SnapshotStep, Standing};
+use super::{SnapshotStep, TransactionActivity};
 use crate::background::backup::hold::PAUSE_MAX;
-use crate::background::backup::{BackupError, Backups, Question, others};
+use crate::background::backup::{BackupError, BackupRequest, Backups, others};
 
 /// A member that takes longer to respond is left out of the attempt.
 const ROUND_LIMIT: Duration = Duration::from_millis(500);
@@ -45,7 +45,7 @@ const ROUND_LIMIT: Duration = Duration::from_millis(500);
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The members that still take part, with their latest responses.
-type Participants = BTreeMap<NodeId, Standing>;
+type Participants = BTreeMap<NodeId, TransactionActivity>;
 
 /// Why an attempt has failed.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -101,11 +101,11 @@ impl Backups {
         node: NodeId,
         id: u64,
         step: SnapshotStep,
-    ) -> Option<(NodeId, Standing)> {
+    ) -> Option<(NodeId, TransactionActivity)> {
         let standing = if node == self.view().ok()?.this() {
             timeout(ROUND_LIMIT, self.run_snapshot_step(id, step)).await.ok()?
         } else {
-            self.ask(node, &Question::Snapshot(id, step), ROUND_LIMIT).await?
+            self.ask(node, &BackupRequest::Snapshot(id, step), ROUND_LIMIT).await?
         };
         Some((node, standing?))
     }

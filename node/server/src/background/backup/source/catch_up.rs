@@ -15,8 +15,8 @@ use rondo_storage::store::PartitionSyncStatus;
 
 use super::{HintCursor, HintedRows, is_replica_of_row};
 use crate::background::backup::gaps::{is_in, replicas};
-use crate::background::backup::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
-use crate::background::merge::{self, Sender};
+use crate::background::backup::{BackupError, BackupRequest, Backups, PAGE_LIMIT, interrupted, name_of, others};
+use crate::background::merge::{self, SenderRole};
 
 impl Backups {
     /// Catches up in these partitions. Returns the synced replicas of each, including this node.
@@ -127,8 +127,8 @@ impl Backups {
             let HintedRows { mut rows, next } = page;
             rows.retain(|(row, _)| is_replica_of_row(&self.parts.buckets, view, row));
             if !rows.is_empty() {
-                // `Sender::Any` selects the rules of an ordinary repair.
-                let merged = merge::merge_rows(&self.parts.store, rows, Sender::Any, Durability::Fsync).await;
+                // `SenderRole::Any` selects the rules of an ordinary repair.
+                let merged = merge::merge_rows(&self.parts.store, rows, SenderRole::Any, Durability::Fsync).await;
                 if merged.is_none() {
                     return Err(interrupted(view, partition, view.this(), "cannot store the hints of other nodes"));
                 }
@@ -156,12 +156,12 @@ impl Backups {
 
         // Every release knows the request for a single partition.
         if let [only] = *partitions {
-            let page = self.ask::<Option<HintedRows>>(node, &Question::Hints(only, from), PAGE_LIMIT).await??;
+            let page = self.ask::<Option<HintedRows>>(node, &BackupRequest::Hints(only, from), PAGE_LIMIT).await??;
             let partitions_done = usize::from(page.next.is_none());
             return Some((partitions_done, page));
         }
 
-        self.ask(node, &Question::ManyHints(partitions.to_vec(), from), PAGE_LIMIT).await?
+        self.ask(node, &BackupRequest::ManyHints(partitions.to_vec(), from), PAGE_LIMIT).await?
     }
 }
 

@@ -38,7 +38,7 @@ fn write(store: &Store, key: &Key, value: &'static str) -> Bytes {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
-        beside: None,
+        further_versions: None,
         durability: Durability::Fsync,
     };
     store.update(key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(|_| ()))).unwrap().object

@@ -1,6 +1,6 @@
 //! The bookkeeping behind quotas: decides which member reports the bucket sizes in which partitions, and adds up the
-//! reports. It does no I/O. In each round, `quotas.rs` calls [`Ledger::plan`], sends the requests, and passes the
-//! responses to [`Ledger::add_up`].
+//! reports. It does no I/O. In each round, `quotas.rs` calls [`QuotaLedger::plan`], sends the requests, and passes the
+//! responses to [`QuotaLedger::add_up`].
 //!
 //! Each partition is assigned to one of its replicas, so it counts once, whatever the N of a bucket is, and also during
 //! a move. The partitions of one member are its *share*. A member's first report on its share is *whole*, with every
@@ -13,7 +13,7 @@ use rondo_coordinator::Now;
 use rondo_ring::{Liveness, NodeId, PartitionId, PartitionSet, View};
 use rondo_storage::store::SizeReport;
 
-use super::{Answer, Question};
+use super::{SizesRequest, SizesResponse};
 
 /// For this long, other replicas are asked in place of a member with a [`Fault`].
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ struct Total {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct QuotaLedger {
     shares: BTreeMap<NodeId, Share>,
     /// The members with a fault, each with the time until which it is avoided.
     faults: BTreeMap<NodeId, (Fault, Now)>,
@@ -66,9 +66,9 @@ pub(super) struct Ledger {
     is_reassigned: bool,
 }
 
-impl Ledger {
+impl QuotaLedger {
     /// Assigns the partitions to members, and returns the requests of the next round.
-    pub(super) fn plan(&mut self, view: &View, now: Now) -> BTreeMap<NodeId, Question> {
+    pub(super) fn plan(&mut self, view: &View, now: Now) -> BTreeMap<NodeId, SizesRequest> {
         self.faults.retain(|_, (_, until)| now < *until);
 
         let mut assigned = BTreeMap::new();
@@ -94,7 +94,7 @@ impl Ledger {
         let mut questions = BTreeMap::new();
         for (node, partitions) in assigned {
             let share = self.shares.entry(node).or_insert(Share { partitions, since: 0, sizes: BTreeMap::new() });
-            questions.insert(node, Question { partitions: share.partitions.words().to_vec(), since: share.since });
+            questions.insert(node, SizesRequest { partitions: share.partitions.words().to_vec(), since: share.since });
         }
         questions
     }
@@ -129,7 +129,7 @@ impl Ledger {
     /// new fault, so that other replicas have to be asked first. `n_of` returns the N of a bucket.
     pub(super) fn add_up(
         &mut self,
-        answers: impl Iterator<Item = (NodeId, Option<Answer>)>,
+        answers: impl Iterator<Item = (NodeId, Option<SizesResponse>)>,
         now: Now,
         n_of: impl Fn(&str) -> u8,
     ) -> Option<SizeReport> {
@@ -137,7 +137,7 @@ impl Ledger {
 
         for (node, answer) in answers {
             let fault = match answer {
-                Some(Answer { report, is_incomplete }) => {
+                Some(SizesResponse { report, is_incomplete }) => {
                     self.record_report(node, report);
                     if !is_incomplete {
                         continue;

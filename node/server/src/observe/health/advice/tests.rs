@@ -1,11 +1,11 @@
 //! Tests of the text of the status.
 
-use rondo_antientropy::Delay;
+use rondo_antientropy::ReapingDelay;
 use rondo_api::{Disk, Member, Partitions};
 
 use super::*;
 use crate::observe::health::members_check::{all_disks_slow, mixed_releases};
-use crate::problem::{Room, WayOut};
+use crate::problem::{ReplicaCapacity, WayOut};
 
 /// May know everything but the bucket `secret`.
 struct Reader;
@@ -81,7 +81,7 @@ fn absent(why: Absence, way_out: WayOut) -> Problem {
 }
 
 fn too_wide(bucket: &str, is_linearizable: bool) -> Problem {
-    Problem::BucketNTooHigh { bucket: bucket.into(), n: 6, is_linearizable, room: Room::Members(1) }
+    Problem::BucketNTooHigh { bucket: bucket.into(), n: 6, is_linearizable, room: ReplicaCapacity::Members(1) }
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_degraded_cluster_counts_its_nodes_that_are_down() {
 #[test]
 fn an_n_without_room_gets_the_command_that_lowers_it() {
     for (problem, remedy) in [
-        (Problem::DefaultNTooHigh { n: 6, room: Room::Members(1) }, "rondo bucket defaults n=1"),
+        (Problem::DefaultNTooHigh { n: 6, room: ReplicaCapacity::Members(1) }, "rondo bucket defaults n=1"),
         (too_wide("carts", false), "rondo bucket set carts n=1"),
         (too_wide("secret", false), "rondo bucket set BUCKET n=1"),
         (too_wide("locks", true), "rondo bucket convert locks n=1"),
@@ -189,7 +189,7 @@ fn half_an_upgrade_is_not_all_right() {
 
 #[test]
 fn each_problem_has_a_remedy() {
-    let delay = Problem::ReapingDelayed { member: "n3".into(), delay: Delay::NoAnswer };
+    let delay = Problem::ReapingDelayed { member: "n3".into(), delay: ReapingDelay::NoAnswer };
     let problems = [absent(Absence::Down, WayOut::Replace), delay];
     assert_eq!(described(cluster("degraded", "down"), &problems).reaping_delays, ["n3 is not responding"]);
 

@@ -33,7 +33,7 @@ pub(in crate::observe::health) fn regions(this: u128, members: u8, down: &[u128]
 /// The problems, whether the cluster is unavailable, and the partitions that are whole and below their quorum.
 fn evaluated(
     view: &View,
-    findings: &BTreeMap<NodeId, Findings>,
+    findings: &BTreeMap<NodeId, OwnFindings>,
     groups: &[QuorumGroup],
 ) -> (Vec<String>, bool, [u32; 2]) {
     let links = RegionLinks::of(view, findings);
@@ -49,7 +49,7 @@ fn evaluated(
 fn a_replica_that_waits_for_its_refill_is_no_reader() {
     let with = |untrusted: &[u16], partly: &[(u16, u8)]| {
         let reach = Some(Reach { partly_trusted: partly.iter().copied().collect(), ..Reach::default() });
-        let findings = [(NodeId(2), Findings { untrusted: untrusted.into(), reach, ..Findings::default() })];
+        let findings = [(NodeId(2), OwnFindings { untrusted: untrusted.into(), reach, ..OwnFindings::default() })];
         evaluated(&view(3, 3, &[3]), &findings.into(), &[defaults(3)]).0
     };
     assert_eq!(with(&[3, 9], &[(9, 2)]), ["2 of 16 partitions of buckets with the default N, R and W cannot be read"]);
@@ -57,9 +57,12 @@ fn a_replica_that_waits_for_its_refill_is_no_reader() {
 }
 
 /// The findings of members with full disks.
-fn full(members: &[u128]) -> BTreeMap<NodeId, Findings> {
+fn full(members: &[u128]) -> BTreeMap<NodeId, OwnFindings> {
     let problems = vec![Problem::DiskFull { member: "n".into() }];
-    members.iter().map(|id| (NodeId(*id), Findings { problems: problems.clone(), ..Findings::default() })).collect()
+    members
+        .iter()
+        .map(|id| (NodeId(*id), OwnFindings { problems: problems.clone(), ..OwnFindings::default() }))
+        .collect()
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn every_region_finds_the_broken_link_between_two() {
                 Vec::from_iter([Some("za"), None, Some("eu")][(id as usize - 1) / 3].map(String::from));
             let is_silent = silent_regions.iter().any(|region| view.region(view.this()) == Some(region));
             let reach = (!is_silent).then(|| Reach { silent_regions, ..Reach::default() });
-            (NodeId(id), Findings { is_silent, reach, ..Findings::default() })
+            (NodeId(id), OwnFindings { is_silent, reach, ..OwnFindings::default() })
         };
         let groups = [defaults(7), own("home", 3, QUORUM)];
         let problems = ["4 of 4 partitions of bucket home cannot be read in za", "the link between eu and za is down"];

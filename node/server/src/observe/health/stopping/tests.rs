@@ -16,15 +16,15 @@ fn bucket(n: u8, level: ConsistencyLevel) -> Quorums {
 }
 
 /// Every member that is not down answers, and is well.
-fn survey(view: &View) -> Survey {
+fn survey(view: &View) -> MemberReports {
     let up = || view.topology().members().iter().map(|member| member.id).filter(|node| is_serving(view, *node));
-    Survey {
+    MemberReports {
         reports: up().map(|node| (node, NodeReport::default())).collect(),
-        findings: up().map(|node| (node, Findings::default())).collect(),
+        findings: up().map(|node| (node, OwnFindings::default())).collect(),
     }
 }
 
-fn first_waits(view: &View, survey: &Survey, bucket: Quorums) -> Option<String> {
+fn first_waits(view: &View, survey: &MemberReports, bucket: Quorums) -> Option<String> {
     StopScenario::new(view, survey, NodeId(1)).with_backlogs().reason_to_wait(&[bucket])
 }
 
@@ -56,12 +56,12 @@ fn a_member_waits_only_if_that_saves_a_quorum() {
 #[test]
 fn a_replica_that_is_up_may_still_be_of_no_use() {
     let view = view(3, 3, &[]);
-    let with = |change: &dyn Fn(&mut Survey)| {
+    let with = |change: &dyn Fn(&mut MemberReports)| {
         let mut survey = survey(&view);
         change(&mut survey);
         first_waits(&view, &survey, bucket(3, Majority)).unwrap_or_default()
     };
-    let full = || Findings { problems: vec![Problem::DiskFull { member: "n2".into() }], ..Findings::default() };
+    let full = || OwnFindings { problems: vec![Problem::DiskFull { member: "n2".into() }], ..OwnFindings::default() };
     let unseen = PeerReport { node: 2, seen: Seen::Down, round_trip_us: None };
 
     assert!(with(&|it| it.findings.entry(NodeId(2)).or_default().untrusted = vec![3, 9]).starts_with("2 partitions"));

@@ -1,7 +1,7 @@
 //! Gives a client that resumes a watch the events that it has missed, in a bucket with a change feed.
 //!
 //! A [`FeedReader`] reads the members' disks from the client's position on, one round of pages at a time. A [`Backlog`]
-//! turns their changes into events, each with the [`Point`] in the order of changes from which the client can resume.
+//! turns their changes into events, each with the [`ChangePosition`] in the order of changes from which the client can resume.
 //!
 //! Changes are ordered by their *stamps*, which are close to the wall clock of the disk that recorded them. A client's
 //! position has two parts. Its *id* is valid whichever members respond. While a replica is away, the id stays behind
@@ -15,8 +15,8 @@ use tokio::sync::mpsc::{self, error::SendError};
 use tokio::time::sleep;
 
 use super::super::backlog::{Backlog, Reporting};
-use super::super::place::{Cursor, Point, WatchPosition};
-use super::super::{FAILED_PAUSE, Missed, Scope, WatchEvent, Watches};
+use super::super::position::{ChangePosition, Cursor, WatchPosition};
+use super::super::{FAILED_PAUSE, MissedChanges, WatchEvent, WatchScope, Watches};
 use super::reading::{FeedReader, FeedRound};
 
 /// How many rounds in a row may fail for lack of replicas before the client is sent away. A few are retried because a
@@ -25,14 +25,14 @@ const FAILURES_MAX: usize = 10;
 
 impl Watches {
     /// Sends to `parts` what a client has missed of the keys with this prefix. If too few replicas respond, it ends
-    /// without sending [`Missed::End`].
+    /// without sending [`MissedChanges::End`].
     pub(in super::super) async fn read_feed(
         self: Arc<Self>,
-        scope: Scope,
+        scope: WatchScope,
         prefix: String,
         after: WatchPosition,
-        parts: mpsc::Sender<Missed>,
-    ) -> Result<(), SendError<Missed>> {
+        parts: mpsc::Sender<MissedChanges>,
+    ) -> Result<(), SendError<MissedChanges>> {
         // The start of the feed's present run, within which ids are valid. `None` if the bucket has no feed any more.
         let Some(began_us) = self.period_of(&scope) else { return Ok(()) };
         let mut reader = FeedReader::new(self.clone(), scope.clone(), began_us).of_prefix(prefix);
@@ -53,7 +53,7 @@ impl Watches {
             // The only other result is a gap. The reader has then moved on to the present.
             let FeedRound::Changes { changes, has_more } = round else {
                 backlog = Some(Backlog::new(Reporting::LatestState, reader.start()));
-                parts.send(Missed::Gap(reader.progress().id)).await?;
+                parts.send(MissedChanges::Gap(reader.progress().id)).await?;
                 continue;
             };
 
@@ -73,11 +73,15 @@ impl Watches {
 
             let position = position_at(pending.point(read_upto));
             // `Passed` moves the client's position forward without any event.
-            let part = if events.is_empty() && has_more { Missed::Passed(position) } else { Missed::Events(events) };
+            let part = if events.is_empty() && has_more {
+                MissedChanges::Passed(position)
+            } else {
+                MissedChanges::Events(events)
+            };
             parts.send(part).await?;
 
             if !has_more {
-                return parts.send(Missed::End(position, Box::new(pending.into_sent()))).await;
+                return parts.send(MissedChanges::End(position, Box::new(pending.into_sent()))).await;
             }
             backlog = Some(pending);
         }
@@ -87,7 +91,7 @@ impl Watches {
 
     /// Returns a function that gives the position of a client that has the events before a point. It is valid for the
     /// reader's last round.
-    fn resume_positions(&self, reader: &FeedReader) -> impl Fn(Point) -> WatchPosition + use<> {
+    fn resume_positions(&self, reader: &FeedReader) -> impl Fn(ChangePosition) -> WatchPosition + use<> {
         let view = self.membership.now().view.clone();
         // From this cluster version on, a client can resume between two changes with the same stamp.
         let has_exact_positions = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_PLACES);
@@ -103,12 +107,12 @@ impl Watches {
             let id_point = if has_exact_positions && lag == 0 {
                 point
             } else {
-                Point::after(point.stamp.saturating_sub(lag).max(first_stamp))
+                ChangePosition::after(point.stamp.saturating_sub(lag).max(first_stamp))
             };
             let id = id_point.id(began_us);
 
             // If the id falls short of the point, a cursor records the rest.
-            let is_beyond_id = has_exact_positions && Point::of_id(id, began_us) < Some(point);
+            let is_beyond_id = has_exact_positions && ChangePosition::of_id(id, began_us) < Some(point);
             let cursor = if is_beyond_id { Some(Cursor { point, members }) } else { None };
             WatchPosition { id, cursor }
         }

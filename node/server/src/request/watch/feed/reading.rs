@@ -15,7 +15,7 @@
 //!   replicas respond, the round is repeated with the entries of those copies.
 //! - While a replica is away, the id stays behind what has been read. A client's *cursor* then records the exact point.
 //!
-//! A *scope* is a whole bucket or one partition of it. A `Point` is a stamp, with a position among the changes that
+//! A *scope* is a whole bucket or one partition of it. A `ChangePosition` is a stamp, with a position among the changes that
 //! share the next stamp.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,8 +31,8 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::log::Change;
-use super::super::place::{Point, WatchPosition};
-use super::super::{Scope, Watches, Witnesses};
+use super::super::position::{ChangePosition, WatchPosition};
+use super::super::{WatchScope, Watches, Witnesses};
 use super::FeedProgress;
 use super::coverage::{Coverage, Quorums};
 use crate::control::messages::ChangeFeedMessage;
@@ -68,12 +68,12 @@ struct Members {
 /// be called again.
 pub(super) struct FeedReader {
     watches: Arc<Watches>,
-    scope: Scope,
+    scope: WatchScope,
     prefix: String,
     /// When the feed's present period began. Ids are valid only within their period.
     began_us: u64,
     /// Where the client resumes. The reader may return some changes of the next stamp that the client already has.
-    start: Point,
+    start: ChangePosition,
     /// The stamp of the client's id, or of the last gap.
     first_stamp: u64,
     /// Everything up to this stamp has been returned. It is the stamp of the reader's id.
@@ -97,13 +97,13 @@ pub(super) struct FeedReader {
 
 impl FeedReader {
     /// Creates a reader. Call [`begin_now`](Self::begin_now) or [`begin_after`](Self::begin_after) first.
-    pub(super) fn new(watches: Arc<Watches>, scope: Scope, began_us: u64) -> Self {
+    pub(super) fn new(watches: Arc<Watches>, scope: WatchScope, began_us: u64) -> Self {
         Self {
             watches,
             scope,
             prefix: String::new(),
             began_us,
-            start: Point::default(),
+            start: ChangePosition::default(),
             first_stamp: 0,
             stamp: 0,
             positions: BTreeMap::new(),
@@ -122,10 +122,10 @@ impl FeedReader {
     }
 
     pub(super) fn progress(&self) -> FeedProgress {
-        FeedProgress { began_us: self.began_us, id: Point::after(self.stamp).id(self.began_us) }
+        FeedProgress { began_us: self.began_us, id: ChangePosition::after(self.stamp).id(self.began_us) }
     }
 
-    pub(super) fn start(&self) -> Point {
+    pub(super) fn start(&self) -> ChangePosition {
         self.start
     }
 
@@ -192,8 +192,8 @@ impl FeedReader {
         // `after(0)` is the retention in µs.
         let oldest_kept = self.watches.store.clock().now_us().saturating_sub(retention.after(0));
         let is_valid =
-            |point: &Point| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
-        let Some(point) = Point::of_id(position.id, self.began_us).filter(is_valid) else {
+            |point: &ChangePosition| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
+        let Some(point) = ChangePosition::of_id(position.id, self.began_us).filter(is_valid) else {
             return self.skip_gap().await;
         };
 
@@ -254,7 +254,7 @@ impl FeedReader {
     async fn skip_gap(&mut self) -> Option<FeedRound> {
         self.begin_now().await?;
 
-        self.start = Point::after(self.stamp);
+        self.start = ChangePosition::after(self.stamp);
         self.first_stamp = self.stamp;
         Some(FeedRound::Gap)
     }

@@ -1,6 +1,6 @@
 //! Which buckets follow the defaults, and which replicas they have meanwhile.
 
-use rondo_ring::{FirstN, Places, ReplicationFactor};
+use rondo_ring::{FirstN, ReplicaSlots, ReplicationFactor};
 
 use super::*;
 use crate::catalogue::buckets::read_entry;
@@ -15,7 +15,7 @@ fn spread() -> Value {
 
 impl Decided {
     fn set_defaults(&mut self, fields: &Value) {
-        let changed = bootstrapped().of(self).changed(fields.as_object().unwrap(), &Places::default()).unwrap();
+        let changed = bootstrapped().of(self).changed(fields.as_object().unwrap(), &ReplicaSlots::default()).unwrap();
         self.edit(|_, writes| writes.push(changed.entry()));
     }
 

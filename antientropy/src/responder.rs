@@ -1,4 +1,4 @@
-//! Serves the [`Question`]s that another node sends, for one of three purposes:
+//! Serves the [`AntiEntropyRequest`]s that another node sends, for one of three purposes:
 //! - A *round* compares the two nodes' Merkle trees, and repairs the rows that differ. It is also called an *exchange*.
 //! - A *transfer* copies a partition to a new replica, or lets a former replica offer its rows before it removes them.
 //! - The *agreement* before reaping extends the stable contexts. Each member reports its write counters (its
@@ -11,18 +11,19 @@
 //! A node must never appear to lack a row that it has merely lost or cannot read, because the other node could conclude
 //! that the row was deleted (A10). So it refuses after a read error, and reports when a partition may be incomplete.
 //!
-//! A `Pair` is this node's store and view, together with the asking node (`peer`). The two *share* a partition or a row
-//! if both are replicas of it. A `Span` is a run of adjacent Merkle leaves, and a *page* is the rows in one message.
+//! A `ReplicaPair` is this node's store and view, together with the asking node (`peer`). The two *share* a partition or a row
+//! if both are replicas of it. A `LeafSpan` is a run of adjacent Merkle leaves, and a *page* is the rows in one message.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
 use rondo_storage::store::{PartitionSyncStatus, RowPart, StableContext, StoreError};
 use rondo_storage::versions::{ActorId, Object};
 
-use crate::compare::{Configuration, Pair, Roots, digests};
+use crate::compare::{Configuration, ReplicaPair, Roots, digests};
 use crate::listing::{self, Listing};
-use crate::question::{
-    Answer, DIGESTS_MAX, Group, LARGE_PAGE, Question, ROWS_MAX, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest, packed,
+use crate::request::{
+    AntiEntropyRequest, AntiEntropyResponse, DIGESTS_MAX, DigestRequest, LARGE_PAGE, LeafSpan, ROWS_MAX, SPANS_MAX,
+    VALUES_BYTES_MAX, ValueRequest, packed,
 };
 use crate::transfer::pass;
 
@@ -30,69 +31,71 @@ use crate::transfer::pass;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// Send this answer.
-    Answer(Answer),
-    /// Merge these rows (row key and envelope) durably, then answer with [`Answer::Merged`], or with
-    /// [`Answer::Refused`] if that fails. In a round, [`Answer::Changed`] can replace `Merged`, to say how many of the
+    Answer(AntiEntropyResponse),
+    /// Merge these rows (row key and envelope) durably, then answer with [`AntiEntropyResponse::Merged`], or with
+    /// [`AntiEntropyResponse::Refused`] if that fails. In a round, [`AntiEntropyResponse::Changed`] can replace `Merged`, to say how many of the
     /// rows were new.
     Merge(Vec<(Bytes, Bytes)>),
-    /// Start an exchange with the asking node soon, and answer with [`Answer::Starting`].
+    /// Start an exchange with the asking node soon, and answer with [`AntiEntropyResponse::Starting`].
     StartExchange,
     /// Read the store's counters, wait until all earlier writes are done, and answer with
     /// [`standing`](crate::stability::standing) for these partitions.
     Standing(Vec<PartitionId>),
-    /// Run a [`Round::complete`](crate::Round::complete) with this node. Answer with [`Answer::Merged`] if it succeeds
-    /// and the other node's data is complete, or else with [`Answer::Refused`]. Such a round fetches everything that
+    /// Run a [`Round::complete`](crate::Round::complete) with this node. Answer with [`AntiEntropyResponse::Merged`] if it succeeds
+    /// and the other node's data is complete, or else with [`AntiEntropyResponse::Refused`]. Such a round fetches everything that
     /// the given node has in the given partitions.
     CompleteRound(NodeId, Vec<PartitionId>),
-    /// Join these stable contexts, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails.
+    /// Join these stable contexts, then answer with [`AntiEntropyResponse::Merged`], or with [`AntiEntropyResponse::Refused`] if that fails.
     /// Before joining, read the store's [`moment`](rondo_storage::store::Stability::moment), and then check that
-    /// [`Pair::replication`] still equals the given number. That number changes whenever the N of any bucket does.
+    /// [`ReplicaPair::replication`] still equals the given number. That number changes whenever the N of any bucket does.
     JoinStable(Vec<(PartitionId, StableContext)>, u64),
 }
 
 /// Answers a question from the other node in the pair. Reads from the disk. It does not hand over partitions, because
 /// only [`reply_installed`] can tell whether that is safe yet.
-pub fn reply(pair: &Pair<'_>, question: Question) -> Reply {
-    reply_installed(pair, Epoch(0), question)
+pub fn reply(pair: &ReplicaPair<'_>, request: AntiEntropyRequest) -> Reply {
+    reply_installed(pair, Epoch(0), request)
 }
 
 /// Like [`reply`], for a node that has installed the topology `installed`. This means that its store refuses operations
 /// that were planned with older topologies, and has finished all those that it accepted before. The pair's view can be
 /// newer than `installed`.
-pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) -> Reply {
+pub fn reply_installed(pair: &ReplicaPair<'_>, installed: Epoch, request: AntiEntropyRequest) -> Reply {
     let partition_count = pair.view.partitions().get();
-    if question.partitions().iter().any(|partition| partition.0 >= partition_count) {
-        return Reply::Answer(Answer::Refused);
+    if request.partitions().iter().any(|partition| partition.0 >= partition_count) {
+        return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
     // Until this node has installed the topology of a transfer, it can accept writes that the receiver would miss (A8).
-    if required_epoch(&question).is_some_and(|required| installed < required) {
-        return Reply::Answer(Answer::NotInstalled);
+    if required_epoch(&request).is_some_and(|required| installed < required) {
+        return Reply::Answer(AntiEntropyResponse::NotInstalled);
     }
 
-    let answer = match question {
+    let answer = match request {
         // Anti-entropy rounds.
-        Question::StartExchange => return Reply::StartExchange,
-        Question::Compare { hash, .. } => compare_roots(pair, hash),
-        Question::Digests(groups) => all_digests(pair, &groups),
-        Question::Versions { spans, after, upto } => versions(pair, &spans, after.as_ref(), upto.as_ref()),
-        Question::Values(wanted) => values(pair, &wanted),
-        Question::Merge(rows) => return merge_shared_rows(pair, rows),
+        AntiEntropyRequest::StartExchange => return Reply::StartExchange,
+        AntiEntropyRequest::Compare { hash, .. } => compare_roots(pair, hash),
+        AntiEntropyRequest::Digests(groups) => all_digests(pair, &groups),
+        AntiEntropyRequest::Versions { spans, after, upto } => versions(pair, &spans, after.as_ref(), upto.as_ref()),
+        AntiEntropyRequest::Values(wanted) => values(pair, &wanted),
+        AntiEntropyRequest::Merge(rows) => return merge_shared_rows(pair, rows),
 
         // Partition transfers.
-        Question::Rounds { partition, .. } => promised_rounds(pair, partition),
-        Question::Leaves { partition, .. } => leaves(pair, partition),
-        Question::Rows { spans, after, .. } => rows(pair, &spans, after, 1),
-        Question::ManyRows { spans, after, .. } => rows(pair, &spans, after, LARGE_PAGE),
-        Question::Offer(offered) => lacking(pair, &offered),
-        Question::Keep(rows) => return keep_rows(pair, rows),
+        AntiEntropyRequest::Rounds { partition, .. } => promised_rounds(pair, partition),
+        AntiEntropyRequest::Leaves { partition, .. } => leaves(pair, partition),
+        AntiEntropyRequest::Rows { spans, after, .. } => rows(pair, &spans, after, 1),
+        AntiEntropyRequest::ManyRows { spans, after, .. } => rows(pair, &spans, after, LARGE_PAGE),
+        AntiEntropyRequest::Offer(offered) => lacking(pair, &offered),
+        AntiEntropyRequest::Keep(rows) => return keep_rows(pair, rows),
 
         // The agreement on stable contexts.
-        Question::Standing(partitions) => return Reply::Standing(partitions),
-        Question::Seal(counters) => seal_registers(pair, counters),
-        Question::CompleteRound { peer, partitions } => return Reply::CompleteRound(peer, partitions),
-        Question::StableContexts { partitions, replication } => stable_contexts(pair, &partitions, replication),
-        Question::JoinStable { contexts, configuration, instance } => {
+        AntiEntropyRequest::Standing(partitions) => return Reply::Standing(partitions),
+        AntiEntropyRequest::Seal(counters) => seal_registers(pair, counters),
+        AntiEntropyRequest::CompleteRound { peer, partitions } => return Reply::CompleteRound(peer, partitions),
+        AntiEntropyRequest::StableContexts { partitions, replication } => {
+            stable_contexts(pair, &partitions, replication)
+        }
+        AntiEntropyRequest::JoinStable { contexts, configuration, instance } => {
             return join_stable(pair, contexts, configuration, instance);
         }
     };
@@ -101,45 +104,45 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
 }
 
 /// The topology that this node must have installed before it may answer, if the question names one.
-fn required_epoch(question: &Question) -> Option<Epoch> {
-    match question {
-        Question::Leaves { since, .. }
-        | Question::Rows { since, .. }
-        | Question::ManyRows { since, .. }
-        | Question::Rounds { since, .. } => Some(*since),
+fn required_epoch(request: &AntiEntropyRequest) -> Option<Epoch> {
+    match request {
+        AntiEntropyRequest::Leaves { since, .. }
+        | AntiEntropyRequest::Rows { since, .. }
+        | AntiEntropyRequest::ManyRows { since, .. }
+        | AntiEntropyRequest::Rounds { since, .. } => Some(*since),
         _ => None,
     }
 }
 
 /// Whether this node still has every write that it has acknowledged in the partition.
-fn is_complete(pair: &Pair<'_>, partition: PartitionId) -> bool {
+fn is_complete(pair: &ReplicaPair<'_>, partition: PartitionId) -> bool {
     pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete
 }
 
 /// Compares one hash over the Merkle roots of the shared partitions. If it differs, answers with the roots.
-fn compare_roots(pair: &Pair<'_>, their_hash: u64) -> Answer {
+fn compare_roots(pair: &ReplicaPair<'_>, their_hash: u64) -> AntiEntropyResponse {
     let roots = Roots::of(pair.store, &pair.partitions());
-    if roots.hash() == their_hash { Answer::Same } else { roots.to_answer() }
+    if roots.hash() == their_hash { AntiEntropyResponse::Same } else { roots.to_answer() }
 }
 
-/// A `Group` names some nodes of one Merkle tree, and asks for the digests that lie `below` levels under them.
-fn all_digests(pair: &Pair<'_>, groups: &[Group]) -> Answer {
+/// A `DigestRequest` names some nodes of one Merkle tree, and asks for the digests that lie `below` levels under them.
+fn all_digests(pair: &ReplicaPair<'_>, groups: &[DigestRequest]) -> AntiEntropyResponse {
     let requested = groups.iter().map(digest_count).fold(0, usize::saturating_add);
     if requested > DIGESTS_MAX || groups.len() > DIGESTS_MAX {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
-    Answer::Digests(groups.iter().map(|group| packed_digests(pair, group)).collect())
+    AntiEntropyResponse::Digests(groups.iter().map(|group| packed_digests(pair, group)).collect())
 }
 
 /// The number of digests that a group asks for. It saturates, because the group comes from the network.
-fn digest_count(group: &Group) -> usize {
+fn digest_count(group: &DigestRequest) -> usize {
     let per_node = 1_usize.checked_shl(group.below.into()).unwrap_or(usize::MAX);
     group.nodes.len().saturating_mul(per_node)
 }
 
 /// The encoded digests of a group, or `None` if its partition cannot be compared.
-fn packed_digests(pair: &Pair<'_>, group: &Group) -> Option<Bytes> {
+fn packed_digests(pair: &ReplicaPair<'_>, group: &DigestRequest) -> Option<Bytes> {
     if !pair.shares(group.partition) {
         return None;
     }
@@ -154,21 +157,26 @@ fn packed_digests(pair: &Pair<'_>, group: &Group) -> Option<Bytes> {
 }
 
 /// Lists the row keys in the spans, each with the digest of its object, after the row `after` and up to `upto`.
-fn versions(pair: &Pair<'_>, spans: &[Span], after: Option<&Bytes>, upto: Option<&Bytes>) -> Answer {
+fn versions(
+    pair: &ReplicaPair<'_>,
+    spans: &[LeafSpan],
+    after: Option<&Bytes>,
+    upto: Option<&Bytes>,
+) -> AntiEntropyResponse {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.shares(span.partition)) {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
     match listing::list(pair, spans, after, upto) {
-        Ok(Listing { rows, upto, sync_status }) => Answer::Versions { rows, upto, sync_status },
-        Err(_) => Answer::Refused,
+        Ok(Listing { rows, upto, sync_status }) => AntiEntropyResponse::Versions { rows, upto, sync_status },
+        Err(_) => AntiEntropyResponse::Refused,
     }
 }
 
 /// The requested objects that contain something which the asking node lacks, as many as fit in a page.
-fn values(pair: &Pair<'_>, wanted: &[ValueRequest]) -> Answer {
+fn values(pair: &ReplicaPair<'_>, wanted: &[ValueRequest]) -> AntiEntropyResponse {
     if wanted.is_empty() || wanted.len() > ROWS_MAX {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
     pair.store.prefetch(wanted.iter().map(|request| &request.row), RowPart::Whole);
@@ -193,73 +201,73 @@ fn values(pair: &Pair<'_>, wanted: &[ValueRequest]) -> Answer {
             }
             Ok(_) => {}
             // The row was listed a moment ago, so it must not seem to be missing.
-            Err(_) => return Answer::Refused,
+            Err(_) => return AntiEntropyResponse::Refused,
         }
     }
 
-    Answer::Values { rows, examined }
+    AntiEntropyResponse::Values { rows, examined }
 }
 
-fn merge_shared_rows(pair: &Pair<'_>, mut rows: Vec<(Bytes, Bytes)>) -> Reply {
+fn merge_shared_rows(pair: &ReplicaPair<'_>, mut rows: Vec<(Bytes, Bytes)>) -> Reply {
     rows.retain(|(row, _)| pair.shares_row(row));
     Reply::Merge(rows)
 }
 
 /// The consensus rounds that this node has promised for the registers of a partition.
-fn promised_rounds(pair: &Pair<'_>, partition: PartitionId) -> Answer {
+fn promised_rounds(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntropyResponse {
     if !is_complete(pair, partition) {
-        return Answer::Recovering;
+        return AntiEntropyResponse::Recovering;
     }
 
-    Answer::Rounds(pair.store.registers().promises(partition))
+    AntiEntropyResponse::Rounds(pair.store.registers().promises(partition))
 }
 
 /// The leaves of a partition that is being transferred. The asking node may no longer be a replica of it.
-fn leaves(pair: &Pair<'_>, partition: PartitionId) -> Answer {
+fn leaves(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntropyResponse {
     // The table lists each partition's replicas, both before and after a move.
     if !pair.is_in_table(pair.view.this(), partition) {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
     let packed_leaves = match pair.store.merkle().leaves(partition) {
         Some(leaves) if is_complete(pair, partition) => Some(packed(&leaves)),
         _ => None,
     };
-    Answer::Digests(vec![packed_leaves])
+    AntiEntropyResponse::Digests(vec![packed_leaves])
 }
 
 /// Rows that the asking node copies from this one, in a page as large as `pages` ordinary ones.
-fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> Answer {
+fn rows(pair: &ReplicaPair<'_>, spans: &[LeafSpan], after: Option<Bytes>, pages: usize) -> AntiEntropyResponse {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.is_in_table(pair.peer, span.partition)) {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
     // `hands_over_row` selects the rows of the buckets that the asking node gains in this move.
     let (page, damaged_rows) = match pass::read(pair.store, spans, after, pages, |row| pair.hands_over_row(row)) {
         Ok(read) => read,
-        Err(StoreError::Damaged) => return Answer::Recovering,
-        Err(_) => return Answer::Refused,
+        Err(StoreError::Damaged) => return AntiEntropyResponse::Recovering,
+        Err(_) => return AntiEntropyResponse::Refused,
     };
 
     // Check this last, so that data lost while the page was read is taken into account.
     if damaged_rows > 0 || !spans.iter().all(|span| is_complete(pair, span.partition)) {
-        return Answer::Recovering;
+        return AntiEntropyResponse::Recovering;
     }
 
-    Answer::Rows(page)
+    AntiEntropyResponse::Rows(page)
 }
 
 /// Finds the offered rows that contain something which this node lacks.
-fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
+fn lacking(pair: &ReplicaPair<'_>, offered: &[ValueRequest]) -> AntiEntropyResponse {
     if offered.len() > ROWS_MAX {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
     // A former replica removes its rows after offering them to one node, so all of them must belong here. Only a node
     // that the cluster has forgotten offers its rows to every replica.
     let belongs_here = |offer: &ValueRequest| pair.takes_row(&offer.row);
     if !pair.is_peer_forgotten() && !offered.iter().all(belongs_here) {
-        return Answer::Refused;
+        return AntiEntropyResponse::Refused;
     }
 
     pair.store.prefetch(offered.iter().map(|offer| &offer.row), RowPart::Whole);
@@ -271,10 +279,10 @@ fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
         }
     }
 
-    Answer::Lacking(indexes)
+    AntiEntropyResponse::Lacking(indexes)
 }
 
-fn is_lacking(pair: &Pair<'_>, offer: &ValueRequest) -> bool {
+fn is_lacking(pair: &ReplicaPair<'_>, offer: &ValueRequest) -> bool {
     match pair.store.row(&offer.row) {
         Ok(Some(held)) => adds_to(&offer.summary, &held),
         // A row that cannot be read is replaced.
@@ -283,9 +291,9 @@ fn is_lacking(pair: &Pair<'_>, offer: &ValueRequest) -> bool {
 }
 
 /// Accepts rows that the asking node is about to remove. Either all of them belong here, or the request is refused.
-fn keep_rows(pair: &Pair<'_>, rows: Vec<(Bytes, Bytes)>) -> Reply {
+fn keep_rows(pair: &ReplicaPair<'_>, rows: Vec<(Bytes, Bytes)>) -> Reply {
     if !rows.iter().all(|(row, _)| pair.takes_row(row)) {
-        return Reply::Answer(Answer::Refused);
+        return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
     Reply::Merge(rows)
@@ -293,30 +301,30 @@ fn keep_rows(pair: &Pair<'_>, rows: Vec<(Bytes, Bytes)>) -> Reply {
 
 /// Ensures that no new version of a register in each partition gets a counter up to the given one. A stable context may
 /// then cover that counter.
-fn seal_registers(pair: &Pair<'_>, counters: Vec<(PartitionId, u64)>) -> Answer {
+fn seal_registers(pair: &ReplicaPair<'_>, counters: Vec<(PartitionId, u64)>) -> AntiEntropyResponse {
     for (partition, upto) in counters {
         if pair.store.registers().seal(partition, upto).is_err() {
-            return Answer::Refused;
+            return AntiEntropyResponse::Refused;
         }
     }
 
-    Answer::Merged
+    AntiEntropyResponse::Merged
 }
 
-fn stable_contexts(pair: &Pair<'_>, partitions: &[PartitionId], their_replication: u64) -> Answer {
+fn stable_contexts(pair: &ReplicaPair<'_>, partitions: &[PartitionId], their_replication: u64) -> AntiEntropyResponse {
     let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
 
     // To use a context, the other node must know which buckets this node stores, so both must agree on every bucket's
     // N. The other node must not continue without the contexts either, so it gets an error rather than empty ones.
     if their_replication != pair.replication && contexts.iter().any(|context| !context.seen.is_empty()) {
-        return Answer::NotInstalled;
+        return AntiEntropyResponse::NotInstalled;
     }
 
-    Answer::StableContexts(contexts)
+    AntiEntropyResponse::StableContexts(contexts)
 }
 
 /// The stable context of a partition, or an empty one if this node may lack some of the writes that it covers.
-fn stable_context(pair: &Pair<'_>, partition: PartitionId) -> StableContext {
+fn stable_context(pair: &ReplicaPair<'_>, partition: PartitionId) -> StableContext {
     let context = pair.store.stability().context(partition);
     let has_all_writes = pair.owns(partition) && is_complete(pair, partition);
 
@@ -325,25 +333,25 @@ fn stable_context(pair: &Pair<'_>, partition: PartitionId) -> StableContext {
 
 /// Accepts the contexts that the replicas have agreed on, unless something has changed here since the agreement began.
 fn join_stable(
-    pair: &Pair<'_>,
+    pair: &ReplicaPair<'_>,
     contexts: Vec<(PartitionId, StableContext)>,
     configuration: Configuration,
     instance: ActorId,
 ) -> Reply {
     if configuration != pair.configuration() {
-        return Reply::Answer(Answer::Refused);
+        return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
     // A node takes a new storage instance whenever it may have lost writes. The first of its two instances is the one
     // under which it writes as a replica.
     let (instances, _) = pair.store.stability().counters_used();
     if instances[0] != instance {
-        return Reply::Answer(Answer::Refused);
+        return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
     let has_all_writes = contexts.iter().all(|&(partition, _)| is_complete(pair, partition) && pair.owns(partition));
     if !has_all_writes {
-        return Reply::Answer(Answer::Refused);
+        return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
     let (_, replication) = configuration;

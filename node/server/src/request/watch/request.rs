@@ -28,14 +28,14 @@ pub(crate) struct WatchMessage;
 impl ControlMessage for WatchMessage {
     const TAG: u8 = 12;
     const TIME_LIMIT: Duration = WATCH_LIMIT;
-    type Request = WatchQuestion;
-    /// The encoding depends on whether the request asks for expiries. See [`WatchQuestion::decode_answer`].
+    type Request = WatchPageRequest;
+    /// The encoding depends on whether the request asks for expiries. See [`WatchPageRequest::decode_answer`].
     type Response = RawPayload;
 }
 
 /// A request for one page of the log of each watched bucket.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct WatchQuestion {
+pub(crate) struct WatchPageRequest {
     pub(super) requests: Vec<LogRequest>,
     /// Whether the response may wait for a change.
     pub(super) waits: bool,
@@ -43,7 +43,7 @@ pub(crate) struct WatchQuestion {
 }
 
 /// The request is not plain postcard, because its last byte is present only if it asks for expiries.
-impl Payload for WatchQuestion {
+impl Payload for WatchPageRequest {
     fn to_payload(&self) -> Cow<'_, [u8]> {
         self.encode().into()
     }
@@ -53,7 +53,7 @@ impl Payload for WatchQuestion {
     }
 }
 
-impl WatchQuestion {
+impl WatchPageRequest {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = encoded(&(&self.requests, self.waits));
         if self.with_expiries {
@@ -112,11 +112,11 @@ mod tests {
         let page = ChangePage { changes: vec![change(Some(5)), change(None)], ..ChangePage::default() };
         let exchange = |with_expiries| {
             let requests = vec![LogRequest { scope: "b".into(), after: 3 }];
-            let question = WatchQuestion { requests, waits: true, with_expiries };
-            assert_eq!(WatchQuestion::decode(&question.encode()).as_ref(), Some(&question));
-            let answer = question.encode_answer(vec![None, Some(page.clone())]);
-            let changes = question.decode_answer(&answer).unwrap().pop().flatten().unwrap().changes;
-            (question.encode(), answer, changes.iter().map(|change| change.expired_us).collect::<Vec<_>>())
+            let request = WatchPageRequest { requests, waits: true, with_expiries };
+            assert_eq!(WatchPageRequest::decode(&request.encode()).as_ref(), Some(&request));
+            let answer = request.encode_answer(vec![None, Some(page.clone())]);
+            let changes = request.decode_answer(&answer).unwrap().pop().flatten().unwrap().changes;
+            (request.encode(), answer, changes.iter().map(|change| change.expired_us).collect::<Vec<_>>())
         };
         let of_version_6 = (b"\x01\x01b\x03\x01".to_vec(), b"\x02\0\x01\0\0\0\x01\x07\x01k\x01o".to_vec(), vec![None]);
         assert_eq!(exchange(false), of_version_6);

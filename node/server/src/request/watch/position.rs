@@ -2,7 +2,7 @@
 //! (docs/decisions/0092-changes-that-are-kept.md).
 //!
 //! Every change has a *stamp*, a time in µs from the node that stored it. Without a change feed, an id is simply a
-//! stamp. With one, the id encodes a [`Point`], and is valid only in the *period* for which the feed has been running:
+//! stamp. With one, the id encodes a [`ChangePosition`], and is valid only in the *period* for which the feed has been running:
 //!
 //! ```text
 //! id = stamp * 1000 + (start of the period in µs) % 1000 + tie number
@@ -29,7 +29,7 @@ const TIED_MAX: u16 = 6;
 /// A point in the order of the changes. Each disk gives out its own stamps, so changes of several keys can share one.
 /// Such *tied* changes are ordered by their keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Point {
+pub(super) struct ChangePosition {
     /// All changes up to this stamp come before the point.
     pub(super) stamp: u64,
     /// So do this many changes of the next stamp.
@@ -38,7 +38,7 @@ pub(super) struct Point {
     tied: u16,
 }
 
-impl Point {
+impl ChangePosition {
     /// The point after all changes with this stamp.
     pub(super) fn after(stamp: u64) -> Self {
         Self { stamp, passed: 0, tied: 0 }
@@ -93,7 +93,7 @@ fn ties() -> impl Iterator<Item = (u16, u16)> {
 /// How far a client has got with the changes of certain members. While a replica is away, that is further than its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
-    pub(super) point: Point,
+    pub(super) point: ChangePosition,
     /// A hash of those members. Other members may have changes before the point that the client lacks.
     pub(super) members: u64,
 }
@@ -132,7 +132,7 @@ impl WatchPosition {
 impl fmt::Display for WatchPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cursor {
-            Some(Cursor { point: Point { stamp, passed, tied }, members }) => {
+            Some(Cursor { point: ChangePosition { stamp, passed, tied }, members }) => {
                 write!(f, "{}-{stamp}-{passed}-{tied}-{members}", self.id)
             }
             None => write!(f, "{}", self.id),
@@ -151,7 +151,7 @@ impl FromStr for WatchPosition {
             [id, stamp, passed, tied, members] => {
                 let passed = u16::try_from(passed).map_err(drop)?;
                 let tied = u16::try_from(tied).map_err(drop)?;
-                let point = Point { stamp, passed, tied };
+                let point = ChangePosition { stamp, passed, tied };
                 Ok(Self { id, cursor: Some(Cursor { point, members }) })
             }
             _ => Err(()),
@@ -173,21 +173,28 @@ mod tests {
 
     #[test]
     fn ids_grow_with_their_points_and_those_of_0_3_0_keep_their_meaning() {
-        assert_eq!(Point::of_id(1_771_416_000_123_456_042, 7_042), Some(Point::after(1_771_416_000_123_456)));
+        assert_eq!(
+            ChangePosition::of_id(1_771_416_000_123_456_042, 7_042),
+            Some(ChangePosition::after(1_771_416_000_123_456))
+        );
         for (began_us, tied) in [(42, 2), (999, 3), (995, usize::from(TIED_MAX))] {
-            let points = Vec::from_iter((0..tied).map(|index| Point::before(8, index, tied)).chain([Point::after(8)]));
+            let points = Vec::from_iter(
+                (0..tied).map(|index| ChangePosition::before(8, index, tied)).chain([ChangePosition::after(8)]),
+            );
             let ids = Vec::from_iter(points.iter().map(|point| point.id(began_us)));
             assert!(ids.is_sorted_by(|one, next| one < next), "{ids:?}");
-            assert_eq!(Vec::from_iter(ids.iter().filter_map(|id| Point::of_id(*id, began_us))), points);
+            assert_eq!(Vec::from_iter(ids.iter().filter_map(|id| ChangePosition::of_id(*id, began_us))), points);
         }
-        assert_eq!(Point::before(8, 3, usize::from(TIED_MAX) + 1).id(42), 7_042);
-        assert_eq!([7_041, 7_058, 0].map(|id| Point::of_id(id, 42)), [None; 3]);
+        assert_eq!(ChangePosition::before(8, 3, usize::from(TIED_MAX) + 1).id(42), 7_042);
+        assert_eq!([7_041, 7_058, 0].map(|id| ChangePosition::of_id(id, 42)), [None; 3]);
     }
 
     #[test]
     fn a_place_is_read_as_it_is_written() {
-        let place =
-            WatchPosition { id: 7_042, cursor: Some(Cursor { point: Point::before(10, 1, 2), members: u64::MAX }) };
+        let place = WatchPosition {
+            id: 7_042,
+            cursor: Some(Cursor { point: ChangePosition::before(10, 1, 2), members: u64::MAX }),
+        };
         assert_eq!((place.to_string().parse(), "7042".parse()), (Ok(place), Ok(WatchPosition::of_id(7_042))));
         assert_eq!([9_042, 10_042].map(|id| place.with_id(id).is_beyond_id()), [true, false]);
         for bad in ["", "1-", "1-2", "1-2-70000-3-4", "1-2-3-4-+5", "1-2-3-4-5-6"] {

@@ -3,7 +3,7 @@
 //!
 //! The record exists twice. On disk it is the *manifest*, a numbered file that lists all tables. In memory it is an
 //! immutable [`Contents`], which readers take without a lock. Every flush and compaction ends with a change, which
-//! [`Catalogue::commit`] makes in this order:
+//! [`TableSet::commit`] makes in this order:
 //!
 //! 1. A new manifest is written and synced.
 //! 2. Readers are shown the new contents.
@@ -13,7 +13,7 @@
 //! So every manifest that may survive a crash still has all of its files.
 //!
 //! Writes arrive in numbered *batches*. The arrays of four have an entry for each *keyspace*, one of the engine's
-//! separate maps. The catalogue also reports *damage*: key ranges that cannot be read. The store *gives up* damage when
+//! separate maps. The table set also reports *damage*: key ranges that cannot be read. The store *gives up* damage when
 //! it has recorded the loss, and so allows the engine to drop those rows.
 
 mod opening;
@@ -47,7 +47,7 @@ const READERS_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a change waits for these readers.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(50);
 
-pub(super) struct Catalogue {
+pub(super) struct TableSet {
     dir: PathBuf,
     /// What all tables share, such as the block cache and the record of damage.
     pub(super) shared: Arc<TablesShared>,
@@ -60,7 +60,7 @@ pub(super) struct Catalogue {
     pub(super) released: AtomicU64,
 }
 
-/// The state of the catalogue on disk.
+/// The state of the table set on disk.
 struct ManifestState {
     /// The number of the current manifest.
     number: u64,
@@ -74,7 +74,7 @@ struct ManifestState {
     obsolete: Vec<u64>,
 }
 
-impl Catalogue {
+impl TableSet {
     /// Opens the tables that the manifest names. Creates the first manifest if the directory is new. Also returns the
     /// number up to which all batches are in tables.
     ///
@@ -106,7 +106,7 @@ impl Catalogue {
         let levels = open_levels(&tables_dir, manifest, &shared)?;
         let contents = Contents::new(Arc::new(Memtables::new()), levels, values);
 
-        let catalogue = Self {
+        let table_set = Self {
             dir: dir.to_owned(),
             shared,
             next_id: AtomicU64::new(next_id),
@@ -117,10 +117,10 @@ impl Catalogue {
 
         // If the previous process was killed, its manifest may be in the kernel's memory only. It is written again
         // before any file is removed because of it.
-        if let Err(error) = catalogue.rewrite_manifest() {
+        if let Err(error) = table_set.rewrite_manifest() {
             tracing::warn!(%error, "the manifest cannot be written; no file is removed until it can be");
         }
-        Ok((catalogue, flushed))
+        Ok((table_set, flushed))
     }
 
     /// Returns the current memtables and tables.

@@ -2,18 +2,18 @@
 //!
 //! Before the replicas of a partition may reap deleted objects, its first replica asks every member which writes it has
 //! made, which it has seen, and whether any are still waiting to be delivered. The server computes that report, the
-//! member's *standing*, with [`standing`].
+//! member's *standing*, with [`member_report`].
 
 use rondo_ring::{ClusterVersion, NodeId, PartitionId};
 use rondo_storage::store::PartitionSyncStatus;
 use rondo_storage::versions::ActorId;
 use serde::{Deserialize, Serialize};
 
-use crate::compare::{Configuration, Pair};
+use crate::compare::{Configuration, ReplicaPair};
 
 /// What a member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct MemberReport {
     /// The epoch of the member's topology, and a number that changes with the N of any bucket.
     pub configuration: Configuration,
     /// The storage instances under which the member writes: as a replica, and as a fallback.
@@ -29,7 +29,7 @@ pub struct Standing {
     pub seen: Vec<(PartitionId, Vec<(ActorId, u64)>)>,
 }
 
-impl Standing {
+impl MemberReport {
     /// The highest counter of each storage instance that the member has seen in a partition.
     pub(super) fn counters_seen_in(&self, partition: PartitionId) -> impl Iterator<Item = &(ActorId, u64)> {
         self.seen.iter().filter(move |(seen_in, _)| *seen_in == partition).flat_map(|(_, counters)| counters)
@@ -42,13 +42,13 @@ impl Standing {
 /// caller waited for all earlier writes. `slow_repairs` are the nodes with which this member has been exchanging one
 /// page for a long time. `pair` has this node's store and view. The two parts of `counters` become the fields
 /// `instances` and `used`.
-pub fn standing(
-    pair: &Pair<'_>,
+pub fn member_report(
+    pair: &ReplicaPair<'_>,
     partitions: &[PartitionId],
     counters: ([ActorId; 2], u64),
     clock_us: u64,
     slow_repairs: &[NodeId],
-) -> Standing {
+) -> MemberReport {
     let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
     // The agreement runs an anti-entropy round between every two replicas, and each would send the same rows as the
     // slow repair. So a partition is held up if the other node of such a repair is among its replicas.
@@ -64,11 +64,11 @@ pub fn standing(
     }
 
     let (instances, used) = counters;
-    Standing { configuration: pair.configuration(), instances, used, clock_us, hinted, seen }
+    MemberReport { configuration: pair.configuration(), instances, used, clock_us, hinted, seen }
 }
 
 /// The highest counter of each storage instance in a partition. `None` unless this node is a complete replica of it.
-fn counters_seen(pair: &Pair<'_>, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
+fn counters_seen(pair: &ReplicaPair<'_>, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
     if !pair.owns(partition) {
         return None;
     }

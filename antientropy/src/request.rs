@@ -1,10 +1,10 @@
 //! The requests and responses between two nodes that compare, repair or transfer their data.
 //!
-//! A [`Question`] is a request, and an [`Answer`] is its response. Rounds (`round.rs`), partition transfers
-//! (`transfer.rs`) and the agreement before reaping (`stability.rs`) send questions, and `answer.rs` serves them.
+//! A [`AntiEntropyRequest`] is a request, and an [`AntiEntropyResponse`] is its response. Rounds (`round.rs`), partition transfers
+//! (`transfer.rs`) and the agreement before reaping (`stability.rs`) send questions, and `responder.rs` serves them.
 //!
 //! Every partition has a Merkle tree, whose leaves each cover a range of tokens. A row key begins with its token, so a
-//! run of adjacent leaves, a [`Span`], is also a range of rows. Rows travel in *pages* of limited size.
+//! run of adjacent leaves, a [`LeafSpan`], is also a range of rows. Rows travel in *pages* of limited size.
 //!
 //! These types are the wire format, encoded with postcard. New variants go at the end, so that a node of an earlier
 //! release still understands the existing ones.
@@ -21,7 +21,7 @@ use rondo_storage::versions::{ActorId, Round};
 use serde::{Deserialize, Serialize};
 
 use crate::compare::Configuration;
-use crate::stability::Standing;
+use crate::stability::MemberReport;
 
 /// Maximum number of digests in an answer. A question that asks for more is refused.
 pub(crate) const DIGESTS_MAX: usize = 1 << 16;
@@ -29,14 +29,14 @@ pub(crate) const DIGESTS_MAX: usize = 1 << 16;
 pub(crate) const ROWS_MAX: usize = 1_024;
 /// Size of the values after which a message ends, in bytes. The last object may exceed it.
 pub(crate) const VALUES_BYTES_MAX: usize = 512 << 10;
-/// A page for [`Question::ManyRows`] has this many times the rows and bytes of an ordinary page.
+/// A page for [`AntiEntropyRequest::ManyRows`] has this many times the rows and bytes of an ordinary page.
 pub(crate) const LARGE_PAGE: usize = 4;
 /// Maximum number of spans in a question for versions.
 pub(crate) const SPANS_MAX: usize = 1_024;
 
 /// A request from the node that started the exchange. The responding node keeps no state between two requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum AntiEntropyRequest {
     /// Compares one hash over all roots that the asking node could compare.
     Compare {
         /// The hash of the partitions and their Merkle roots, from [`crate::Roots::hash`].
@@ -45,11 +45,11 @@ pub enum Question {
         in_sync: bool,
     },
     /// Asks for digests of nodes in Merkle trees. The answer has the same order.
-    Digests(Vec<Group>),
+    Digests(Vec<DigestRequest>),
     /// Asks for the row keys and digests in some leaves.
     Versions {
         /// The leaves.
-        spans: Vec<Span>,
+        spans: Vec<LeafSpan>,
         /// List only rows after this one; `None`: from the beginning.
         after: Option<Bytes>,
         /// List only rows up to this one, inclusive; `None`: to the end.
@@ -61,7 +61,7 @@ pub enum Question {
     Merge(Vec<(Bytes, Bytes)>),
     /// Asks the other node to start an exchange soon. Used if it is the one that starts the exchanges of the pair.
     StartExchange,
-    /// Asks for all leaves of a partition that is being transferred. The answer is [`Answer::Digests`] for one group.
+    /// Asks for all leaves of a partition that is being transferred. The answer is [`AntiEntropyResponse::Digests`] for one group.
     Leaves {
         /// The partition of the tree.
         partition: PartitionId,
@@ -71,7 +71,7 @@ pub enum Question {
     /// Asks for rows that the asking node copies, because it becomes a replica of them.
     Rows {
         /// The leaves.
-        spans: Vec<Span>,
+        spans: Vec<LeafSpan>,
         /// The row after which the page begins, in the first span; `None`: at its beginning.
         after: Option<Bytes>,
         /// The topology that the other node must have installed.
@@ -81,9 +81,9 @@ pub enum Question {
     Offer(Vec<ValueRequest>),
     /// Asks a replica to merge these rows: row key and envelope. The asking node will remove them.
     Keep(Vec<(Bytes, Bytes)>),
-    /// Asks a member for its [`Standing`]: its write counters and clock, and what it has seen of these partitions.
+    /// Asks a member for its [`MemberReport`]: its write counters and clock, and what it has seen of these partitions.
     Standing(Vec<PartitionId>),
-    /// Asks a replica to complete a round with another replica of these partitions. The answer is [`Answer::Merged`].
+    /// Asks a replica to complete a round with another replica of these partitions. The answer is [`AntiEntropyResponse::Merged`].
     /// After such a round, the replica has everything that the other one had when the round began.
     CompleteRound {
         /// The other replica.
@@ -96,16 +96,16 @@ pub enum Question {
         /// The partitions.
         partitions: Vec<PartitionId>,
         /// A number that changes with the N of any bucket ([`crate::Pair::replication`]). If the other node has a
-        /// different value, it answers with [`Answer::NotInstalled`], unless all the contexts are empty.
+        /// different value, it answers with [`AntiEntropyResponse::NotInstalled`], unless all the contexts are empty.
         replication: u64,
     },
-    /// Asks a replica to add to its stable contexts. The answer is [`Answer::Merged`].
+    /// Asks a replica to add to its stable contexts. The answer is [`AntiEntropyResponse::Merged`].
     JoinStable {
         /// What every replica of these partitions has seen.
         contexts: Vec<(PartitionId, StableContext)>,
         /// The topology's epoch and the `replication` number for which the contexts hold.
         configuration: Configuration,
-        /// The storage instance that the replica had when it reported its [`Standing`].
+        /// The storage instance that the replica had when it reported its [`MemberReport`].
         instance: ActorId,
     },
     /// Asks a source which consensus rounds it has promised to the leaders of registers, in a partition that is being
@@ -119,7 +119,7 @@ pub enum Question {
     /// Like [`Rows`](Self::Rows), for a larger page. A node with clients refuses it.
     ManyRows {
         /// The leaves.
-        spans: Vec<Span>,
+        spans: Vec<LeafSpan>,
         /// The row after which the page begins, in the first span; `None`: at its beginning.
         after: Option<Bytes>,
         /// The topology that the other node must have installed.
@@ -130,9 +130,9 @@ pub enum Question {
     Seal(Vec<(PartitionId, u64)>),
 }
 
-/// The response to a [`Question`].
+/// The response to a [`AntiEntropyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum AntiEntropyResponse {
     /// The hashes of the roots are equal.
     Same,
     /// The hashes differ. The answer has all the roots that the answering node can compare.
@@ -175,13 +175,13 @@ pub enum Answer {
     Rows(RowPage),
     /// The offered rows that contain something new, as ascending indexes into the offer.
     Lacking(Vec<u32>),
-    /// The response to [`Question::Standing`].
-    Standing(Box<Standing>),
+    /// The response to [`AntiEntropyRequest::MemberReport`].
+    Standing(Box<MemberReport>),
     /// The stable contexts of the partitions, in the order of the question.
     StableContexts(Vec<StableContext>),
     /// The consensus rounds that the source has promised, one for each N.
     Rounds(Vec<Round>),
-    /// Like [`Merged`](Self::Merged), with the number of rows that were new. It answers [`Question::Merge`] from
+    /// Like [`Merged`](Self::Merged), with the number of rows that were new. It answers [`AntiEntropyRequest::Merge`] from
     /// cluster version 11 on.
     Changed(u64),
 }
@@ -189,7 +189,7 @@ pub enum Answer {
 /// A request for digests from a partition's Merkle tree: some tree nodes at one depth, and how many levels below them
 /// the digests are. For example, the root with `below` = 6 stands for the 64 digests at depth 6.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub struct DigestRequest {
     /// The partition of the tree.
     pub partition: PartitionId,
     /// The level of the nodes below the root. Each level halves the range of tokens.
@@ -202,7 +202,7 @@ pub struct Group {
 
 /// A run of adjacent leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
+pub struct LeafSpan {
     /// The partition of the tree.
     pub partition: PartitionId,
     /// The first leaf.
@@ -231,7 +231,7 @@ pub struct ValueRequest {
     pub summary: Bytes,
 }
 
-impl Question {
+impl AntiEntropyRequest {
     /// Encodes the question for the wire.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
@@ -251,7 +251,7 @@ impl Question {
 
     /// The partitions that the question names, and that must exist for an answer.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
-        let of_spans = |spans: &[Span]| spans.iter().map(|span| span.partition).collect();
+        let of_spans = |spans: &[LeafSpan]| spans.iter().map(|span| span.partition).collect();
 
         match self {
             Self::Versions { spans, .. } | Self::Rows { spans, .. } | Self::ManyRows { spans, .. } => of_spans(spans),
@@ -297,7 +297,7 @@ impl Question {
     }
 }
 
-impl Answer {
+impl AntiEntropyResponse {
     /// Encodes the answer for the wire.
     pub fn encode(&self) -> Vec<u8> {
         self.encode_after(Vec::new())
@@ -352,19 +352,25 @@ mod tests {
 
     #[test]
     fn messages_come_back_as_they_were() {
-        let group = Group { partition: PartitionId(300), depth: 6, below: 6, nodes: vec![0, 63] };
-        let question = Question::Digests(vec![group]);
-        assert_eq!(Question::decode(&question.encode()), Some(question));
-        let answer = Answer::Digests(vec![None, Some(packed(&[1, u64::MAX]))]);
-        assert_eq!(Answer::decode(&answer.encode()), Some(answer));
+        let group = DigestRequest { partition: PartitionId(300), depth: 6, below: 6, nodes: vec![0, 63] };
+        let request = AntiEntropyRequest::Digests(vec![group]);
+        assert_eq!(AntiEntropyRequest::decode(&request.encode()), Some(request));
+        let answer = AntiEntropyResponse::Digests(vec![None, Some(packed(&[1, u64::MAX]))]);
+        assert_eq!(AntiEntropyResponse::decode(&answer.encode()), Some(answer));
         assert_eq!(unpacked(&packed(&[1, u64::MAX])).collect::<Vec<_>>(), [1, u64::MAX]);
-        assert_eq!(Answer::decode(&[200]), None);
+        assert_eq!(AntiEntropyResponse::decode(&[200]), None);
     }
 
     /// A node of an earlier release refuses a question that it does not know, and understands the others.
     #[test]
     fn new_messages_follow_the_old_ones() {
-        assert_eq!((Question::StartExchange.encode(), Question::Offer(vec![]).encode()), (vec![5], vec![8, 0]));
-        assert_eq!((Answer::Refused.encode(), Answer::NotInstalled.encode()), (vec![7], vec![8]));
+        assert_eq!(
+            (AntiEntropyRequest::StartExchange.encode(), AntiEntropyRequest::Offer(vec![]).encode()),
+            (vec![5], vec![8, 0])
+        );
+        assert_eq!(
+            (AntiEntropyResponse::Refused.encode(), AntiEntropyResponse::NotInstalled.encode()),
+            (vec![7], vec![8])
+        );
     }
 }
