@@ -41,7 +41,6 @@
 
 mod background;
 mod call_timer;
-mod table_set;
 mod checkpoint;
 mod contents;
 mod copies;
@@ -67,6 +66,7 @@ mod signal;
 mod space;
 mod spares;
 mod table;
+mod table_set;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -82,13 +82,13 @@ use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
 
 use self::background::Erasure;
-use self::table_set::{TableSet, log_dir};
 use self::core::{Core, PinnedSnapshot, ScanLimits};
 use self::files::unopenable;
 use self::log::Log;
 use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
-use self::space::{SpaceClaim, BatchPurpose};
+use self::space::{BatchPurpose, SpaceClaim};
+use self::table_set::{TableSet, log_dir};
 use self::writer::{Command, QueuedBatch};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, ErasureError,

@@ -14,10 +14,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::table_set::log_dir;
 use super::core::Core;
 use super::files::{sync_dir, sync_parent_dir};
 use super::segment;
+use super::table_set::log_dir;
 
 /// Creates the copy in `dir`.
 ///

@@ -62,7 +62,7 @@ mod tests {
     use smallvec::SmallVec;
 
     use super::*;
-    use crate::disk::space::{SpaceClaim, BatchPurpose};
+    use crate::disk::space::{BatchPurpose, SpaceClaim};
     use crate::{Durability, Write};
 
     fn queued(keyspace: Keyspace, is_copy: bool) -> QueuedBatch {

@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 
 pub(super) use self::scan::ScanLimits;
 use super::background::Erasing;
-use super::table_set::TableSet;
 use super::contents::{Contents, RowLookup};
 use super::gaps::EmptyRanges;
 use super::log::LogShared;
@@ -30,6 +29,7 @@ use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
 use super::space::{DiskRoom, Space};
+use super::table_set::TableSet;
 use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, PinnedObjects, Summarize, ValueOrSummary};
 
 /// How often a reader spins while it waits for a batch to be published, before it yields its CPU to the writer.

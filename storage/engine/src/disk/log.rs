@@ -31,11 +31,11 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
 use super::call_timer::CallTimer;
-use super::table_set::log_dir;
 use super::files::{end_process, retry_or_end};
 use super::record::{self, BatchNumbers, RecordPosition};
 use super::segment::{self, NewSegment, PAGE_BYTES, RECORDS_START, Segment};
 use super::spares::{self, Spares};
+use super::table_set::log_dir;
 use crate::Durability;
 
 /// Filling a segment with zeros makes each sync cheaper, by about the time that the disk needs to write this many

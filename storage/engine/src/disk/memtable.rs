@@ -138,7 +138,13 @@ impl Memtable {
     }
 
     /// Like [`source`](Self::source), in either order.
-    pub(super) fn source_in<'a>(&'a self, order: Order, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> RowSource<'a> {
+    pub(super) fn source_in<'a>(
+        &'a self,
+        order: Order,
+        from: &[u8],
+        to: Option<&[u8]>,
+        snapshot: u64,
+    ) -> RowSource<'a> {
         let first_part = self.part_of(head_of(from));
         let end_part = match to {
             Some(to) => self.part_of(head_of(to)) + 1,

@@ -1,5 +1,4 @@
-//! The engine's record of which tables and memtables are current. (It has nothing to do with the cluster's catalogue of
-//! buckets and access tokens.)
+//! The engine's record of which tables and memtables are current.
 //!
 //! The record exists twice. On disk it is the *manifest*, a numbered file that lists all tables. In memory it is an
 //! immutable [`Contents`], which readers take without a lock. Every flush and compaction ends with a change, which

@@ -34,7 +34,7 @@ use super::files::write_error;
 use super::log::Log;
 use super::memtable::Memtables;
 use super::record;
-use super::space::{SpaceClaim, MEASUREMENTS_PER_MEMTABLE};
+use super::space::{MEASUREMENTS_PER_MEMTABLE, SpaceClaim};
 use crate::{Batch, BatchCallback, Durability, EngineError, Keyspace, Write, stale};
 
 /// Maximum number of batches in a group.
@@ -98,8 +98,7 @@ pub(super) struct QueuedBatch {
 
 /// The state of the writer thread.
 pub(super) struct Writer {
-    /// The state that all threads of the engine share. Its `table_set` lists the current memtables and tables, and is
-    /// unrelated to the cluster's catalogue.
+    /// The state that all threads of the engine share. Its `table_set` lists the current memtables and tables.
     core: Arc<Core>,
     log: Log,
     receiver: Receiver<Command>,

@@ -35,7 +35,7 @@ use crate::disk::merge_iterator::MergeIterator;
 use crate::disk::row::{IoMode, ReadError, Row, RowSource};
 use crate::disk::signal::BackgroundWork;
 use crate::disk::table::{BlockHandle, Codec, Table, WriteBack};
-use crate::disk::values::{LostRange, ValueReference, ValueChange, ValueTable};
+use crate::disk::values::{LostRange, ValueChange, ValueReference, ValueTable};
 use crate::{EngineError, Keyspace, Order};
 
 /// A merge reads its tables in pieces of this size.

@@ -18,7 +18,7 @@ use crate::disk::core::Core;
 use crate::disk::files::write_error;
 use crate::disk::row::{ReadError, Row};
 use crate::disk::table::{Codec, Table, TableKind, TableWriter, WriteBack};
-use crate::disk::values::{APART_BYTES_MIN, ValueReference, ValueChange, ValueTable};
+use crate::disk::values::{APART_BYTES_MIN, ValueChange, ValueReference, ValueTable};
 use crate::{EngineError, Keyspace};
 
 /// A summary may be as long as its value divided by this.

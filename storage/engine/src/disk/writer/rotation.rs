@@ -6,8 +6,7 @@
 //!
 //! Rows that are copied from other nodes may bypass the commit log. Only a flush makes these *copies* durable.
 //!
-//! A batch is *published* once readers can see it. `core.table_set` lists the engine's current memtables and tables,
-//! and is unrelated to the cluster's catalogue.
+//! A batch is *published* once readers can see it. `core.table_set` lists the engine's current memtables and tables.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
