@@ -87,7 +87,7 @@ pub(super) struct StoredTopology {
     version: ClusterVersion,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     former: FormerMembers,
-    #[serde(default, skip_serializing_if = "Places::is_empty", with = "only_in_json")]
+    #[serde(default, skip_serializing_if = "ReplicaSlots::is_empty", with = "only_in_json")]
     places: ReplicaSlots,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     losses: Losses,

@@ -20,8 +20,7 @@
 //! - A *batch* is a list of writes that are applied together. It gets a *sequence number*, and is *published* once
 //!   readers can see it. Its callback, `done`, receives the result.
 //! - A *keyspace* is one of four separate maps: objects, names, hints and metadata.
-//! - The *table set* is the engine's record of its memtables and tables, which `now()` returns. It is not the
-//!   cluster's.
+//! - The *table set* is the engine's record of its memtables and tables, which `now()` returns.
 //! - The *generation* counts write failures. A batch that was built before the last failure is rejected.
 //! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
 //! - The *replay* lists the objects that a start has read back from the log, so that the store can update its Merkle
