@@ -1,4 +1,10 @@
-//! The arguments of the command line, parsed by clap.
+//! The commands of `rondo` and their shared flags, as clap parses them.
+//!
+//! Most commands define their own flags next to their code. Clap turns the doc comments on all these types into the
+//! text of `--help`, the man pages and the shell completions.
+
+mod bucket;
+mod server;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,13 +12,12 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use rondo_client::Endpoint;
 
+pub(crate) use self::bucket::BucketCommand;
+pub(crate) use self::server::{ConfigCommand, ServerArgs};
 use super::run::{follow::FollowArgs, lock::LockArgs, update::UpdateArgs};
 use crate::bulk::backup::arguments::{BackupArgs, RestoreArgs};
 use crate::bulk::load::arguments::LoadArgs;
 use crate::catalogue::apply::ApplyArgs;
-use crate::catalogue::bucket::accept_loss::AcceptLossArgs;
-use crate::catalogue::bucket::convert::ConvertArgs;
-use crate::catalogue::bucket::drop::DropArgs;
 use crate::catalogue::defaults::DefaultsOptions;
 use crate::catalogue::index::IndexCommand;
 use crate::catalogue::token::TokenCommand;
@@ -34,7 +39,7 @@ use crate::operate::diag::DiagArgs;
 use crate::operate::inspect::InspectArgs;
 use crate::operate::log::LogArgs;
 use crate::operate::members::arguments::{
-    ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, SpaceOption, TransfersArgs,
+    ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs,
 };
 use crate::operate::members::drain::DrainArgs;
 use crate::operate::members::upgrade::UpgradeCommand;
@@ -58,122 +63,173 @@ pub(super) struct Arguments {
 pub(super) enum Command {
     /// Run a node
     Server(ServerArgs),
+
     /// Run a local cluster, and kill, partition or add its nodes
     Dev(DevArgs),
+
     /// Show the cluster's health; exits with 4 unless it is healthy
     Status(StatusArgs),
+
     /// Show live request rates, latency, load and the busiest buckets
     Top(TopArgs),
+
     /// List the nodes of the cluster
     Members(Target),
+
     /// Show each node's share of the ring, or the replicas of a key
     Ring(RingArgs),
+
     #[command(flatten)]
     Change(ChangeCommand<ChangeOptions>),
+
     /// Replicate buckets to every region and use local quorums; asks first
     Spread(DefaultsOptions),
+
     /// Preview what a membership change would move, or whether a node can stop
     #[command(subcommand)]
     Plan(PlanCommand),
+
     /// Move clients off a node before you stop it; its data stays
     Drain(DrainArgs),
+
     /// Keep rollback to the previous release possible, or finish an upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
+
     /// Recover a cluster that has permanently lost a majority of its voters
     Recover(RecoverArgs),
+
     /// Turn copies of data directories into a separate cluster, such as for staging
     Fork(ForkArgs),
+
     /// Show the partitions that are moving between nodes
     Transfers(TransfersArgs),
+
     /// Show the cluster events that a node has recorded
     Events(EventsArgs),
+
     /// Show a node's hints: the writes it keeps for unavailable replicas
     Hints(Target),
+
     /// Show whether a node is in sync, and what anti-entropy has repaired
     Repair(RepairArgs),
+
     /// Print a value, byte for byte
     Get(GetArgs),
+
     /// Store a value from an argument, a file or stdin
     #[command(alias = "set")]
     Put(PutArgs),
+
     /// Change fields of a JSON document with a JSON Merge Patch or a JSON Patch
     Patch(PatchArgs),
+
     /// Delete a key
     Del(DelArgs),
+
     /// Increment a number and print the result
     Add(AddArgs),
+
     /// Set a new TTL on a value, counted from now
     Renew(RenewArgs),
+
     /// Run many reads and writes, given as JSON lines
     Batch(BatchArgs),
+
     /// Change or read several keys atomically, given as JSON lines
     Transaction(TransactionArgs),
+
     /// Pipe a value through a program and store the result, keeping metadata and TTL
     Update(UpdateArgs),
+
     /// Keep a file in sync with a key's value
     Follow(FollowArgs),
+
     /// Run a command while holding a distributed lock
     Lock(LockArgs),
+
     /// The second process of `rondo lock`
     #[command(hide = true)]
     Guard { grace_ms: u64 },
+
     /// List the keys in a bucket
     Ls(LsArgs),
+
     /// Stream the writes to a bucket as they happen
     Watch(WatchArgs),
+
     /// Import JSON, CSV, TSV, a dump, or an etcd, Consul or DynamoDB export
     Load(LoadArgs),
+
     /// Export a bucket as JSON lines that `rondo load` can import
     Dump(DumpArgs),
+
     /// Back up the cluster to a directory or an S3 bucket
     Backup(BackupArgs),
+
     /// Restore a backup, overwriting the current values of its keys
     ///
     /// With --disks, it restores from the data directories of lost members instead.
     Restore(RestoreArgs),
+
     /// Measure throughput, latency and CPU time per request
     Bench(BenchArgs),
+
     /// Check a recorded client history for linearizability
     Check(CheckArgs),
+
     /// List buckets, and show or change their properties
     #[command(subcommand)]
     Bucket(BucketCommand),
+
     /// List, add and drop secondary indexes
     #[command(subcommand)]
     Index(IndexCommand),
+
     /// Configure buckets and access tokens from a file
     Apply(ApplyArgs),
+
     /// Show or check a node's settings, or create a cluster secret
     #[command(subcommand)]
     Config(ConfigCommand),
+
     /// Create, list and revoke access tokens
     #[command(subcommand)]
     Token(TokenCommand),
+
     /// Create a private CA and TLS certificates for the nodes
     Cert(CertArgs),
+
     /// Rotate the cluster secret without a restart
     #[command(subcommand)]
     Secret(SecretCommand),
+
     /// In a pod: prepare the objects with this name for a change by Helm
     #[command(hide = true)]
     HelmHook {
         name: String,
+
         /// Whether the pods will use TLS among each other. Without it, they will accept both kinds of peers
         #[arg(long)]
         peer_tls: Option<bool>,
+
         /// The size that the volumes will have
         #[arg(long, env = "CHART_VOLUME_SIZE")]
         volume_size: Option<rondo_kubernetes::VolumeSize>,
     },
+
     /// Compare a key's versions and vector clocks on all replicas
     Inspect(InspectArgs),
+
     /// Show a node's recent log lines, or change its log level
     Log(LogArgs),
+
     /// Collect diagnostics from every node, without secrets, keys or values
     Diag(DiagArgs),
+
     /// Generate the man pages
     Man(ManArgs),
+
     /// Print a shell completion script
     Completions {
         /// The shell to print the script for
@@ -189,12 +245,15 @@ pub(super) struct Target {
     #[arg(long, value_name = "URL", env = "RONDO_ENDPOINT", default_value = "http://127.0.0.1:7700")]
     #[arg(value_delimiter = ',')]
     pub(super) endpoint: Vec<Endpoint>,
+
     /// CA certificates to trust for https:// endpoints [default: the system's]
     #[arg(long, value_name = "FILE", env = "RONDO_CA_FILE", value_parser = tls::trust)]
     pub(super) ca_file: Option<PathBuf>,
+
     /// File with an access token, if the cluster requires one. You can set RONDO_TOKEN instead
     #[arg(long, value_name = "FILE", env = "RONDO_TOKEN_FILE", value_parser = credentials::token_file)]
     pub(super) token_file: Option<PathBuf>,
+
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: Output,
@@ -205,9 +264,11 @@ pub(super) struct Target {
 pub(super) struct StatusArgs {
     #[command(flatten)]
     pub(super) target: Target,
+
     /// Show staleness instead: the probability that a read with R=1 or R=2 sees a write of a given age
     #[arg(long, conflicts_with = "ready")]
     pub(super) staleness: bool,
+
     /// Show only whether the node accepts requests; exits with 4 if it does not
     #[arg(long)]
     pub(super) ready: bool,
@@ -218,74 +279,14 @@ pub(super) struct StatusArgs {
 pub(super) struct RepairArgs {
     #[command(flatten)]
     pub(super) target: Target,
+
     /// Start comparing the node with all other nodes now, instead of within the next seconds
     #[arg(long)]
     pub(super) now: bool,
+
     /// Like --now, and also erase deleted values from the node's files and verify all its data
     #[arg(long)]
     pub(super) scrub: bool,
-}
-
-/// `rondo server`. Every flag except `--config` and `--exit-with-parent` is a setting (docs/reference/configuration.md).
-#[derive(Clone, Debug, Default, Args)]
-pub(super) struct ServerArgs {
-    /// Configuration file
-    #[arg(long, value_name = "FILE", env = "RONDO_CONFIG")]
-    pub(super) config: Option<PathBuf>,
-    /// Name of the node, unique in the cluster [default: the host name]
-    #[arg(long)]
-    pub(super) name: Option<String>,
-    /// Directory for all durable data [default: rondo-data]
-    #[arg(long, value_name = "DIR")]
-    pub(super) data_dir: Option<String>,
-    /// Address to listen on for clients [default: 127.0.0.1:7700]
-    #[arg(long, value_name = "IP:PORT")]
-    pub(super) client_addr: Option<String>,
-    /// Address to listen on for the other nodes [default: 127.0.0.1:7701]
-    #[arg(long, value_name = "IP:PORT")]
-    pub(super) peer_addr: Option<String>,
-    /// Address at which the other nodes reach this node [default: the peer address]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(super) advertise: Option<String>,
-    /// Address at which clients reach this node [default: the client address]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(super) advertise_client: Option<String>,
-    /// Peer addresses (not client addresses) of nodes through which to find the cluster
-    #[arg(long, value_name = "HOST:PORT,…")]
-    pub(super) seeds: Option<String>,
-    /// Number of nodes that bootstrap a new cluster, including this one. Use 1 for a single node
-    #[arg(long, value_name = "K")]
-    pub(super) bootstrap_expect: Option<String>,
-    /// The node's data centre, in a cluster that spans several
-    #[arg(long)]
-    pub(super) region: Option<String>,
-    /// Failure domain of the node [default: default]
-    #[arg(long)]
-    pub(super) zone: Option<String>,
-    /// Share of the keys relative to the other nodes [default: 1]
-    #[arg(long)]
-    pub(super) weight: Option<String>,
-    /// File with the secret that all nodes of the cluster share
-    #[arg(long, value_name = "FILE")]
-    pub(super) cluster_secret_file: Option<String>,
-    /// Certificate for clients, in PEM format. Enables TLS on the client port
-    #[arg(long, value_name = "FILE")]
-    pub(super) tls_cert_file: Option<String>,
-    /// Private key of the certificate, in PEM format
-    #[arg(long, value_name = "FILE")]
-    pub(super) tls_key_file: Option<String>,
-    /// CA certificates that sign the nodes' certificates, in PEM format. Enables TLS between nodes
-    #[arg(long, value_name = "FILE")]
-    pub(super) tls_ca_file: Option<String>,
-    /// Allow listening beyond loopback without TLS and access tokens
-    #[arg(long)]
-    pub(super) insecure: bool,
-    /// Origins whose web pages may use this node from a browser; * allows all
-    #[arg(long, value_name = "ORIGIN,…")]
-    pub(super) cors_origins: Option<String>,
-    /// Exit when stdin is closed. `rondo dev` sets this for its nodes
-    #[arg(long, hide = true)]
-    pub(super) exit_with_parent: bool,
 }
 
 /// `rondo ring`.
@@ -293,9 +294,11 @@ pub(super) struct ServerArgs {
 pub(super) struct RingArgs {
     /// Show the replicas of this key
     pub(super) key: Option<String>,
+
     /// The key's bucket [default: default]
     #[arg(long)]
     pub(super) bucket: Option<String>,
+
     #[command(flatten)]
     pub(super) target: Target,
 }
@@ -306,9 +309,11 @@ pub(super) struct BulkWrite {
     /// Replicas that must acknowledge a record [default: the bucket's]
     #[arg(long)]
     pub(super) w: Option<String>,
+
     /// Maximum number of requests in flight
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(super) concurrency: u16,
+
     /// How long to retry a record before the command fails, in seconds or as a duration such as 5m
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = typed::seconds)]
     pub(super) retry_for: Duration,
@@ -319,108 +324,29 @@ pub(super) struct BulkWrite {
 pub(super) struct DumpArgs {
     /// The bucket
     pub(super) bucket: String,
+
     /// Dump only keys that begin with this text
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
+
     /// Write to this file instead of stdout. Run the same command again to resume an interrupted dump
     #[arg(long)]
     pub(super) file: Option<PathBuf>,
+
     /// Replace an existing file once the new dump is complete
     #[arg(long, requires = "file")]
     pub(super) force: bool,
+
     /// Replicas that must respond for each key [default: the bucket's]
     #[arg(long)]
     pub(super) r: Option<String>,
+
     /// strict: only replicas count; sloppy: within a group, fallback nodes stand in for unreachable replicas
     #[arg(long, value_name = "KIND")]
     pub(super) quorum: Option<String>,
+
     #[command(flatten)]
     pub(super) target: Target,
-}
-
-/// `rondo bucket`.
-#[derive(Debug, Subcommand)]
-pub(super) enum BucketCommand {
-    /// List the buckets with their key counts and sizes
-    Ls(Target),
-    /// Show the properties of a bucket
-    Get {
-        /// The bucket's name
-        bucket: String,
-        #[command(flatten)]
-        target: Target,
-    },
-    /// Set properties of a bucket
-    Set {
-        /// The bucket's name
-        bucket: String,
-        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling. `indexes` takes a JSON object, which replaces all existing indexes
-        #[arg(required = true, value_name = "PROPERTY=VALUE")]
-        properties: Vec<String>,
-        #[command(flatten)]
-        space: SpaceOption,
-        #[command(flatten)]
-        target: Target,
-    },
-    /// Reset the properties of a bucket to the cluster's defaults
-    Reset {
-        /// The bucket's name
-        bucket: String,
-        #[command(flatten)]
-        space: SpaceOption,
-        #[command(flatten)]
-        target: Target,
-    },
-    /// Show or change the default replication factor (N), R, W and other defaults
-    Defaults {
-        /// Any of n=…, r=…, w=…, strict=… and compatibility=…
-        #[arg(value_name = "PROPERTY=VALUE")]
-        properties: Vec<String>,
-        #[command(flatten)]
-        options: DefaultsOptions,
-    },
-    /// Change the kind of a bucket that has keys, or the N of a linearizable bucket. The bucket pauses meanwhile
-    Convert(ConvertArgs),
-    /// Delete all keys in a bucket. Its properties stay; `rondo bucket reset` resets them
-    Drop(DropArgs),
-    /// Reopen a linearizable bucket after `rondo recover`, accepting that some of its keys are lost
-    AcceptLoss(AcceptLossArgs),
-}
-
-/// `rondo config`.
-#[derive(Debug, Subcommand)]
-pub(super) enum ConfigCommand {
-    /// Show each setting with its value and where it was set
-    Show {
-        #[command(flatten)]
-        server: Box<ServerArgs>,
-        /// Show the cluster-wide settings that were fixed at bootstrap
-        #[arg(long)]
-        cluster: bool,
-        /// Client addresses of nodes for --cluster, separated by commas. The first reachable one is used
-        #[arg(long, value_name = "URL", env = "RONDO_ENDPOINT", default_value = "http://127.0.0.1:7700")]
-        #[arg(value_delimiter = ',')]
-        endpoint: Vec<Endpoint>,
-        /// CA certificates to trust for https:// endpoints [default: the system's]
-        #[arg(long, value_name = "FILE", env = "RONDO_CA_FILE", value_parser = tls::trust)]
-        ca_file: Option<PathBuf>,
-        /// File with an access token, if the cluster requires one. You can set RONDO_TOKEN instead
-        #[arg(long, value_name = "FILE", env = "RONDO_TOKEN_FILE", value_parser = credentials::token_file)]
-        token_file: Option<PathBuf>,
-        /// Output format
-        #[arg(long, value_enum, default_value_t)]
-        output: Output,
-    },
-    /// Check the settings; exits with 1 if a node would not start with them
-    Check {
-        #[command(flatten)]
-        server: Box<ServerArgs>,
-    },
-    /// Create a file with a new cluster secret, unless the file exists
-    Secret {
-        /// The file, readable by its replica only. An existing file is checked and kept
-        file: PathBuf,
-    },
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Commands for buckets and access tokens.
+//! Commands for the cluster's catalogue: its buckets, their indexes, and the access tokens.
 
 pub(crate) mod apply;
 pub(crate) mod bucket;

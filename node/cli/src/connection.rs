@@ -1,4 +1,4 @@
-//! How commands reach a cluster.
+//! How commands reach a cluster: the HTTP client, its access token, and the CA certificates that it trusts.
 
 pub(crate) mod client;
 pub(crate) mod credentials;

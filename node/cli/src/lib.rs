@@ -1,6 +1,22 @@
-//! The command line: `rondo server`, `rondo dev`, and the commands that talk to a cluster over its HTTP API.
+//! The `rondo` command line: `rondo server`, `rondo dev`, and the commands that talk to a cluster over its HTTP API.
 //!
-//! The exit codes are in `terminal/failure.rs`. Results go to stdout, everything else to stderr.
+//! Start at [`main`], which parses the arguments and calls the function of one command. `keys/object.rs` is a typical
+//! command: it builds a request, sends it, and prints the response.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `arguments` | the list of commands, and the flags that they share |
+//! | `keys` | commands that read, write, list and watch keys |
+//! | `run` | commands that run another program: `lock`, `update` and `follow` |
+//! | `catalogue` | commands for buckets, indexes and access tokens |
+//! | `bulk` | `load`, `dump`, `backup` and `restore` |
+//! | `operate` | commands that inspect a cluster or change its members |
+//! | `local` | commands that work on this machine, such as `server`, `dev` and `cert` |
+//! | `measure` | `bench` and `check` |
+//! | `connection` | the HTTP client, with its timeouts, access token and TLS |
+//! | `terminal` | output, prompts, progress and errors |
+//!
+//! Results go to stdout, and everything else to stderr. The exit codes are in `terminal/failure.rs`.
 
 mod arguments;
 mod bulk;
@@ -33,30 +49,44 @@ use terminal::{completions, guesses, help, man, typed};
 /// Runs a node until it is stopped. The binary provides it, so that this crate does not depend on the server.
 pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;
 
-/// Makes a data directory part of the fork with this name, and returns the id of that cluster. The binary provides it too.
+/// Makes a data directory part of the fork with this name, and returns the fork's cluster ID. A fork is a separate
+/// cluster made from copies of another cluster's data. The binary provides this function too.
 pub type Fork = fn(&str, &std::path::Path) -> Result<u128, Box<dyn Error>>;
 
 /// Parses the arguments and runs the command. `version` is what `--version` prints after the name.
 pub fn main(version: &'static str, fork: Fork, server: RunServer) -> ExitCode {
-    let matches = typed::in_any_case(help::grouped(Arguments::command())).version(version).try_get_matches();
-    let matches = matches.unwrap_or_else(|error| {
-        let line = Vec::from_iter(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
-        guesses::advised(error, &line).exit()
-    });
-    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let arguments = parse_arguments(version);
+
     match run(arguments.command, fork, server) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
 }
 
-fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
-    let runs_programs =
-        matches!(command, Command::Lock(_) | Command::Update(_) | Command::Follow(_) | Command::Watch(_));
-    if !runs_programs && !matches!(command, Command::Cert(_) | Command::Man(_)) {
-        // Files with values are not for other users. The mask also covers those that libraries create.
-        umask(umask(Mode::RWXO) | Mode::RWXO);
+/// Parses the arguments of this process. Exits if they are invalid, or ask for the help or the version.
+fn parse_arguments(version: &'static str) -> Arguments {
+    let parser = help::with_grouped_commands(Arguments::command());
+    let parser = typed::ignore_case_of_choices(parser).version(version);
+
+    let matches = match parser.try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) => {
+            let words: Vec<_> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+            guesses::with_advice(error, &words).exit()
+        }
+    };
+
+    match Arguments::from_arg_matches(&matches) {
+        Ok(arguments) => arguments,
+        Err(error) => error.exit(),
     }
+}
+
+fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
+    if !keeps_users_umask(&command) {
+        hide_new_files_from_other_users();
+    }
+
     match command {
         Command::Server(args) => serve::run(&args, server),
         Command::Fork(args) => fork::run(&args, fork),
@@ -118,8 +148,30 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
     }
 }
 
-fn on_one_thread(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| Failure::Failed(format!("cannot start the runtime: {e}")))?;
-    runtime.block_on(work)
+fn keeps_users_umask(command: &Command) -> bool {
+    match command {
+        // These run the user's programs, which would inherit a changed umask.
+        Command::Lock(_) | Command::Update(_) | Command::Follow(_) | Command::Watch(_) => true,
+        // Other users may have to read certificates and man pages.
+        Command::Cert(_) | Command::Man(_) => true,
+        _ => false,
+    }
+}
+
+/// Keeps other users out of the files that this process creates, which may contain values. A umask also covers the
+/// files that libraries create.
+fn hide_new_files_from_other_users() {
+    // The umask can only be read by setting it.
+    let users_umask = umask(Mode::RWXO);
+    umask(users_umask | Mode::RWXO);
+}
+
+/// Runs an async command to its end on a single-threaded runtime.
+fn on_one_thread(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|e| Failure::Failed(format!("cannot start the runtime: {e}")))?;
+
+    runtime.block_on(command)
 }

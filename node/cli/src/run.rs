@@ -1,4 +1,5 @@
-//! Commands that run other programs. These get the user's umask, and not that of `rondo`.
+//! Commands that run other programs. Unlike most commands they leave the user's umask alone, because the programs
+//! inherit it.
 
 pub(crate) mod follow;
 pub(crate) mod hook;

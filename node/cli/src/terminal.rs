@@ -1,4 +1,4 @@
-//! What commands read from their user, and show.
+//! Interaction with the user: help, parsers for flags, prompts, output, progress and errors.
 
 pub(crate) mod age;
 pub(crate) mod completions;

@@ -1,4 +1,7 @@
-//! `rondo bucket ls | get | set | reset | defaults | convert | drop | accept-loss`.
+//! `rondo bucket`: lists buckets, and shows and changes their properties.
+//!
+//! The subcommands `convert`, `drop` and `accept-loss` have their own modules. A change of the cluster's defaults is in
+//! `defaults.rs`.
 
 pub(crate) mod accept_loss;
 pub(crate) mod convert;
@@ -18,25 +21,28 @@ use crate::connection::client::{PATIENCE, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say, table};
 
+/// An example of the property `indexes`, for an error message.
 const INDEXES: &str = r#"indexes='{"status":["/status","/created"],"mail":["/mail"]}'"#;
 
 pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
     match command {
         BucketCommand::Ls(target) => ls(target).await,
-        BucketCommand::Get { bucket, target } => one(target, request(Method::GET, bucket)).await,
+        BucketCommand::Get { bucket, target } => send_and_print(target, request(Method::GET, bucket)).await,
         BucketCommand::Set { bucket, properties, space, target } => {
-            let body = parse(properties)?.to_string();
+            let body = parse_properties(properties)?.to_string();
             let request = request(Method::PUT, bucket).header("Content-Type", "application/json").body(body);
-            one(target, space.applied_to(request)).await
+            send_and_print(target, space.applied_to(request)).await
         }
         BucketCommand::Reset { bucket, space, target } => {
-            one(target, space.applied_to(request(Method::DELETE, bucket))).await
+            let request = request(Method::DELETE, bucket);
+            send_and_print(target, space.applied_to(request)).await
         }
         BucketCommand::Defaults { properties, options } if properties.is_empty() => {
-            show_defaults(&options.target).await
+            print_defaults(&options.target).await
         }
         BucketCommand::Defaults { properties, options } => {
-            defaults::change("defaults", &parse(properties)?, options).await
+            let body = parse_properties(properties)?;
+            defaults::change("defaults", &body, options).await
         }
         BucketCommand::Convert(args) => convert::run(args).await,
         BucketCommand::Drop(args) => drop::run(args).await,
@@ -45,29 +51,33 @@ pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
 }
 
 async fn ls(target: &Target) -> Result<(), Failure> {
-    let answer = fetch(&target.endpoint, "/v1/buckets").await?;
+    let response = fetch(&target.endpoint, "/v1/buckets").await?;
     if target.output == Output::Json {
-        return print_json(&answer.json()?);
+        return print_json(&response.json()?);
     }
-    let list: Buckets = answer.json()?;
+
+    let list: Buckets = response.json()?;
     if list.incomplete {
         say("incomplete: a member did not respond and its share is estimated, a replica is behind, or there are more \
              than 10,000 buckets. rondo status shows which member");
     }
+
     if stdout().is_terminal() { print(&list.table()) } else { print_bytes(list.lines().as_bytes()) }
 }
 
-async fn show_defaults(target: &Target) -> Result<(), Failure> {
-    let listed = Buckets::read(&target.endpoint).await?;
-    let mut defaults = listed.defaults.clone();
+/// Prints the defaults that `rondo bucket defaults` can change.
+async fn print_defaults(target: &Target) -> Result<(), Failure> {
+    let list = Buckets::read(&target.endpoint).await?;
+
+    let mut defaults = list.defaults.clone();
     defaults.retain(|name, _| ["n", "r", "w", "strict"].contains(&name.as_str()));
-    if let Some(release) = &listed.compatibility {
+    if let Some(release) = &list.compatibility {
         defaults.insert("compatibility".into(), release.as_str().into());
     }
 
     match target.output {
         Output::Json => print_json(&Value::Object(defaults)),
-        Output::Table => print(&properties(&defaults)),
+        Output::Table => print(&properties_table(&defaults)),
     }
 }
 
@@ -75,56 +85,89 @@ fn request(method: Method, bucket: &str) -> Request {
     Request::new(method, format!("/v1/buckets/{}", encoded(bucket)))
 }
 
-async fn one(target: &Target, request: Request) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, request, PATIENCE).await?.successful()?;
-    let dropped = index::dropped_by(&answer);
-    let note = (!dropped.is_empty()).then(|| format!("dropped indexes: {}", dropped.join(", ")));
+/// Sends a request on one bucket. Prints the bucket's properties, and any indexes that the request has dropped.
+async fn send_and_print(target: &Target, request: Request) -> Result<(), Failure> {
+    let response = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+
+    let dropped = index::dropped_by(&response);
+    let note = if dropped.is_empty() { None } else { Some(format!("dropped indexes: {}", dropped.join(", "))) };
+
     match target.output {
         Output::Json => {
-            note.inspect(|note| say(note));
-            print_json(&answer.json()?)
+            // The note goes to stderr, so that stdout is valid JSON.
+            if let Some(note) = &note {
+                say(note);
+            }
+            print_json(&response.json()?)
         }
         Output::Table => {
-            print(&properties(&answer.json()?))?;
-            note.as_deref().map_or(Ok(()), print)
+            print(&properties_table(&response.json()?))?;
+            if let Some(note) = &note {
+                print(note)?;
+            }
+            Ok(())
         }
     }
 }
 
 /// Converts `n=3 ttl=null w=all` to a JSON object. The node checks the names and values.
-fn parse(properties: &[String]) -> Result<Value, Failure> {
+fn parse_properties(properties: &[String]) -> Result<Value, Failure> {
     let mut object = Map::new();
+
     for property in properties {
         let usage = || Failure::Usage(format!("{property:?} is not PROPERTY=VALUE, such as n=3"));
         let (name, text) = property.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or_else(usage)?;
-        let value = serde_json::from_str::<Value>(text).ok().filter(|v| !v.is_array()).unwrap_or_else(|| text.into());
-        let Some((name, part)) = name.split_once('.') else {
+
+        // A word such as `all` needs no quotes. An array is taken as text too.
+        let value = match serde_json::from_str::<Value>(text) {
+            Ok(value) if !value.is_array() => value,
+            _ => text.into(),
+        };
+
+        // A name with a dot sets one member of a property, such as `limits.value_bytes`.
+        let Some((name, member)) = name.split_once('.') else {
             object.insert(name.into(), value);
             continue;
         };
-        // The node would drop every index that is not named.
+
+        // The node replaces `indexes` as a whole, so setting one member would drop all other indexes.
         if name == "indexes" {
             return Err(Failure::Usage(format!(
                 "{property:?}: use `rondo index add`, or set all indexes together, such as {INDEXES}"
             )));
         }
-        // A part of a property, such as limits.value_bytes.
-        let whole = object.entry(name).or_insert_with(|| json!({}));
-        whole.as_object_mut().ok_or_else(usage)?.insert(part.into(), value);
+
+        let Value::Object(members) = object.entry(name).or_insert_with(|| json!({})) else {
+            return Err(usage());
+        };
+        members.insert(member.into(), value);
     }
+
     Ok(Value::Object(object))
 }
 
-fn properties(properties: &Map<String, Value>) -> String {
-    let rows: Vec<_> = properties.iter().map(|(name, value)| vec![name.clone(), shown(value)]).collect();
+fn properties_table(properties: &Map<String, Value>) -> String {
+    let rows: Vec<_> = properties.iter().map(|(name, value)| vec![name.clone(), unquoted(value)]).collect();
     table(&["property", "value"], &rows)
 }
 
 impl Buckets {
-    /// A table for people.
+    /// Formats the buckets for a terminal. Quotas and regions have a column only if the cluster has any.
     fn table(&self) -> String {
         let has_quotas = self.buckets.iter().any(|bucket| bucket.quota_used.is_some());
-        let row = |bucket: &ListedBucket| {
+        let has_regions = self.buckets.first().is_some_and(|bucket| !bucket.regions.is_empty());
+
+        let mut header = vec!["bucket", "keys", "size", "deleted", "siblings"];
+        if has_quotas {
+            header.push("quota used");
+        }
+        if has_regions {
+            header.push("regions");
+        }
+        header.push("properties");
+
+        let mut rows = Vec::new();
+        for bucket in &self.buckets {
             let mut row = vec![
                 bucket.name.clone(),
                 bucket.keys.to_string(),
@@ -132,47 +175,63 @@ impl Buckets {
                 bucket.tombstones.to_string(),
                 bucket.siblings.to_string(),
             ];
-            row.extend(has_quotas.then(|| quota_used(bucket).unwrap_or_else(|| "-".into())));
-            row.extend(regions(bucket).into_iter().chain([self.changed_properties(bucket)]));
-            row
-        };
-        let rows: Vec<_> = self.buckets.iter().map(row).collect();
-        let regions = self.buckets.first().and_then(regions).map(|_| "regions");
-        let further = [has_quotas.then_some("quota used"), regions, Some("properties")].into_iter().flatten();
-        let columns = ["bucket", "keys", "size", "deleted", "siblings"].into_iter().chain(further);
-        table(&Vec::from_iter(columns), &rows)
+            if has_quotas {
+                row.push(quota_used(bucket).unwrap_or_else(|| "-".into()));
+            }
+            if let Some(regions) = regions(bucket) {
+                row.push(regions);
+            }
+            row.push(self.changed_properties(bucket));
+
+            rows.push(row);
+        }
+
+        table(&header, &rows)
     }
 
-    /// A line for each bucket, for scripts: the columns of the table, separated by tabs, with sizes in bytes. The regions come
-    /// last, so that the other columns have the same numbers in every cluster.
+    /// Formats the buckets for scripts: a line for each, with tabs between the columns, and with sizes in bytes.
     fn lines(&self) -> String {
-        let line = |bucket: &ListedBucket| {
+        let mut lines = String::new();
+
+        for bucket in &self.buckets {
             let ListedBucket { name, keys, bytes, tombstones, siblings, .. } = bucket;
+            let properties = self.changed_properties(bucket);
+
+            // The regions come last, so that the other columns have the same positions in every cluster.
             let regions = regions(bucket).map(|regions| format!("\t{regions}")).unwrap_or_default();
-            format!("{name}\t{keys}\t{bytes}\t{tombstones}\t{siblings}\t{}{regions}\n", self.changed_properties(bucket))
-        };
-        self.buckets.iter().map(line).collect()
+            lines += &format!("{name}\t{keys}\t{bytes}\t{tombstones}\t{siblings}\t{}{regions}\n", properties);
+        }
+
+        lines
     }
 
+    /// Formats the properties of a bucket that differ from the cluster's defaults.
     fn changed_properties(&self, bucket: &ListedBucket) -> String {
-        let changed: Vec<_> = self.changed(bucket).map(|(name, value)| format!("{name}={}", shown(value))).collect();
+        let changed: Vec<_> = self.changed(bucket).map(|(name, value)| format!("{name}={}", unquoted(value))).collect();
         if changed.is_empty() { "-".into() } else { changed.join(" ") }
     }
 }
 
-/// `None` if the bucket has no quota.
+/// Formats how much of its quota a bucket uses. Returns `None` if it has no quota.
 fn quota_used(bucket: &ListedBucket) -> Option<String> {
-    let (used, quota) = (bucket.quota_used?, bucket.properties.get("quota")?.as_u64()?);
-    Some(format!("{} % of {}", used.saturating_mul(100).checked_div(quota)?, bytes(quota)))
+    let used = bucket.quota_used?;
+    let quota = bucket.properties.get("quota")?.as_u64()?;
+    let percent = used.saturating_mul(100).checked_div(quota)?;
+
+    Some(format!("{} % of {}", percent, bytes(quota)))
 }
 
-/// `None` in a cluster without regions.
+/// Formats the regions of a bucket. Returns `None` in a cluster without regions.
 fn regions(bucket: &ListedBucket) -> Option<String> {
-    (!bucket.regions.is_empty()).then(|| bucket.regions.join(","))
+    if bucket.regions.is_empty() { None } else { Some(bucket.regions.join(",")) }
 }
 
-fn shown(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_string)
+/// Formats a property's value as JSON, but a string without its quotes.
+fn unquoted(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -185,10 +244,10 @@ mod tests {
             ["n=3", "w=all", "ttl=null", "blind_put=sibling", "x=a=b", "y=[1]", "l.a=1", "l.b=null"].map(String::from);
         let expected = json!({"n": 3, "w": "all", "ttl": null, "blind_put": "sibling", "x": "a=b", "y": "[1]",
             "l": {"a": 1, "b": null}});
-        assert_eq!(parse(&given).unwrap(), expected);
+        assert_eq!(parse_properties(&given).unwrap(), expected);
         for bad in [&["n"][..], &["=3"], &[""], &["l=1", "l.a=1"], &["indexes.mail=/mail"]] {
             let given: Vec<_> = bad.iter().map(ToString::to_string).collect();
-            assert!(matches!(parse(&given), Err(Failure::Usage(_))), "{bad:?}");
+            assert!(matches!(parse_properties(&given), Err(Failure::Usage(_))), "{bad:?}");
         }
     }
 

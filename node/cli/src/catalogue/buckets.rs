@@ -1,4 +1,4 @@
-//! What the cluster knows of its buckets: what they hold, and their properties.
+//! Fetches the cluster's list of buckets, with their sizes and properties. Several commands need it.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -27,33 +27,46 @@ impl Deref for Buckets {
 
 impl Buckets {
     pub(crate) async fn read(endpoints: &[Endpoint]) -> Result<Self, Failure> {
-        Ok(fetch(endpoints, "/v1/buckets").await?.json()?)
+        let response = fetch(endpoints, "/v1/buckets").await?;
+        Ok(response.json()?)
     }
 
-    /// What all buckets hold.
+    /// Returns the total number of keys and bytes in all buckets.
     pub(crate) fn live(&self) -> LiveCount {
-        let mut all = LiveCount::default();
-        self.buckets.iter().for_each(|&ListedBucket { keys, bytes, .. }| all.add(LiveCount { keys, bytes }));
-        all
+        let mut total = LiveCount::default();
+        for bucket in &self.buckets {
+            total.add(LiveCount { keys: bucket.keys, bytes: bucket.bytes });
+        }
+
+        total
     }
 
-    /// The properties of a bucket, or the cluster's defaults.
+    /// Returns the properties of a bucket. A bucket that is not listed has the cluster's defaults.
     pub(crate) fn properties(&self, name: &str) -> &Map<String, Value> {
-        self.buckets.iter().find(|bucket| bucket.name == name).map_or(&self.defaults, |bucket| &bucket.properties)
+        match self.buckets.iter().find(|bucket| bucket.name == name) {
+            Some(bucket) => &bucket.properties,
+            None => &self.defaults,
+        }
     }
 
-    /// The properties of a bucket that differ from the cluster's defaults.
+    /// Returns the properties of a bucket that differ from the cluster's defaults.
     pub(crate) fn changed<'a>(&'a self, bucket: &'a ListedBucket) -> impl Iterator<Item = (&'a String, &'a Value)> {
         bucket.properties.iter().filter(|(name, value)| self.defaults.get(*name) != Some(*value))
     }
 
-    /// The properties that differ from the cluster's defaults, of each bucket that has some. R and W come with their N,
-    /// without which another cluster may refuse them.
+    /// Returns the properties that differ from the cluster's defaults, for each bucket that has any. R and W come with
+    /// their N, because a cluster with another default N might refuse them otherwise.
     pub(crate) fn own_properties(&self) -> BTreeMap<String, Map<String, Value>> {
-        let own = |bucket: &ListedBucket| {
-            (bucket.name.clone(), BackupBucket::own_properties(&bucket.properties, &self.defaults))
-        };
-        self.buckets.iter().map(own).filter(|(_, properties)| !properties.is_empty()).collect()
+        let mut by_bucket = BTreeMap::new();
+
+        for bucket in &self.buckets {
+            let properties = BackupBucket::own_properties(&bucket.properties, &self.defaults);
+            if !properties.is_empty() {
+                by_bucket.insert(bucket.name.clone(), properties);
+            }
+        }
+
+        by_bucket
     }
 }
 

@@ -1,11 +1,13 @@
-//! `rondo bucket defaults` and `rondo spread`. Both say what they will do, and ask.
+//! `rondo bucket defaults` and `rondo spread`, which change the default N, R and W of the cluster's buckets.
+//!
+//! Such a change can copy much data. So both commands first show a plan from a node, and ask for confirmation.
 
 use std::time::Duration;
 
 use clap::Args;
 use rondo_api::Cluster;
 use rondo_api::defaults::{AffectedBucket, Copies, DefaultsChange, RegionCopies};
-use rondo_client::Answer;
+use rondo_client::{Answer, Request};
 use serde_json::Value;
 
 use crate::arguments::Target;
@@ -18,8 +20,8 @@ use crate::terminal::confirmation::agrees;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, table};
 
-/// Time limit for a request. The node counts the buckets, and waits for two decisions of the voters.
-const PATIENCE: Duration = Duration::from_secs(40);
+/// The time limit for a response. The node counts the buckets, and waits for two decisions of the voters.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The options of a change of the defaults.
 #[derive(Clone, Debug, Args)]
@@ -27,11 +29,14 @@ pub(crate) struct DefaultsOptions {
     /// Do not ask for confirmation. By default, the command first shows what it would do
     #[arg(long)]
     yes: bool,
+
     /// Show progress and wait until all replicas have been created
     #[arg(long)]
     wait: bool,
+
     #[command(flatten)]
     space: SpaceOption,
+
     #[command(flatten)]
     pub(crate) target: Target,
 }
@@ -41,58 +46,107 @@ pub(crate) async fn spread(options: &DefaultsOptions) -> Result<(), Failure> {
     change("spread", &serde_json::json!({}), options).await
 }
 
-/// Shows the plan of `/v1/admin/{command}`. Carries it out after `--yes`, or if the user agrees.
+/// Shows the plan of `/v1/admin/{command}`, and carries it out with `--yes` or if the user agrees.
 pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOptions) -> Result<(), Failure> {
-    let DefaultsOptions { yes, wait, space, target } = options;
-    let send = async |request| -> Result<Answer, Failure> {
-        Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
-    };
-    let plan = send(admin(&format!("{command}?plan=true"), body).only_reading()).await?;
-    let (planned, is_text) = (plan.json::<DefaultsChange>()?, target.output == Output::Table);
-    if is_text || !yes {
-        show(target, &plan, || in_words(&planned))?;
-    }
-    if !(*yes || is_text && agrees("Type \"yes\" to continue:")?) {
+    let DefaultsOptions { wait, space, target, .. } = options;
+
+    let plan_request = admin(&format!("{command}?plan=true"), body).only_reading();
+    let plan_response = send(target, plan_request).await?;
+    if !confirm(&plan_response, options)? {
         return Err(Failure::Failed("nothing has changed; --yes makes this change".into()));
     }
-    let answer = send(space.applied_to(admin(command, body))).await?;
+
+    let request = space.applied_to(admin(command, body));
+    let response = send(target, request).await?;
     if !wait {
-        return show(target, &answer, || {
+        return show(target, &response, || {
             "\nthe defaults have changed: `rondo transfers --wait` shows the progress".into()
         });
     }
-    let DefaultsChange { places, .. } = answer.json()?;
-    let has_places = |cluster: &Cluster| {
-        places
-            .iter()
-            .all(|wanted| cluster.regions.iter().any(|it| it.name == wanted.name && it.places == wanted.copies))
-    };
-    until(&target.endpoint, Goal::Cluster(&has_places)).await?;
-    show(target, &answer, || "\nthe defaults have changed, and every key is fully replicated".into())
+
+    let DefaultsChange { places: replica_slots, .. } = response.json()?;
+    let has_all_slots = |cluster: &Cluster| replica_slots.iter().all(|wanted| has_replica_slots(cluster, wanted));
+    until(&target.endpoint, Goal::Cluster(&has_all_slots)).await?;
+
+    show(target, &response, || "\nthe defaults have changed, and every key is fully replicated".into())
 }
 
-fn in_words(DefaultsChange { before, after, places, buckets, warnings, .. }: &DefaultsChange) -> String {
-    let defaults = |it: &Copies| format!("n={} r={} w={}, replicas: {}", it.n, it.r, it.w, copies(it));
-    let mut parts = vec![format!("current defaults: {}\nnew defaults:     {}", defaults(before), defaults(after))];
-    parts.extend((!places.is_empty()).then(|| format!("Replicas per region will be {}.", by_region(places))));
-    let row = |AffectedBucket { name, before, after, bytes_copied, .. }: &AffectedBucket| {
-        vec![name.clone(), copies(before), copies(after), format!("{} {}", after.r, after.w), bytes(*bytes_copied)]
-    };
-    let rows = Vec::from_iter(buckets.iter().map(row));
-    parts.extend(
-        (!rows.is_empty()).then(|| table(&["bucket", "replicas now", "after", "r and w after", "to copy"], &rows)),
-    );
-    let notes = buckets.iter().filter_map(|bucket| Some(format!("- Bucket {} {}", bucket.name, bucket.note.as_ref()?)));
-    let copied = format!("About {} will be copied.", bytes(buckets.iter().map(|bucket| bucket.bytes_copied).sum()));
-    let lines = [copied].into_iter().chain(notes).chain(warnings.iter().map(|warning| format!("- {warning}")));
-    parts.push(Vec::from_iter(lines).join("\n"));
-    parts.join("\n\n")
+/// Shows the plan, and returns whether to carry it out.
+fn confirm(plan_response: &Answer, options: &DefaultsOptions) -> Result<bool, Failure> {
+    let plan: DefaultsChange = plan_response.json()?;
+    let show_plan = || show(&options.target, plan_response, || describe_plan(&plan));
+
+    match options.target.output {
+        // The output is a single JSON value: the result with `--yes`, and otherwise the plan.
+        Output::Json if options.yes => Ok(true),
+        Output::Json => {
+            show_plan()?;
+            Ok(false)
+        }
+        Output::Table => {
+            show_plan()?;
+            Ok(options.yes || agrees("Type \"yes\" to continue:")?)
+        }
+    }
 }
 
-fn copies(copies: &Copies) -> String {
-    if copies.regions.is_empty() { copies.n.to_string() } else { by_region(&copies.regions) }
+async fn send(target: &Target, request: Request) -> Result<Answer, Failure> {
+    let response = call(&target.endpoint, request, RESPONSE_TIMEOUT).await?;
+    Ok(response.successful()?)
 }
 
-fn by_region(regions: &[RegionCopies]) -> String {
-    Vec::from_iter(regions.iter().map(|region| format!("{}={}", region.name, region.copies))).join(" ")
+/// Returns whether a region has the wanted number of replica slots, which the API calls *places*.
+fn has_replica_slots(cluster: &Cluster, wanted: &RegionCopies) -> bool {
+    cluster.regions.iter().any(|region| region.name == wanted.name && region.places == wanted.copies)
+}
+
+fn describe_plan(plan: &DefaultsChange) -> String {
+    let DefaultsChange { before, after, places, buckets, warnings, .. } = plan;
+
+    let mut paragraphs =
+        vec![format!("current defaults: {}\nnew defaults:     {}", format_defaults(before), format_defaults(after))];
+
+    if !places.is_empty() {
+        paragraphs.push(format!("Replicas per region will be {}.", format_regions(places)));
+    }
+
+    if !buckets.is_empty() {
+        let rows: Vec<_> = buckets.iter().map(bucket_row).collect();
+        paragraphs.push(table(&["bucket", "replicas now", "after", "r and w after", "to copy"], &rows));
+    }
+
+    let bytes_copied = buckets.iter().map(|bucket| bucket.bytes_copied).sum();
+    let mut notes = vec![format!("About {} will be copied.", bytes(bytes_copied))];
+    for bucket in buckets {
+        if let Some(note) = &bucket.note {
+            notes.push(format!("- Bucket {} {}", bucket.name, note));
+        }
+    }
+    for warning in warnings {
+        notes.push(format!("- {warning}"));
+    }
+    paragraphs.push(notes.join("\n"));
+
+    paragraphs.join("\n\n")
+}
+
+fn bucket_row(bucket: &AffectedBucket) -> Vec<String> {
+    let AffectedBucket { name, before, after, bytes_copied, .. } = bucket;
+    let quorums = format!("{} {}", after.r, after.w);
+
+    vec![name.clone(), format_replicas(before), format_replicas(after), quorums, bytes(*bytes_copied)]
+}
+
+fn format_defaults(defaults: &Copies) -> String {
+    format!("n={} r={} w={}, replicas: {}", defaults.n, defaults.r, defaults.w, format_replicas(defaults))
+}
+
+/// Formats the number of replicas, by region if the cluster has regions.
+fn format_replicas(copies: &Copies) -> String {
+    if copies.regions.is_empty() { copies.n.to_string() } else { format_regions(&copies.regions) }
+}
+
+fn format_regions(regions: &[RegionCopies]) -> String {
+    let counts: Vec<_> = regions.iter().map(|region| format!("{}={}", region.name, region.copies)).collect();
+    counts.join(" ")
 }

@@ -1,4 +1,4 @@
-//! `rondo index ls | add | drop`: the indexes of a bucket, one at a time.
+//! `rondo index`: lists the secondary indexes of a bucket, and adds or drops one without changing the others.
 
 use clap::{Args, Subcommand};
 use http::{Method, StatusCode};
@@ -18,21 +18,26 @@ pub(crate) enum IndexCommand {
     Ls {
         /// Bucket name
         bucket: String,
+
         #[command(flatten)]
         target: Target,
     },
+
     /// Add an index without changing the others
     Add(AddArgs),
+
     /// Drop an index
-    Drop(Named),
+    Drop(IndexArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct IndexArgs {
     /// Bucket name
     bucket: String,
+
     /// Index name
     name: String,
+
     #[command(flatten)]
     target: Target,
 }
@@ -40,19 +45,24 @@ pub(crate) struct Named {
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
     #[command(flatten)]
-    index: Named,
+    index: IndexArgs,
+
     /// One to three JSON Pointers, such as /status /due. In a grouped bucket, the word group may come first
     #[arg(required = true, value_name = "FIELD")]
     fields: Vec<String>,
+
     /// Compare strings case-insensitively
     #[arg(long)]
     ignore_case: bool,
+
     /// Do not index keys that are missing the second or third field
     #[arg(long)]
     skip_missing: bool,
+
     /// Do not follow the pointers into arrays
     #[arg(long)]
     no_arrays: bool,
+
     /// Replace an existing index that has the same name but a different definition
     #[arg(long)]
     replace: bool,
@@ -62,71 +72,102 @@ pub(crate) async fn run(command: &IndexCommand) -> Result<(), Failure> {
     match command {
         IndexCommand::Ls { bucket, target } => ls(bucket, target).await,
         IndexCommand::Add(args) => add(args).await,
-        IndexCommand::Drop(index) => index.report("dropped", &index.send(index.request(Method::DELETE)).await?),
+        IndexCommand::Drop(index) => {
+            let response = index.send(index.request(Method::DELETE)).await?;
+            index.print_result("dropped", &response)
+        }
     }
 }
 
-/// The indexes that a change of a bucket has dropped or redefined.
-pub(crate) fn dropped_by(answer: &Answer) -> Vec<String> {
-    answer
-        .header(DROPPED_HEADER)
-        .into_iter()
-        .flat_map(|names| names.split(','))
-        .map(|name| name.trim().into())
-        .collect()
+/// Returns the names of the indexes that a change of a bucket has dropped or redefined, according to its response.
+pub(crate) fn dropped_by(response: &Answer) -> Vec<String> {
+    match response.header(DROPPED_HEADER) {
+        Some(names) => names.split(',').map(|name| name.trim().into()).collect(),
+        None => Vec::new(),
+    }
 }
 
 async fn ls(bucket: &str, target: &Target) -> Result<(), Failure> {
-    let answer = fetch(&target.endpoint, &format!("/v1/buckets/{}/indexes", encoded(bucket))).await?;
+    let path = format!("/v1/buckets/{}/indexes", encoded(bucket));
+    let response = fetch(&target.endpoint, &path).await?;
     if target.output == Output::Json {
-        return print_json(&answer.json::<Value>()?);
+        return print_json(&response.json::<Value>()?);
     }
-    let row = |index: &Index| vec![index.name.clone(), fields(index), options(index)];
-    let rows = Vec::from_iter(answer.json::<IndexList>()?.indexes.iter().map(row));
+
+    let list: IndexList = response.json()?;
+    let row = |index: &Index| vec![index.name.clone(), format_fields(index), format_options(index)];
+    let rows: Vec<_> = list.indexes.iter().map(row).collect();
+
     print(&table(&["index", "fields", "options"], &rows))
 }
 
 async fn add(args: &AddArgs) -> Result<(), Failure> {
     let AddArgs { index, fields, ignore_case, skip_missing, no_arrays, replace } = args;
-    let definition = json!({"fields": fields, "keep_missing": !skip_missing, "ignore_case": ignore_case, "through_arrays": !no_arrays});
-    let request = index.request(Method::PUT).flag("replace", *replace).header("Content-Type", "application/json");
-    let answer = index.send(request.body(definition.to_string())).await?;
-    let outcome = match answer.status {
-        StatusCode::CREATED => "added",
-        _ if dropped_by(&answer).is_empty() => "unchanged",
-        _ => "replaced",
+
+    let definition = json!({
+        "fields": fields,
+        "keep_missing": !skip_missing,
+        "ignore_case": ignore_case,
+        "through_arrays": !no_arrays,
+    });
+    let request = index
+        .request(Method::PUT)
+        .flag("replace", *replace)
+        .header("Content-Type", "application/json")
+        .body(definition.to_string());
+    let response = index.send(request).await?;
+
+    let outcome = if response.status == StatusCode::CREATED {
+        "added"
+    } else if dropped_by(&response).is_empty() {
+        "unchanged"
+    } else {
+        "replaced"
     };
-    index.report(outcome, &answer)
+    index.print_result(outcome, &response)
 }
 
-impl Named {
+impl IndexArgs {
     fn request(&self, method: Method) -> Request {
         Request::new(method, format!("/v1/buckets/{}/indexes/{}", encoded(&self.bucket), encoded(&self.name)))
     }
 
     async fn send(&self, request: Request) -> Result<Answer, Failure> {
-        Ok(call(&self.target.endpoint, request, PATIENCE).await?.successful()?)
+        let response = call(&self.target.endpoint, request, PATIENCE).await?;
+        Ok(response.successful()?)
     }
 
-    fn report(&self, outcome: &str, answer: &Answer) -> Result<(), Failure> {
+    fn print_result(&self, outcome: &str, response: &Answer) -> Result<(), Failure> {
         if self.target.output == Output::Json {
-            return print_json(&answer.json::<Value>()?);
+            return print_json(&response.json::<Value>()?);
         }
-        let index: Index = answer.json()?;
-        print(&format!("index {}: {outcome} ({}; options: {})", index.name, fields(&index), options(&index)))
+
+        let index: Index = response.json()?;
+        let fields = format_fields(&index);
+        let options = format_options(&index);
+        print(&format!("index {}: {outcome} ({}; options: {})", index.name, fields, options))
     }
 }
 
-fn fields(index: &Index) -> String {
-    Vec::from_iter(index.fields.iter().map(|field| if field.is_empty() { "\"\"" } else { field.as_str() })).join(" ")
+/// Formats the JSON Pointers of an index. The empty pointer, which stands for the whole value, is shown in quotes.
+fn format_fields(index: &Index) -> String {
+    let fields: Vec<_> =
+        index.fields.iter().map(|field| if field.is_empty() { "\"\"" } else { field.as_str() }).collect();
+    fields.join(" ")
 }
 
-fn options(index: &Index) -> String {
-    let all = [
-        ("keep_missing", index.keep_missing),
-        ("ignore_case", index.ignore_case),
-        ("through_arrays", index.through_arrays),
-    ];
-    let names = Vec::from_iter(all.into_iter().filter_map(|(name, is_on)| is_on.then_some(name)));
+/// Formats the options of an index that are turned on.
+fn format_options(index: &Index) -> String {
+    let mut names = Vec::new();
+    if index.keep_missing {
+        names.push("keep_missing");
+    }
+    if index.ignore_case {
+        names.push("ignore_case");
+    }
+    if index.through_arrays {
+        names.push("through_arrays");
+    }
+
     if names.is_empty() { "-".into() } else { names.join(" ") }
 }

@@ -1,4 +1,4 @@
-//! `rondo token create | ls | revoke`.
+//! `rondo token`: creates, lists and revokes access tokens.
 
 use std::path::PathBuf;
 
@@ -22,36 +22,47 @@ pub(crate) enum TokenCommand {
     Create {
         /// Token name, unique within the cluster
         name: String,
+
         /// What the token allows. The admin scope on all buckets also covers cluster membership and tokens
         #[arg(long, value_name = "SCOPE,…", value_delimiter = ',', default_value = "read,write")]
         scope: Vec<Scope>,
+
         /// Bucket names. A trailing * matches any suffix
         #[arg(long, value_name = "BUCKET,…", value_delimiter = ',', default_value = "*")]
         bucket: Vec<String>,
+
         /// Allow only requests for specific keys: no listings, queries, watches or bulk deletes
         #[arg(long)]
         single_keys: bool,
+
         /// Time until the token expires, such as 90d [default: never]
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
+
         /// Maximum requests per second for this token, on each node [default: unlimited]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
         requests_per_second: Option<u64>,
+
         /// Maximum bytes of values read and written per second for this token, on each node [default: unlimited]
         #[arg(long, value_name = "BYTES", value_parser = crate::terminal::typed::size)]
         bytes_per_second: Option<u64>,
+
         /// Maximum size of a value stored with this token [default: the node and bucket limits]
         #[arg(long, value_name = "BYTES", value_parser = crate::terminal::typed::size)]
         value_bytes: Option<u64>,
+
         #[command(flatten)]
         target: AdminTarget,
     },
+
     /// List the access tokens
     Ls(AdminTarget),
+
     /// Revoke an access token on every node
     Revoke {
         /// Token name
         name: String,
+
         #[command(flatten)]
         target: AdminTarget,
     },
@@ -63,6 +74,7 @@ pub(crate) struct AdminTarget {
     /// Authenticate with the cluster secret instead of an access token, for example to create the first token
     #[arg(long, value_name = "FILE", value_parser = credentials::secret_file)]
     cluster_secret_file: Option<PathBuf>,
+
     #[command(flatten)]
     target: Target,
 }
@@ -72,10 +84,13 @@ pub(crate) struct AdminTarget {
 pub(crate) enum Scope {
     /// Read and list values
     Read,
+
     /// Store and delete values
     Write,
+
     /// Change buckets
     Admin,
+
     /// Back up all buckets
     Backup,
 }
@@ -93,71 +108,108 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
             value_bytes,
             target,
         } => {
-            let scopes: Vec<_> =
-                scope.iter().filter_map(|scope| Some(scope.to_possible_value()?.get_name().to_owned())).collect();
             let limits = json!({
                 "requests_per_second": requests_per_second,
                 "bytes_per_second": bytes_per_second,
                 "value_bytes": value_bytes,
             });
-            let mut body =
-                json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires, "limits": limits});
-            // Nodes before release 0.5.0 refuse the field.
+            let mut body = json!({
+                "name": name,
+                "scopes": scope_names(scope),
+                "buckets": bucket,
+                "expires": expires,
+                "limits": limits,
+            });
+
+            // Nodes before release 0.5.0 refuse this field, so it is only sent if it is true.
             if *single_keys {
                 body["single_keys"] = true.into();
             }
+
             create(&target.target, &body.to_string()).await
         }
-        TokenCommand::Ls(of) => report(&of.target, "/v1/tokens", |list: &AccessTokens| listed(&list.tokens)).await,
-        TokenCommand::Revoke { name, target } => {
-            let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
-            let answer = call(&target.target.endpoint, request, PATIENCE).await?.successful()?;
-            let but = |regions| {
-                format!(
-                    ", but nodes in {regions} have not confirmed this, and will accept the token while they are \
-                     cut off"
-                )
-            };
-            say(&format!("{name}: revoked{}", answer.header("rondo-unreached").map(but).unwrap_or_default()));
-            Ok(())
+        TokenCommand::Ls(admin) => {
+            report(&admin.target, "/v1/tokens", |list: &AccessTokens| tokens_table(&list.tokens)).await
         }
+        TokenCommand::Revoke { name, target } => revoke(&target.target, name).await,
     }
 }
 
+/// Returns the names of the scopes, which are the same in the API as on the command line.
+fn scope_names(scopes: &[Scope]) -> Vec<String> {
+    scopes.iter().filter_map(Scope::to_possible_value).map(|value| value.get_name().to_owned()).collect()
+}
+
 async fn create(target: &Target, body: &str) -> Result<(), Failure> {
-    let request = Request::new(Method::POST, "/v1/tokens").header("Content-Type", "application/json");
-    let answer = call(&target.endpoint, request.body(body.to_owned()), PATIENCE).await?.successful()?;
+    let request =
+        Request::new(Method::POST, "/v1/tokens").header("Content-Type", "application/json").body(body.to_owned());
+    let response = call(&target.endpoint, request, PATIENCE).await?.successful()?;
     if target.output == Output::Json {
-        return print_json(&answer.json()?);
+        return print_json(&response.json()?);
     }
-    let NewAccessToken { token, properties } = answer.json()?;
+
+    let NewAccessToken { token, properties } = response.json()?;
     let AccessToken { name, scopes, buckets, expires, single_keys, .. } = properties;
-    let (scopes, buckets) = (scopes.join(", "), buckets.join(", "));
-    let until = expires.map_or_else(|| "with no expiry".into(), |time| format!("until {time}"));
+
+    let scopes = scopes.join(", ");
+    let buckets = buckets.join(", ");
     let extent = if single_keys { "single keys of " } else { "" };
+    let until = match expires {
+        Some(time) => format!("until {time}"),
+        None => "with no expiry".into(),
+    };
+
+    // Only the token goes to stdout, so that it can be redirected to a file.
     say(&format!("{name}: {scopes} for {extent}the buckets {buckets}, {until}. This token cannot be shown again:"));
     print(&token)
 }
 
-fn listed(tokens: &[AccessToken]) -> String {
-    let row = |token: &AccessToken| {
-        let limits = [
-            token.single_keys.then(|| "single keys".into()),
-            token.requests_per_second.map(|rate| format!("{rate} requests/s")),
-            token.bytes_per_second.map(|rate| format!("{}/s", bytes(rate))),
-            token.value_bytes.map(|size| format!("{} per value", bytes(size))),
-        ];
-        let limits =
-            limits.into_iter().flatten().reduce(|all, limit| all + ", " + &limit).unwrap_or_else(|| "-".into());
-        let expires = token.expires.clone().unwrap_or_else(|| "never".into());
-        vec![
-            token.name.clone(),
-            token.scopes.join(","),
-            token.buckets.join(","),
-            limits,
-            token.created.clone(),
-            expires,
-        ]
+async fn revoke(target: &Target, name: &str) -> Result<(), Failure> {
+    let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
+    let response = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+
+    let caveat = match response.header("rondo-unreached") {
+        Some(regions) => format!(
+            ", but nodes in {regions} have not confirmed this, and will accept the token while they are \
+                     cut off"
+        ),
+        None => String::new(),
     };
-    table(&["name", "scopes", "buckets", "limits", "created", "expires"], &tokens.iter().map(row).collect::<Vec<_>>())
+
+    say(&format!("{name}: revoked{}", caveat));
+    Ok(())
+}
+
+fn tokens_table(tokens: &[AccessToken]) -> String {
+    let rows: Vec<_> = tokens.iter().map(token_row).collect();
+    table(&["name", "scopes", "buckets", "limits", "created", "expires"], &rows)
+}
+
+fn token_row(token: &AccessToken) -> Vec<String> {
+    vec![
+        token.name.clone(),
+        token.scopes.join(","),
+        token.buckets.join(","),
+        format_limits(token),
+        token.created.clone(),
+        token.expires.clone().unwrap_or_else(|| "never".into()),
+    ]
+}
+
+fn format_limits(token: &AccessToken) -> String {
+    let mut limits: Vec<String> = Vec::new();
+    if token.single_keys {
+        limits.push("single keys".into());
+    }
+    if let Some(rate) = token.requests_per_second {
+        limits.push(format!("{rate} requests/s"));
+    }
+    if let Some(rate) = token.bytes_per_second {
+        limits.push(format!("{}/s", bytes(rate)));
+    }
+    if let Some(size) = token.value_bytes {
+        limits.push(format!("{} per value", bytes(size)));
+    }
+
+    if limits.is_empty() { "-".into() } else { limits.join(", ") }
 }

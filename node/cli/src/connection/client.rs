@@ -1,4 +1,8 @@
-//! The client with which commands talk to a cluster.
+//! Builds the HTTP clients with which commands talk to a cluster, each with the timeouts for one kind of request.
+//!
+//! An *endpoint* is a node's address from `--endpoint`. The *attempt timeout* is how long a node may be silent before
+//! the client tries another endpoint. A client that *checks* a node first asks it which members it sees. It skips a
+//! node that does not respond, and tries a node that is cut off from most members last.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,125 +16,172 @@ use crate::connection::tls;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
-/// Time limit for a response that needs no quorum.
+/// The attempt timeout for a request that needs no quorum.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
-/// Longest wait for more of a stream. The server's own deadlines are up to 600 s.
-const STREAM_PATIENCE: Duration = Duration::from_secs(630);
-/// The time after which a silent node is left for another: its default deadline, and a second.
-const SILENCE: Duration = Duration::from_secs(6);
-/// The same if there is no other.
-const SILENCE_ALONE: Duration = Duration::from_secs(30);
-/// A short command has measured no latency. With less, it would send every request twice to a distant cluster.
+
+/// The longest wait for more data of a stream. The server's own deadlines are up to 600 s.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(630);
+
+/// The attempt timeout if there are several endpoints: a node's default deadline, plus a second.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The attempt timeout if there is no other endpoint to try.
+const SINGLE_ENDPOINT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The minimum wait before a request is hedged, that is, also sent to another node. A short command has measured no
+/// latency. With the client's lower default, it would send every request twice to a distant cluster.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
-/// How long a request is repeated.
+
+/// How long a request is retried.
 const RETRY_FOR: Duration = Duration::from_secs(15);
-/// Maximum number of different warnings that are printed.
+
+/// The maximum number of different warnings that are printed.
 const WARNINGS_MAX: usize = 100;
 
 thread_local! {
-    /// The last client with several endpoints. It knows which have failed, so a command waits only once for a frozen one.
-    static LAST: RefCell<Option<(Vec<Endpoint>, Client)>> = const { RefCell::new(None) };
-    static WARNED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
+    /// The most recent client with several endpoints. It remembers which of them have failed, so a command that reuses
+    /// it waits only once for a frozen node.
+    static CACHED_CLIENT: RefCell<Option<CachedClient>> = const { RefCell::new(None) };
+
+    static PRINTED_WARNINGS: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// Prints a warning of a node once, although every retry and every batch of a load may bring it again.
-fn warn(warning: &str) {
-    // Only `rondo bucket reset` gets this one, and its name says that it deletes no keys.
+#[derive(Clone)]
+struct CachedClient {
+    endpoints: Vec<Endpoint>,
+    client: Client,
+}
+
+/// Returns a client with the access token and the CA certificates of this process. It talks only to these endpoints,
+/// and never directly to a key's replicas.
+pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
+    if let Some(cached) = CACHED_CLIENT.with_borrow(Clone::clone)
+        && cached.endpoints == endpoints
+    {
+        return Ok(cached.client);
+    }
+
+    let builder = Builder::new(endpoints.iter().cloned());
+    let mut builder = credentials::authorize(builder).without_routing().on_warning(warn_once);
+    if let Some(authorities) = tls::given() {
+        builder = builder.authorities(authorities);
+    }
+    let client = builder.build()?.hedging_after(HEDGE_AFTER);
+
+    if endpoints.len() > 1 {
+        CACHED_CLIENT.set(Some(CachedClient { endpoints: endpoints.to_vec(), client: client.clone() }));
+    }
+
+    Ok(client)
+}
+
+/// Prints a node's warning once, although every retry and every batch of a load may bring it again.
+fn warn_once(warning: &str) {
+    // Only `rondo bucket reset` gets this warning, and the command's name already says that it deletes no keys.
     if warning.starts_with("keys-remain:") {
         return;
     }
-    if WARNED.with_borrow_mut(|warned| warned.len() < WARNINGS_MAX && warned.insert(warning.into())) {
+
+    let is_new =
+        PRINTED_WARNINGS.with_borrow_mut(|printed| printed.len() < WARNINGS_MAX && printed.insert(warning.into()));
+    if is_new {
         say(&format!("rondo: warning: {warning}"));
     }
 }
 
-/// A client with the arguments' token and authorities. Commands talk only to the endpoints that they were given.
-pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
-    if let Some((_, client)) = LAST.with_borrow(Clone::clone).filter(|(known, _)| known == endpoints) {
-        return Ok(client);
-    }
-    let builder = credentials::authorize(Builder::new(endpoints.iter().cloned())).without_routing();
-    let builder = tls::given().into_iter().fold(builder.on_warning(warn), Builder::authorities);
-    let client = builder.build()?.hedging_after(HEDGE_AFTER);
-    if endpoints.len() > 1 {
-        LAST.set(Some((endpoints.to_vec(), client.clone())));
-    }
-    Ok(client)
-}
-
-/// A client for the library's calls on keys.
+/// Returns a client for the library's calls on keys. It gives up at once if no endpoint accepts a connection.
 pub(crate) fn for_keys(endpoints: &[Endpoint]) -> Result<Client, Failure> {
-    Ok(connect(endpoints)?.with_timeout(RETRY_FOR).failing_fast())
+    let client = connect(endpoints)?;
+    Ok(client.with_timeout(RETRY_FOR).failing_fast())
 }
 
-/// The same for a call that names its deadline, so that a node may be silent for that long.
-pub(crate) fn with_deadline(endpoints: &[Endpoint], timeout: Duration) -> Result<Client, Failure> {
-    Ok(for_keys(endpoints)?.retrying_for(timeout).with_attempt_timeout(patience(endpoints, timeout)))
+/// Like [`for_keys`], for a call with a `--timeout`. A node may be silent for that long.
+pub(crate) fn for_keys_with_timeout(endpoints: &[Endpoint], timeout: Duration) -> Result<Client, Failure> {
+    let client = for_keys(endpoints)?;
+    Ok(client.retrying_for(timeout).with_attempt_timeout(attempt_timeout(endpoints, timeout)))
 }
 
-/// A client for batches. A rate limit may hold them up for any time.
+/// Returns a client for batches. It has no overall timeout, because a rate limit may delay a batch for any time.
 pub(crate) fn for_batches(endpoints: &[Endpoint]) -> Result<Client, Failure> {
-    Ok(for_keys(endpoints)?.retrying_for(RETRY_FOR).with_attempt_timeout(silence(endpoints)))
+    let client = for_keys(endpoints)?;
+    Ok(client.retrying_for(RETRY_FOR).with_attempt_timeout(default_attempt_timeout(endpoints)))
 }
 
-/// A client for responses that may take minutes. Only its check can tell in time that a node is frozen.
+/// Returns a client for responses that may take minutes. Its attempt timeout is too long to detect a frozen node, so
+/// it checks each node first.
 pub(crate) fn for_streams(endpoints: &[Endpoint]) -> Result<Client, Failure> {
-    Ok(connect(endpoints)?.checking(silence(endpoints)).with_attempt_timeout(STREAM_PATIENCE))
+    let client = connect(endpoints)?;
+    Ok(client.checking(default_attempt_timeout(endpoints)).with_attempt_timeout(STREAM_TIMEOUT))
 }
 
-/// The same for a query, which waits for an index that is being built. `timeout` is the deadline that it names.
+/// Like [`for_streams`], for a query, which is retried while its index is being built. `timeout` is its `--timeout`.
 pub(crate) fn for_queries(endpoints: &[Endpoint], timeout: Option<Duration>) -> Result<Client, Failure> {
-    Ok(for_streams(endpoints)?.retrying_for(timeout.unwrap_or(RETRY_FOR)).failing_fast())
+    let client = for_streams(endpoints)?;
+    Ok(client.retrying_for(timeout.unwrap_or(RETRY_FOR)).failing_fast())
 }
 
-fn silence(endpoints: &[Endpoint]) -> Duration {
-    if endpoints.len() > 1 { SILENCE } else { SILENCE_ALONE }
+fn default_attempt_timeout(endpoints: &[Endpoint]) -> Duration {
+    if endpoints.len() > 1 { FAILOVER_TIMEOUT } else { SINGLE_ENDPOINT_TIMEOUT }
 }
 
-fn patience(endpoints: &[Endpoint], timeout: Duration) -> Duration {
-    silence(endpoints).max(timeout.saturating_add(Duration::from_secs(1)))
+/// Returns an attempt timeout that lets a node use all of the request's own timeout, and then respond.
+fn attempt_timeout(endpoints: &[Endpoint], request_timeout: Duration) -> Duration {
+    let time_to_respond = request_timeout.saturating_add(Duration::from_secs(1));
+    default_attempt_timeout(endpoints).max(time_to_respond)
 }
 
-/// Sends a request about the cluster to the first endpoint that answers and sees most members.
-pub(crate) async fn call(endpoints: &[Endpoint], request: Request, patience: Duration) -> Result<Answer, Failure> {
-    // A single endpoint is checked too, because it may be a load balancer.
-    let check_within = if endpoints.len() > 1 { SILENCE } else { patience };
-    let client = connect(endpoints)?.with_attempt_timeout(patience).checking(check_within);
+/// Sends a request about the cluster to the first endpoint that responds and sees most members.
+pub(crate) async fn call(
+    endpoints: &[Endpoint],
+    request: Request,
+    attempt_timeout: Duration,
+) -> Result<Answer, Failure> {
+    // A single endpoint is checked too, because it may be a load balancer in front of several nodes.
+    let check_timeout = if endpoints.len() > 1 { FAILOVER_TIMEOUT } else { attempt_timeout };
+    let client = connect(endpoints)?.with_attempt_timeout(attempt_timeout).checking(check_timeout);
+
     Ok(client.send_once_waiting(&request, RETRY_FOR).await?)
 }
 
-/// The same for a GET that must be a success.
+/// Like [`call`], for a GET. Fails unless the response is a success.
 pub(crate) async fn fetch(endpoints: &[Endpoint], path: &str) -> Result<Answer, Failure> {
-    Ok(call(endpoints, Request::get(path), PATIENCE).await?.successful()?)
+    let response = call(endpoints, Request::get(path), PATIENCE).await?;
+    Ok(response.successful()?)
 }
 
-/// Sends a request on a key, or about the node that answers. `timeout` is the deadline that it names.
+/// Sends a request on a key, or about the node that responds. Unlike [`call`], it checks the node first only for a
+/// conditional write. `timeout` is the request's `--timeout`.
 pub(crate) async fn call_unchecked(
     endpoints: &[Endpoint],
     request: Request,
     timeout: Option<Duration>,
 ) -> Result<Answer, Failure> {
-    let mut client = connect(endpoints)?.with_attempt_timeout(patience(endpoints, timeout.unwrap_or_default()));
+    let mut client = connect(endpoints)?.with_attempt_timeout(attempt_timeout(endpoints, timeout.unwrap_or_default()));
 
-    // A frozen node must not get a conditional write. It could apply it later, so no rejection would be certain.
+    // A frozen node must not get a conditional write. It could apply the write when it wakes up, so a rejection by
+    // another node would not prove that nothing was written.
     if is_conditional_write(&request) {
-        client = client.checking(silence(endpoints));
+        client = client.checking(default_attempt_timeout(endpoints));
     }
 
     Ok(client.send_once_waiting(&request, timeout.unwrap_or(RETRY_FOR)).await?)
 }
 
 fn is_conditional_write(request: &Request) -> bool {
-    let has_header = request.headers.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with("if-"));
-    !request.method.is_safe() && (has_header || request.path.contains("if_field="))
+    if request.method.is_safe() {
+        return false;
+    }
+
+    let has_if_header = request.headers.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with("if-"));
+    has_if_header || request.path.contains("if_field=")
 }
 
-/// The next line of a stream that is not continued elsewhere.
+/// Returns the next line of a streamed response. A stream that breaks is not resumed at another node.
 pub(crate) async fn next_line(lines: &mut Lines) -> Result<Option<Bytes>, Failure> {
     lines.next().await.map_err(|error| Failure::Failed(format!("the response cannot be read: {error}")))
 }
 
-/// The problem with which a stream has ended.
-pub(crate) fn in_short(problem: &Problem) -> String {
+/// Describes the error with which a node has ended a stream.
+pub(crate) fn describe_problem(problem: &Problem) -> String {
     format!("{}: {}", problem.title, problem.detail)
 }

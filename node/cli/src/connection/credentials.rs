@@ -1,4 +1,8 @@
-//! The access token with which the command line speaks to a cluster.
+//! Chooses the access token that commands send to a cluster.
+//!
+//! In order of precedence, it comes from `--token-file` or `--cluster-secret-file`, from `RONDO_TOKEN`, or from the
+//! cluster secret in `RONDO_CLUSTER_SECRET_FILE`. The parsers of the two flags store their result for the whole
+//! process, so commands need not pass it around.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,60 +11,82 @@ use std::sync::{LazyLock, OnceLock};
 use rondo_client::{Builder, Endpoint, TokenFile};
 use rondo_config::{AccessToken, ClusterSecret, typed_path};
 
-/// What `--token-file` or `--cluster-secret-file` names. The first one counts.
-static GIVEN: OnceLock<Given> = OnceLock::new();
+/// The credential from `--token-file` or `--cluster-secret-file`, whichever was parsed first.
+static FROM_FLAG: OnceLock<Credential> = OnceLock::new();
 
-enum Given {
-    File(TokenFile),
-    /// The token that the cluster secret stands for. It allows everything, and cannot be revoked.
-    OfSecret(AccessToken),
+static TOKEN_FROM_ENVIRONMENT: LazyLock<Option<String>> = LazyLock::new(|| {
+    let token = non_blank_variable("RONDO_TOKEN")?;
+    Some(rondo_text::trim(&token).into())
+});
+
+static TOKEN_FROM_LOCAL_SECRET: LazyLock<Option<String>> = LazyLock::new(|| {
+    let file = non_blank_variable("RONDO_CLUSTER_SECRET_FILE")?;
+
+    // An error is ignored, because the user may lack the permission to read the node's secret.
+    let secret = ClusterSecret::read(typed_path(&file).as_ref()).ok()?;
+    Some(AccessToken::of_secret(secret.as_bytes()).as_str().into())
+});
+
+enum Credential {
+    /// A file with an access token. Each request uses the token that the file contains at that time.
+    TokenFile(TokenFile),
+
+    /// The token that is derived from the cluster secret. It allows everything, and cannot be revoked.
+    SecretToken(AccessToken),
 }
 
-/// Parses `--token-file`: from now on, all requests of this process have the access token that is in the file at the time.
+/// Parses `--token-file`, and makes all requests of this process use the token in that file.
 pub(crate) fn token_file(file: &str) -> rondo_client::Result<PathBuf> {
-    let _ = GIVEN.set(Given::File(TokenFile::open(typed_path(file))?));
+    let token_file = TokenFile::open(typed_path(file))?;
+    let _ = FROM_FLAG.set(Credential::TokenFile(token_file));
+
     Ok(file.into())
 }
 
-/// Parses `--cluster-secret-file`: from now on, all requests have the token that the cluster secret stands for.
+/// Parses `--cluster-secret-file`, and makes all requests of this process use the token derived from that secret.
 pub(crate) fn secret_file(file: &str) -> Result<PathBuf, String> {
     let secret = ClusterSecret::read(file.as_ref()).map_err(|error| error.to_string())?;
-    let _ = GIVEN.set(Given::OfSecret(AccessToken::of_secret(secret.as_bytes())));
+    let token = AccessToken::of_secret(secret.as_bytes());
+    let _ = FROM_FLAG.set(Credential::SecretToken(token));
+
     Ok(file.into())
 }
 
-/// Gives a client the tokens of this process.
+/// Makes a client use the access token of this process.
 pub(crate) fn authorize(builder: Builder) -> Builder {
-    match GIVEN.get() {
-        Some(Given::File(file)) => builder.shared_token_file(file.clone()),
+    match FROM_FLAG.get() {
+        Some(Credential::TokenFile(file)) => builder.shared_token_file(file.clone()),
         _ => builder.tokens(token),
     }
 }
 
-/// The access token for a node, if there is one: the one of an argument or of `RONDO_TOKEN`. On the
-/// node's own machine, its cluster secret will do, so that an operator there needs no token. Refuses to send the token of
-/// the secret where others could read it.
+/// Returns the access token for a node, if there is one. Fails if the cluster secret's token would cross the network
+/// unencrypted.
 pub(crate) fn token(endpoint: &Endpoint) -> Result<Option<String>, String> {
-    static OF_VARIABLE: LazyLock<Option<String>> =
-        LazyLock::new(|| variable("RONDO_TOKEN").map(|token| rondo_text::trim(&token).into()));
-    static OF_SECRET: LazyLock<Option<String>> = LazyLock::new(|| {
-        // The user of the command may have no right to read it.
-        let secret = ClusterSecret::read(typed_path(&variable("RONDO_CLUSTER_SECRET_FILE")?).as_ref()).ok()?;
-        Some(AccessToken::of_secret(secret.as_bytes()).as_str().into())
-    });
-    let is_here = is_this_machine(endpoint.host());
-    match GIVEN.get() {
-        Some(Given::File(file)) => Ok(Some(file.current())),
-        Some(Given::OfSecret(token)) if is_here || endpoint.is_tls() => Ok(Some(token.as_str().into())),
-        Some(Given::OfSecret(_)) => Err(format!(
+    let is_local = is_this_machine(endpoint.host());
+
+    match FROM_FLAG.get() {
+        Some(Credential::TokenFile(file)) => Ok(Some(file.current())),
+        Some(Credential::SecretToken(token)) if is_local || endpoint.is_tls() => Ok(Some(token.as_str().into())),
+        Some(Credential::SecretToken(_)) => Err(format!(
             "{endpoint}: the cluster secret grants full access, so it is only sent over https:// or to \
                  this machine"
         )),
-        None => Ok(OF_VARIABLE.clone().or_else(|| OF_SECRET.clone().filter(|_| is_here))),
+        None => {
+            if let Some(token) = &*TOKEN_FROM_ENVIRONMENT {
+                return Ok(Some(token.clone()));
+            }
+
+            // On a node's own machine, its cluster secret will do, so that an operator there needs no token.
+            match &*TOKEN_FROM_LOCAL_SECRET {
+                Some(token) if is_local => Ok(Some(token.clone())),
+                _ => Ok(None),
+            }
+        }
     }
 }
 
-fn variable(name: &str) -> Option<String> {
+fn non_blank_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !rondo_text::trim(value).is_empty())
 }
 

@@ -1,22 +1,23 @@
-//! TLS for the connections of the command line.
+//! The CA certificates that commands trust for `https://` endpoints.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use rondo_client::Authorities;
 
-/// The authorities of `--ca-file`.
+/// The CA certificates from `--ca-file`.
 static AUTHORITIES: OnceLock<Authorities> = OnceLock::new();
 
-/// Parses `--ca-file`: from now on, all connections of this process trust the authorities in the file, instead of those of
-/// the system.
+/// Parses `--ca-file`, and makes all connections of this process trust the CAs in that file instead of the system's.
 pub(crate) fn trust(file: &str) -> rondo_client::Result<PathBuf> {
-    // The arguments name one file.
-    let _ = AUTHORITIES.set(Authorities::of_file(rondo_config::typed_path(file))?);
+    let authorities = Authorities::of_file(rondo_config::typed_path(file))?;
+
+    // The arguments name only one file, so a second call has nothing to add.
+    let _ = AUTHORITIES.set(authorities);
     Ok(file.into())
 }
 
-/// The authorities that the arguments name.
+/// Returns the CA certificates from `--ca-file`, or `None` without that flag.
 pub(crate) fn given() -> Option<Authorities> {
     AUTHORITIES.get().cloned()
 }

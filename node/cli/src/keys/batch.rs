@@ -1,4 +1,7 @@
-//! `rondo batch`: carries out the lines of `POST /v1/batch`, and prints the answer to each.
+//! `rondo batch`: sends many operations with `POST /v1/batch`, and prints the result of each.
+//!
+//! An operation is called a *line*. The input is either JSON lines or one JSON array, which is its *framing*. The
+//! results are printed in the same framing. `rondo transaction` shares the reading and the printing.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,7 +20,7 @@ use crate::keys::idempotency::Idempotency;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print_bytes;
 
-/// The lines and their answers are in memory as a whole.
+// The input is limited, because all lines and their results are held in memory.
 const BYTES_MAX: u64 = 64 << 20;
 const LINES_MAX: usize = 10_000;
 
@@ -27,94 +30,124 @@ pub(crate) struct BatchArgs {
     /// File with lines such as {"op":"get","bucket":"fruit","key":"fig"}, or "-" for stdin
     #[arg(default_value = "-")]
     file: PathBuf,
+
     #[command(flatten)]
     idempotency: Idempotency,
+
     #[command(flatten)]
     target: Target,
 }
 
 pub(crate) async fn run(args: &BatchArgs) -> Result<(), Failure> {
-    let (framing, lines) = lines_in(&args.file)?;
+    let (framing, lines) = read_lines(&args.file)?;
+
     let client = for_batches(&args.target.endpoint)?;
-    let answers = match args.idempotency.key() {
+    let results = match args.idempotency.key() {
         Some(key) => client.batch_raw_with_key(key, lines).await?,
         None => client.batch_raw(lines).await?,
     };
-    let printed = print_results(framing, &answers);
-    match answers.iter().filter(|answer| has_failed(answer)).count() {
-        0 => printed,
-        failed => {
-            let (lines, verb) = (counted(answers.len(), "line", "lines"), agreeing(failed, "has", "have"));
-            Err(Failure::Failed(format!("{failed} of {lines} {verb} failed")))
-        }
+
+    // Failed lines take precedence over an error in printing. A closed pipe would otherwise turn them into exit code 0.
+    let printed = print_results(framing, &results);
+
+    let failed = results.iter().filter(|result| has_failed(result)).count();
+    if failed > 0 {
+        let lines = counted(results.len(), "line", "lines");
+        let verb = agreeing(failed, "has", "have");
+        return Err(Failure::Failed(format!("{failed} of {lines} {verb} failed")));
     }
+
+    printed
 }
 
-/// Reads the lines of a file, or of stdin for `-`.
-pub(super) fn lines_in(path: &Path) -> Result<(Framing, Vec<BatchLine>), Failure> {
+/// Reads and checks the lines of a file, or of stdin for `-`.
+pub(super) fn read_lines(path: &Path) -> Result<(Framing, Vec<BatchLine>), Failure> {
     let unreadable = |e| Failure::Failed(format!("{}: the lines cannot be read: {e}", path.display()));
-    lines(&read(path).map_err(unreadable)?)
+    let text = read_text(path).map_err(unreadable)?;
+
+    parse_lines(&text)
 }
 
-fn read(path: &Path) -> io::Result<Bytes> {
+/// Reads at most one byte more than the limit, which is enough to tell that the input is too large.
+fn read_text(path: &Path) -> io::Result<Bytes> {
     let source: Box<dyn Read> =
         if path.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+
     let mut text = Vec::new();
     rondo_text::Reader::new(source).take(BYTES_MAX + 1).read_to_end(&mut text)?;
     Ok(text.into())
 }
 
-fn lines(text: &Bytes) -> Result<(Framing, Vec<BatchLine>), Failure> {
-    let too_large = || {
-        let limits = format!("a batch is limited to {LINES_MAX} lines and {} MiB", BYTES_MAX >> 20);
-        Failure::Failed(format!("{limits}; nothing was done. `rondo load` stores files of any size"))
-    };
+fn parse_lines(text: &Bytes) -> Result<(Framing, Vec<BatchLine>), Failure> {
     if text.len() as u64 > BYTES_MAX {
         return Err(too_large());
     }
+
     let Operations { framing, texts } = Operations::split(text, LINES_MAX).map_err(|error| match error {
         FramingError::TooMany(_) => too_large(),
         FramingError::Syntax(_) => Failure::Failed(format!("the input {error}; nothing was done")),
     })?;
-    let checked = |operation: &Bytes| {
-        let invalid =
-            |error| Failure::Failed(format!("line {}: {error}; nothing was done", line_number(text, operation)));
-        BatchLine::raw(on_one_line(operation)).checked().map_err(invalid)
-    };
-    Ok((framing, texts.iter().map(checked).collect::<Result<_, _>>()?))
+
+    let mut lines = Vec::new();
+    for operation in &texts {
+        match BatchLine::raw(without_line_breaks(operation)).checked() {
+            Ok(line) => lines.push(line),
+            Err(error) => {
+                let number = line_number(text, operation);
+                return Err(Failure::Failed(format!("line {}: {error}; nothing was done", number)));
+            }
+        }
+    }
+
+    Ok((framing, lines))
 }
 
-/// The line of `text` on which its slice `part` begins.
+fn too_large() -> Failure {
+    let limits = format!("a batch is limited to {LINES_MAX} lines and {} MiB", BYTES_MAX >> 20);
+    Failure::Failed(format!("{limits}; nothing was done. `rondo load` stores files of any size"))
+}
+
+/// Returns the number of the line, counted from 1, on which `part` begins. `part` must be a slice of `text`.
 fn line_number(text: &[u8], part: &[u8]) -> usize {
     let offset = part.as_ptr().addr() - text.as_ptr().addr();
     text[..offset].split(|&byte| byte == b'\n').count()
 }
 
-/// Valid JSON has line ends only between its tokens.
-fn on_one_line(json: &Bytes) -> Bytes {
-    match json.contains(&b'\n') {
-        true => json.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect(),
-        false => json.clone(),
+/// Puts JSON on one line. That changes no value, because valid JSON has line breaks only between its tokens.
+fn without_line_breaks(json: &Bytes) -> Bytes {
+    if !json.contains(&b'\n') {
+        return json.clone();
     }
+
+    json.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect()
 }
 
-/// Prints the results in the format of the input.
+/// Prints the results in the framing of the input.
 pub(super) fn print_results(framing: Framing, results: &[Bytes]) -> Result<(), Failure> {
     match framing {
-        Framing::Lines => results.iter().try_for_each(|result| print_bytes(&[&result[..], b"\n"].concat())),
-        Framing::Array => print_bytes(&[b"[", &results.join(&b",\n"[..])[..], b"]\n"].concat()),
+        Framing::Lines => {
+            for result in results {
+                print_bytes(&[&result[..], b"\n"].concat())?;
+            }
+            Ok(())
+        }
+        Framing::Array => {
+            let items = results.join(&b",\n"[..]);
+            print_bytes(&[b"[", &items[..], b"]\n"].concat())
+        }
     }
 }
 
-/// A read that finds no value, or several, has not failed.
-fn has_failed(answer: &[u8]) -> bool {
+fn has_failed(result: &[u8]) -> bool {
     #[derive(Deserialize)]
-    struct Answered {
+    struct LineResult {
         error: Option<rondo_client::Problem>,
     }
 
-    let problem = serde_json::from_slice(answer).ok().and_then(|line: Answered| line.error);
-    problem.is_some_and(|problem| {
-        !matches!(problem.name(), Some("no-such-key" | "no-such-field" | "deleted" | "siblings"))
-    })
+    let Ok(LineResult { error: Some(problem) }) = serde_json::from_slice(result) else {
+        return false;
+    };
+
+    // A read that finds no value, or finds siblings, has not failed.
+    !matches!(problem.name(), Some("no-such-key" | "no-such-field" | "deleted" | "siblings"))
 }

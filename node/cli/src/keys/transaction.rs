@@ -1,4 +1,6 @@
-//! `rondo transaction`: carries out all lines of `POST /v1/transaction` or none, and prints the answer to each.
+//! `rondo transaction`: runs several operations atomically with `POST /v1/transaction`, and prints the result of each.
+//!
+//! The input and the output have the same format as for `rondo batch`.
 
 use std::path::PathBuf;
 
@@ -18,15 +20,19 @@ pub(crate) struct TransactionArgs {
     /// stdin
     #[arg(default_value = "-")]
     file: PathBuf,
+
     #[command(flatten)]
     idempotency: Idempotency,
+
     #[command(flatten)]
     target: Target,
 }
 
 pub(crate) async fn run(args: &TransactionArgs) -> Result<(), Failure> {
-    let (framing, lines) = batch::lines_in(&args.file)?;
+    let (framing, lines) = batch::read_lines(&args.file)?;
+
     let client = for_batches(&args.target.endpoint)?;
-    let answers = client.transaction_raw(args.idempotency.key(), lines).await.map_err(Failure::of_write)?;
-    batch::print_results(framing, &answers)
+    let results = client.transaction_raw(args.idempotency.key(), lines).await.map_err(Failure::of_write)?;
+
+    batch::print_results(framing, &results)
 }

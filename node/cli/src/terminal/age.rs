@@ -1,14 +1,23 @@
-//! How long ago something happened, in one unit.
+//! Formats how long ago something happened.
 
 use jiff::Timestamp;
 
-/// Such as `3 h`.
+/// Returns the time from `since` to `now` in a single unit, such as `3 h`. A unit is used once there are two of it.
 pub(crate) fn age(since: Timestamp, now: Timestamp) -> String {
-    match now.duration_since(since).as_secs().max(0) {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} days", seconds / 86_400),
+    const MINUTE: i64 = 60;
+    const HOUR: i64 = 3_600;
+    const DAY: i64 = 86_400;
+
+    let seconds = now.duration_since(since).as_secs().max(0);
+
+    if seconds < 2 * MINUTE {
+        format!("{seconds} s")
+    } else if seconds < 2 * HOUR {
+        format!("{} min", seconds / MINUTE)
+    } else if seconds < 2 * DAY {
+        format!("{} h", seconds / HOUR)
+    } else {
+        format!("{} days", seconds / DAY)
     }
 }
 

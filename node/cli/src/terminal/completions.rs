@@ -25,6 +25,7 @@ fn script(shell: Shell) -> Vec<u8> {
         Shell::Zsh => Generator::Zsh,
         Shell::Fish => Generator::Fish,
     };
+
     let mut script = Vec::new();
     generate(generator, &mut Arguments::command(), "rondo", &mut script);
     script

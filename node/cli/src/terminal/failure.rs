@@ -15,20 +15,28 @@ pub(crate) const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failed, 2 usage, 3 unre
 pub(crate) enum Failure {
     /// 1: the command failed, or did only a part of its work.
     Failed(String),
+
     /// 2: the arguments are invalid.
     Usage(String),
+
     /// 3: no node answered.
     Unreachable(String),
+
     /// 4: the cluster answered, but is not healthy or not ready. The result has been printed.
     Degraded,
+
     /// 5: the key has no value, or the cluster has no such member.
     NotFound(String),
-    /// 6: the request conflicts with what is there: with siblings, with a condition, or with the members.
+
+    /// 6: the request conflicts with the current state, such as a key's siblings, a condition, or the membership.
     Conflict(String),
+
     /// 7: the cluster cannot carry out the request now. A later attempt may succeed.
     Unavailable(String),
-    /// The exit code of a program that the command has run, or could not run.
+
+    /// The exit code that a shell would report for a program that the command has run, or could not start.
     OfProgram(u8, String),
+
     /// 0: the reader of stdout has closed it.
     ClosedPipe,
 }
@@ -44,11 +52,15 @@ impl Failure {
         }
     }
 
-    /// The error of a write. After an attempt without an answer, a refusal must not look as if nothing had changed.
+    /// Converts the error of a write.
     pub(crate) fn of_write(error: Error) -> Self {
-        match (error.maybe_applied(), error.into()) {
-            (true, Self::Conflict(why)) => Self::Unavailable(why),
-            (_, failure) => failure,
+        let maybe_applied = error.maybe_applied();
+
+        match Self::from(error) {
+            // A conflict tells a script that nothing has changed. That is not certain if an earlier attempt got no
+            // response.
+            Self::Conflict(message) if maybe_applied => Self::Unavailable(message),
+            failure => failure,
         }
     }
 
@@ -57,6 +69,7 @@ impl Failure {
         for line in self.message().lines() {
             say(&format!("rondo: {line}"));
         }
+
         self.exit_code().into()
     }
 
@@ -91,22 +104,35 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (whole, message) = (error.to_string(), error.message());
-        match (error.kind(), error.problem().map(|problem| (problem.status, problem.name()))) {
-            (ErrorKind::Invalid, _) => Self::Usage(whole),
-            (ErrorKind::Unreachable, _) => Self::Unreachable(whole),
-            (_, Some((408, _))) => Self::Failed(whole),
-            (ErrorKind::Unavailable | ErrorKind::LockLost, _) => Self::Unavailable(whole),
-            (_, Some((401, _))) => Self::Failed(format!(
+        // The full message adds the node's address and the outcome to the cause.
+        let full_message = error.to_string();
+        let message = error.message();
+
+        // The status of the error response, if there was one.
+        let status = error.problem().map(|problem| problem.status);
+        let problem_name = error.problem().and_then(|problem| problem.name());
+
+        match (error.kind(), status) {
+            (ErrorKind::Invalid, _) => Self::Usage(full_message),
+            (ErrorKind::Unreachable, _) => Self::Unreachable(full_message),
+
+            // The node has not received the whole request in time.
+            (_, Some(408)) => Self::Failed(full_message),
+            (ErrorKind::Unavailable | ErrorKind::LockLost, _) => Self::Unavailable(full_message),
+
+            (_, Some(401)) => Self::Failed(format!(
                 "{message}\nprovide an access token with --token-file or RONDO_TOKEN; `rondo token create` creates one"
             )),
-            // A script must not take the 404 of a wrong path for a key without a value.
-            (_, Some((404, None | Some("no-such-route")))) => {
+
+            // This 404 is for a wrong path. A script must not mistake it for a key without a value.
+            (_, Some(404)) if matches!(problem_name, None | Some("no-such-route")) => {
                 Self::Failed(format!("{message}\nthe endpoint does not serve this request; check its path"))
             }
-            (_, Some((status, _))) => Self::of_status(status, whole),
-            (ErrorKind::Conflict | ErrorKind::Locked, None) => Self::Conflict(whole),
-            (_, None) => Self::Failed(whole),
+            (_, Some(status)) => Self::of_status(status, full_message),
+
+            // The client library has found these errors itself.
+            (ErrorKind::Conflict | ErrorKind::Locked, None) => Self::Conflict(full_message),
+            (_, None) => Self::Failed(full_message),
         }
     }
 }

@@ -1,27 +1,31 @@
 //! Advice for commands that users of other stores try first.
 //!
-//! The parser suggests commands that are spelled alike, which can mislead: `rm` looks like `remove`, which removes a node.
+//! Clap suggests commands that are spelled alike, which can mislead: `rm` looks like `remove`, which removes a node.
 
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
-/// Replaces the suggestion for an unknown command, if it is a usual guess. `line` has the words after `rondo`.
-pub(crate) fn advised(mut error: Error, line: &[String]) -> Error {
-    let (ErrorKind::InvalidSubcommand, Some(ContextValue::String(unknown))) =
-        (error.kind(), error.get(ContextKind::InvalidSubcommand))
-    else {
+/// Replaces clap's suggestion for an unknown command, if that command is a common guess. `words` are the arguments
+/// after `rondo`.
+pub(crate) fn with_advice(mut error: Error, words: &[String]) -> Error {
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return error;
+    }
+    let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
-    let parents = Vec::from_iter(line.iter().take_while(|word| *word != unknown).map(String::as_str));
 
+    let parents: Vec<_> = words.iter().take_while(|word| *word != unknown).map(String::as_str).collect();
     if let Some(advice) = advice(&parents, &unknown.to_lowercase()) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
     }
+
     error
 }
 
+/// Returns the advice for an unknown command. `parents` are the commands before it, such as `bucket`.
 fn advice(parents: &[&str], unknown: &str) -> Option<&'static str> {
-    Some(match (parents, unknown) {
+    let advice = match (parents, unknown) {
         ([], "rm") => "`rondo del` deletes a key, and `rondo bucket drop` deletes many",
         ([], "keys" | "scan") => "`rondo ls` lists keys",
         ([], "incr" | "incrby" | "decr" | "decrby") => "`rondo add` adds to a number",
@@ -38,7 +42,9 @@ fn advice(parents: &[&str], unknown: &str) -> Option<&'static str> {
         ([], "convert") | ([] | ["bucket"], "migrate") => "`rondo bucket convert` changes the kind of a bucket",
         (["bucket"], "rename" | "mv") => "a bucket keeps its name; `rondo dump` and `rondo load` copy its keys",
         _ => return None,
-    })
+    };
+
+    Some(advice)
 }
 
 #[cfg(test)]
@@ -51,7 +57,7 @@ mod tests {
     fn refusal(line: &str) -> String {
         let words = Vec::from_iter(line.split(' ').map(String::from));
         let error = Arguments::command().try_get_matches_from(&words).unwrap_err();
-        advised(error, &words[1..]).to_string()
+        with_advice(error, &words[1..]).to_string()
     }
 
     #[test]

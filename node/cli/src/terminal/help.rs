@@ -19,23 +19,31 @@ const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// Replaces the list of commands in the help of `rondo` with one list for each task.
-pub(crate) fn grouped(rondo: Command) -> Command {
+pub(crate) fn with_grouped_commands(rondo: Command) -> Command {
+    // `{header}` turns the style of headings on, and `{header:#}` turns it off.
     let header = *rondo.get_styles().get_header();
     let width = names().map(str::len).max().unwrap_or(0);
-    let line = |name: &&str| {
-        let about = rondo.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
-        format!("  {name:width$}  {}\n", about.unwrap_or_default())
-    };
-    let group = |(heading, names): (&str, &[&str])| {
-        format!("{header}{heading}:{header:#}\n{}\n", names.iter().map(line).collect::<String>())
-    };
-    let commands = GROUPS.map(group).concat();
+
+    let mut commands = String::new();
+    for (heading, names) in GROUPS {
+        let lines: String = names.iter().map(|name| command_line(&rondo, name, width)).collect();
+        commands += &format!("{header}{heading}:{header:#}\n{}\n", lines);
+    }
+
+    // Clap fills in the placeholders in double braces.
     rondo.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{commands}{header}Options:{header:#}\n{{options}}\n\n\
          Run `rondo COMMAND --help` for the options of a command.{{after-help}}"
     ))
 }
 
+/// Returns a command's name, padded to `width`, and its summary.
+fn command_line(rondo: &Command, name: &str, width: usize) -> String {
+    let about = rondo.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
+    format!("  {name:width$}  {}\n", about.unwrap_or_default())
+}
+
+/// Returns the names of the commands in all groups.
 fn names() -> impl Iterator<Item = &'static str> {
     GROUPS.into_iter().flat_map(|(_, names)| names).copied()
 }
@@ -59,7 +67,7 @@ mod tests {
 
     #[test]
     fn the_help_begins_with_what_a_newcomer_needs() {
-        let help = grouped(Arguments::command()).render_help().to_string();
+        let help = with_grouped_commands(Arguments::command()).render_help().to_string();
         let commands = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         assert_eq!(commands.take(3).collect::<Vec<_>>(), ["dev", "put", "get"], "{help}");
         assert!(help.contains("Getting started:") && help.contains("Exit codes"), "{help}");

@@ -16,9 +16,11 @@ pub(crate) struct ManArgs {
 }
 
 pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
-    let written = std::fs::create_dir_all(&args.folder)
-        .and_then(|()| clap_mangen::generate_to(Arguments::command(), &args.folder));
-    written.map_err(|error| Failure::Failed(format!("{}: {error}", args.folder.display())))?;
+    let unwritable = |error| Failure::Failed(format!("{}: {error}", args.folder.display()));
+    std::fs::create_dir_all(&args.folder).map_err(unwritable)?;
+    clap_mangen::generate_to(Arguments::command(), &args.folder).map_err(unwritable)?;
+
+    // Show the user how to read the pages.
     say(&format!("man -l {}", args.folder.join("rondo.1").display()));
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! Writes results to stdout and messages to stderr. Control characters in them reach a terminal as text.
+//! Writes results to stdout and messages to stderr, and formats tables and JSON.
+//!
+//! Keys and values come from the cluster's users. Their control characters are escaped, so that a terminal shows them
+//! instead of executing them.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -12,8 +15,8 @@ use serde_json::value::RawValue;
 
 use crate::terminal::failure::Failure;
 
-/// JSON below this depth is shown as it was written. Each level reads its text again.
-const LEVELS_MAX: u8 = 32;
+/// JSON that is nested more deeply is not reformatted, because each level of nesting parses its text again.
+const REFORMAT_DEPTH_MAX: u8 = 32;
 
 /// Format of a result on stdout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -21,31 +24,39 @@ pub(crate) enum Output {
     /// Human-readable text.
     #[default]
     Table,
+
     /// Machine-readable JSON.
     Json,
 }
 
-/// Writes data. A file or a pipe gets it byte for byte.
+/// Writes data to stdout. A file or a pipe gets it byte for byte, and a terminal gets it escaped.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     if io::stdout().is_terminal() {
-        return print_raw(printable_lines(&String::from_utf8_lossy(bytes)).as_bytes());
+        let text = String::from_utf8_lossy(bytes);
+        return print_raw(printable_lines(&text).as_bytes());
     }
+
     print_raw(bytes)
 }
 
 /// Writes to stdout without escaping. A closed pipe ends the command without an error, as in `rondo members | head -1`.
 pub(crate) fn print_raw(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Err(e) if e.kind() == ErrorKind::BrokenPipe => Err(Failure::ClosedPipe),
-        Err(e) => Err(Failure::Failed(format!("the result cannot be written to stdout: {e}"))),
-        Ok(()) => Ok(()),
+    stdout.write_all(bytes).map_err(stdout_failure)?;
+    stdout.flush().map_err(stdout_failure)
+}
+
+fn stdout_failure(e: io::Error) -> Failure {
+    match e.kind() {
+        ErrorKind::BrokenPipe => Failure::ClosedPipe,
+        _ => Failure::Failed(format!("the result cannot be written to stdout: {e}")),
     }
 }
 
-/// Writes a text that ends with one line break.
+/// Writes a text to stdout, with exactly one line break at its end.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    print_raw(format!("{}\n", printable_lines(text.trim_end_matches('\n'))).as_bytes())
+    let escaped = printable_lines(text.trim_end_matches('\n'));
+    print_raw(format!("{}\n", escaped).as_bytes())
 }
 
 /// Writes one JSON value with indentation.
@@ -53,30 +64,43 @@ pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
     print(&format!("{value:#}"))
 }
 
-/// The same for JSON with values of users. A [`Value`] would round their numbers.
+/// Like [`print_json`], for JSON that contains users' values. Parsing it into a [`Value`] would round their numbers.
 pub(crate) fn print_exact(json: &RawValue) -> Result<(), Failure> {
-    print(&serde_json::to_string_pretty(&Exact(json, 0)).expect("the parts of JSON are JSON"))
+    let exact = ExactJson { json, depth: 0 };
+    print(&serde_json::to_string_pretty(&exact).expect("the parts of JSON are JSON"))
 }
 
-/// JSON at a depth. It gets sorted members and the layout of its serializer, and keeps its numbers and strings as written.
-struct Exact<'a>(&'a RawValue, u8);
-
-impl Serialize for Exact<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let text = Some(self.0.get()).filter(|text| self.1 < LEVELS_MAX && text.starts_with(['{', '[']));
-        if let Some(Ok(members)) = text.map(serde_json::from_str::<BTreeMap<String, &RawValue>>) {
-            serializer.collect_map(members.into_iter().map(|(name, member)| (name, Exact(member, self.1 + 1))))
-        } else if let Some(Ok(items)) = text.map(serde_json::from_str::<Vec<&RawValue>>) {
-            serializer.collect_seq(items.into_iter().map(|item| Exact(item, self.1 + 1)))
-        } else {
-            self.0.serialize(serializer)
-        }
-    }
-}
-
-/// Returns the JSON of a user without white space.
+/// Returns a user's JSON without white space.
 pub(crate) fn compact(json: &RawValue) -> String {
-    serde_json::to_string(&Exact(json, 0)).expect("the parts of JSON are JSON")
+    let exact = ExactJson { json, depth: 0 };
+    serde_json::to_string(&exact).expect("the parts of JSON are JSON")
+}
+
+/// JSON that serializes with sorted members and the serializer's layout, but keeps its numbers and strings as written.
+struct ExactJson<'a> {
+    json: &'a RawValue,
+
+    /// The number of objects and arrays around this value.
+    depth: u8,
+}
+
+impl Serialize for ExactJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = self.json.get();
+
+        if self.depth < REFORMAT_DEPTH_MAX && text.starts_with(['{', '[']) {
+            let nested = |json| ExactJson { json, depth: self.depth + 1 };
+
+            if let Ok(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(text) {
+                return serializer.collect_map(members.into_iter().map(|(name, member)| (name, nested(member))));
+            }
+            if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(text) {
+                return serializer.collect_seq(items.into_iter().map(nested));
+            }
+        }
+
+        self.json.serialize(serializer)
+    }
 }
 
 /// Writes a line to stderr. An error is ignored, because there is no other place to report it.
@@ -90,24 +114,33 @@ pub(crate) fn shell_word(text: &str) -> String {
     if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// Formats a table without borders, so that `awk` can read it as well.
+/// Formats a table with an upper-case header. It has no borders, so that `awk` can read it as well.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    let rows: Vec<_> = rows.iter().map(|row| row.iter().map(|cell| printable(cell).into_owned()).collect()).collect();
-    table_as_named(header.iter().map(|name| name.to_uppercase()).collect(), &rows)
+    let header = header.iter().map(|name| name.to_uppercase()).collect();
+
+    let escape_row = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
+    let rows: Vec<_> = rows.iter().map(escape_row).collect();
+
+    table_as_named(header, &rows)
 }
 
-/// Like [`table`], for a header with names whose case matters. A cell can have several lines, so the caller escapes the
-/// line ends in texts of users.
+/// Like [`table`], but keeps the case of the header, and allows several lines in a cell. The caller must therefore
+/// escape the line breaks in keys and values.
 pub(crate) fn table_as_named(header: Vec<String>, rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::NOTHING);
+    table.set_content_arrangement(ContentArrangement::Disabled);
+
     table.set_header(header);
     for row in rows {
         table.add_row(row.iter().map(|cell| printable_lines(cell)));
     }
+
+    // No space to the left of a cell, and two to its right.
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
+
     table.trim_fmt()
 }
 

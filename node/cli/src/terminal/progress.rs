@@ -1,4 +1,4 @@
-//! Progress of a command whose end may be unknown: a bar on a terminal, otherwise a line every few seconds.
+//! Shows the progress of a long command: a bar or a spinner on a terminal, otherwise a line every few seconds.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -7,16 +7,23 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::terminal::output::{bytes, say};
 
-/// Interval between two lines if stderr is not a terminal.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two lines if stderr is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints progress to stderr.
 pub(crate) struct Progress {
     /// What is counted, such as `keys deleted`.
     unit: &'static str,
+
+    /// The expected count, if it is known.
     total: Option<u64>,
+
     started: Instant,
+
+    /// When the last line was printed.
     printed_at: Instant,
+
+    /// The bar, which is hidden if stderr is not a terminal.
     bar: ProgressBar,
 }
 
@@ -25,19 +32,21 @@ impl Progress {
     pub(crate) fn new(total: Option<u64>, unit: &'static str) -> Self {
         let target =
             if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+
         let template = if total.is_some() { "{bar:30} {msg}" } else { "{spinner} {msg}" };
         let style = ProgressStyle::with_template(template).expect("both templates are valid: a test draws with them");
         let bar = ProgressBar::with_draw_target(total, target).with_style(style);
+
         let started = Instant::now();
         Self { unit, total, started, printed_at: started, bar }
     }
 
-    /// Shows the count so far, and the size if there is one.
+    /// Shows the count so far, and the size in bytes if there is one.
     pub(crate) fn set(&mut self, count: u64, size: Option<u64>) {
         if !self.bar.is_hidden() {
             self.bar.set_message(self.line(count, size));
             self.bar.set_position(count);
-        } else if self.printed_at.elapsed() >= INTERVAL {
+        } else if self.printed_at.elapsed() >= LINE_INTERVAL {
             self.printed_at = Instant::now();
             say(&self.line(count, size));
         }
@@ -48,12 +57,22 @@ impl Progress {
         self.bar.finish_and_clear();
     }
 
+    /// Returns a line such as `5000/9000 records, 3.00 MiB, 500/s, ETA 8 s`, without the parts that are unknown.
     fn line(&self, count: u64, size: Option<u64>) -> String {
-        let rate = count as f64 / self.started.elapsed().as_secs_f64().max(1e-3);
+        // The lower bound avoids a division by zero.
+        let elapsed_seconds = self.started.elapsed().as_secs_f64().max(1e-3);
+        let rate = count as f64 / elapsed_seconds;
+
         let total = self.total.map(|total| format!("/{total}")).unwrap_or_default();
         let size = size.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
-        let left = self.total.filter(|_| count > 0).map(|total| total.saturating_sub(count) as f64 / rate);
-        let left = left.map(|seconds| format!(", ETA {seconds:.0} s")).unwrap_or_default();
+        let left = match self.total {
+            Some(total) if count > 0 => {
+                let seconds = total.saturating_sub(count) as f64 / rate;
+                format!(", ETA {seconds:.0} s")
+            }
+            _ => String::new(),
+        };
+
         format!("{count}{total} {}{size}, {rate:.0}/s{left}", self.unit)
     }
 }

@@ -1,11 +1,14 @@
-//! `rondo apply --undo`: the way back from a later file to an earlier one.
+//! `rondo apply --undo`: rolls back from a later file of declarations to an earlier one.
+//!
+//! Applying the earlier file is not enough, because the properties that only the later file sets would stay. So this
+//! module adds their defaults to the earlier declarations. It also removes the tokens that a rollback must not create.
 
 use std::path::Path;
 
 use rondo_client::Endpoint;
 use serde_json::{Map, Value};
 
-use super::Declared;
+use super::file::Declarations;
 use crate::bulk::backup::definitions;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
@@ -13,61 +16,107 @@ use crate::terminal::output::say;
 
 type Properties = Map<String, Value>;
 
-/// Changes the earlier declarations, which are in `file`, so that they undo the later ones. Without any, it asks no node.
+/// Changes the `earlier` declarations, which come from `file`, so that applying them undoes the `later` ones. If both
+/// are empty, it sends no request.
 pub(super) async fn plan(
-    earlier: &mut Declared,
-    later: Declared,
+    earlier: &mut Declarations,
+    later: Declarations,
     file: &Path,
     endpoints: &[Endpoint],
 ) -> Result<(), Failure> {
     if !later.buckets.is_empty() {
         let buckets = Buckets::read(endpoints).await?;
-        for (name, later) in later.buckets {
+
+        for (name, later_properties) in later.buckets {
             let mut properties = earlier.buckets.remove(&name).unwrap_or_default();
-            reset(&name, &mut properties, &later, buckets.properties(&name), &buckets.defaults);
-            earlier.buckets.extend((!properties.is_empty()).then_some((name, properties)));
+            add_resets(&name, &mut properties, &later_properties, buckets.properties(&name), &buckets.defaults);
+
+            if !properties.is_empty() {
+                earlier.buckets.insert(name, properties);
+            }
         }
     }
-    for (name, _) in later.tokens.iter().filter(|(name, token)| !token.revoked && !earlier.tokens.contains_key(*name)) {
-        say(&format!("token {name} is kept, because revoking it could not be undone"));
+
+    for (name, token) in &later.tokens {
+        if !token.revoked && !earlier.tokens.contains_key(name) {
+            say(&format!("token {name} is kept, because revoking it could not be undone"));
+        }
     }
+
     if !earlier.tokens.is_empty() {
-        // The cluster remembers only some revoked texts. So any token that it lacks counts as revoked.
-        let present = definitions(endpoints).await?.tokens.unwrap_or_default();
-        earlier.tokens.retain(|name, token| {
-            let has_text = token.token_file.as_ref().is_none_or(|text| file.with_file_name(text).exists());
-            let applies = token.revoked || has_text && present.iter().any(|token| token.name == *name);
-            if !applies {
-                say(&format!("token {name} is skipped: it was revoked, or its file is missing"));
-            }
-            applies
-        });
+        skip_missing_tokens(earlier, file, endpoints).await?;
     }
+
     Ok(())
 }
 
-/// Adds the default of each property that only the later declaration names. It looks only at those that the bucket has now,
-/// because the later one may have been refused.
-fn reset(bucket: &str, earlier: &mut Properties, later: &Properties, present: &Properties, defaults: &Properties) {
-    for (property, value) in present.iter().filter(|(property, value)| defaults.get(*property) != Some(*value)) {
-        match (earlier.get_mut(property), later.get(property), value) {
-            // Limits change one by one. Any other object is replaced as a whole.
-            (Some(Value::Object(limits)), Some(Value::Object(later)), Value::Object(present))
-                if property == "limits" =>
-            {
-                reset(bucket, limits, later, present, &Map::new())
-            }
-            (Some(_), ..) | (_, None, _) => {}
-            // The bucket may have had these before they were declared. Their defaults would drop copies or guarantees.
-            _ if property == "n" || property == "mode" || value == "merge" => {
-                say(&format!("bucket {bucket} keeps its {property}"))
-            }
-            // With any other value, the bucket would no longer follow the default.
-            _ if property == "strict" => drop(earlier.insert(property.clone(), Value::Null)),
-            _ => {
-                let off = if value.is_boolean() { false.into() } else { Value::Null };
-                earlier.insert(property.clone(), defaults.get(property).cloned().unwrap_or(off));
-            }
+/// Removes the declarations of tokens that the cluster lacks, or whose token file is gone.
+///
+/// The cluster remembers only some revoked secrets, so it might accept a revoked token again. Any token that it lacks
+/// therefore counts as revoked.
+async fn skip_missing_tokens(earlier: &mut Declarations, file: &Path, endpoints: &[Endpoint]) -> Result<(), Failure> {
+    let existing = definitions(endpoints).await?.tokens.unwrap_or_default();
+
+    earlier.tokens.retain(|name, token| {
+        let lacks_file = token.token_file.as_ref().is_some_and(|path| !file.with_file_name(path).exists());
+        let is_in_cluster = existing.iter().any(|existing| existing.name == *name);
+
+        // A revocation needs neither the file nor the token.
+        if token.revoked {
+            return true;
         }
+
+        if lacks_file || !is_in_cluster {
+            say(&format!("token {name} is skipped: it was revoked, or its file is missing"));
+            return false;
+        }
+
+        true
+    });
+
+    Ok(())
+}
+
+/// Adds to `earlier` the default of each property that only `later` sets.
+///
+/// It considers only the bucket's `current` properties, because the cluster may have refused the later declaration.
+fn add_resets(bucket: &str, earlier: &mut Properties, later: &Properties, current: &Properties, defaults: &Properties) {
+    for (property, value) in current {
+        if defaults.get(property) == Some(value) {
+            continue;
+        }
+        let Some(later_value) = later.get(property) else { continue };
+
+        // If both files set the property, the earlier value replaces the later one. The exception is `limits`, whose
+        // members change one by one, and so must be reset one by one.
+        if let Some(earlier_value) = earlier.get_mut(property) {
+            if property == "limits"
+                && let Value::Object(earlier_limits) = earlier_value
+                && let Value::Object(later_limits) = later_value
+                && let Value::Object(current_limits) = value
+            {
+                add_resets(bucket, earlier_limits, later_limits, current_limits, &Map::new());
+            }
+            continue;
+        }
+
+        // The bucket may have had these before they were declared. Their defaults would drop replicas or guarantees.
+        if property == "n" || property == "mode" || value == "merge" {
+            say(&format!("bucket {bucket} keeps its {property}"));
+            continue;
+        }
+
+        // Only with null does `strict` follow the cluster's default when that changes.
+        if property == "strict" {
+            earlier.insert(property.clone(), Value::Null);
+            continue;
+        }
+
+        let default = match defaults.get(property) {
+            Some(default) => default.clone(),
+            None if value.is_boolean() => false.into(),
+            None => Value::Null,
+        };
+        earlier.insert(property.clone(), default);
     }
 }

@@ -1,4 +1,4 @@
-//! `rondo bucket accept-loss`: a linearizable bucket goes on without the keys that a recovery has given up.
+//! `rondo bucket accept-loss`: reopens a linearizable bucket without the keys that `rondo recover` could not save.
 
 use clap::Args;
 use rondo_api::admin::AcceptedLoss;
@@ -17,26 +17,35 @@ use crate::terminal::failure::Failure;
 pub(crate) struct AcceptLossArgs {
     /// Bucket name
     bucket: String,
+
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+
     #[command(flatten)]
     target: Target,
 }
 
-pub(super) async fn run(AcceptLossArgs { bucket, yes, target }: &AcceptLossArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &AcceptLossArgs) -> Result<(), Failure> {
+    let AcceptLossArgs { bucket, yes, target } = args;
+
     let risk =
         format!("counters in {bucket} can go backwards, so fencing numbers can repeat, and lost locks are released");
     if !yes && !agrees(&format!("After this, {risk}. Type \"yes\" to continue:"))? {
         return Err(Failure::Failed(format!("nothing has changed; with --yes, {risk}")));
     }
-    let answer = send(&target.endpoint, bucket).await?;
-    let AcceptedLoss { reopened, .. } = answer.json()?;
+
+    let response = send(&target.endpoint, bucket).await?;
+    let AcceptedLoss { reopened, .. } = response.json()?;
+
     let state = if reopened { "accepts requests again" } else { "already accepts requests; nothing has changed" };
-    show(target, &answer, || format!("bucket {bucket} {state}"))
+    show(target, &response, || format!("bucket {bucket} {state}"))
 }
 
-/// Lets the bucket take requests.
+/// Tells the cluster to reopen the bucket. `rondo restore` calls this too.
 pub(crate) async fn send(endpoints: &[Endpoint], bucket: &str) -> Result<Answer, Failure> {
-    Ok(call(endpoints, admin("accept-loss", &json!({"bucket": bucket})), PATIENCE).await?.successful()?)
+    let request = admin("accept-loss", &json!({"bucket": bucket}));
+    let response = call(endpoints, request, PATIENCE).await?;
+
+    Ok(response.successful()?)
 }

@@ -1,6 +1,10 @@
-//! Arguments of the commands on one object.
+//! The arguments of `rondo get`, `put`, `patch`, `del` and `renew`, some of which `rondo add` shares.
+//!
+//! An object's name takes one positional argument (`BUCKET/KEY`) or two (`BUCKET KEY`), so clap cannot know which one
+//! is the value. The fields are therefore called `first`, `second` and `third`, and the methods sort them out.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use http::{HeaderName, HeaderValue};
@@ -24,24 +28,31 @@ pub(crate) struct ObjectArgs {
     /// BUCKET/KEY, or just the bucket if there is no slash
     #[arg(value_name = "BUCKET/KEY")]
     first: String,
+
     /// The key, if the first argument is only the bucket
     #[arg(value_name = "KEY", allow_negative_numbers = true)]
     second: Option<String>,
+
     /// Bucket name. The first argument is then the key, even if it contains a slash
     #[arg(long)]
     bucket: Option<String>,
+
     /// Causal context from an earlier response. An empty context is ignored
     #[arg(long)]
     pub(crate) context: Option<String>,
+
     /// strict: only the key's own replicas count; sloppy: fallback nodes stand in for unreachable replicas
     #[arg(long, value_name = "KIND")]
     pub(crate) quorum: Option<String>,
+
     /// Request timeout, such as 250ms or 2s
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
+
     /// Send an additional API header, such as "Range: bytes=0-99". Can be repeated
-    #[arg(long, value_name = "NAME: VALUE", value_parser = header)]
+    #[arg(long, value_name = "NAME: VALUE", value_parser = parse_header)]
     header: Vec<(String, String)>,
+
     #[command(flatten)]
     pub(crate) target: Target,
 }
@@ -50,18 +61,20 @@ pub(crate) struct ObjectArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Condition {
     /// Write only if the current value has this ETag. "*" matches any existing value
-    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    #[arg(long, value_name = "ETAG", value_parser = parse_etags)]
     if_match: Option<String>,
+
     /// Write only if the key has a value
     #[arg(long, conflicts_with = "if_match")]
     if_exists: bool,
+
     /// Write only if a field has this value, as in /status=held. A value that is not valid JSON is treated as a string.
     /// Can be repeated. Requires a linearizable bucket
-    #[arg(long, value_name = "POINTER=VALUE", value_parser = field_test, conflicts_with_all = ["if_match", "if_exists"])]
+    #[arg(long, value_name = "POINTER=VALUE", value_parser = parse_field_test, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_field: Vec<FieldTest>,
 }
 
-/// The value that a field must have.
+/// One `--if-field`: the value that the field at a JSON Pointer must have.
 #[derive(Clone, Debug)]
 pub(crate) struct FieldTest {
     pub(crate) pointer: String,
@@ -74,21 +87,27 @@ pub(crate) struct FieldTest {
 pub(crate) struct GetArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+
     /// Replicas that must respond: a number, one, quorum, all, local-quorum or strong
     #[arg(long)]
     pub(crate) r: Option<String>,
+
     /// If the key has siblings (concurrent versions), return the sibling with this ETag
     #[arg(long, value_name = "ETAG")]
     pub(crate) sibling: Option<String>,
+
     /// Return only this field of a JSON value, such as /items/tea
     #[arg(long, value_name = "POINTER", conflicts_with = "sibling")]
     pub(crate) field: Option<String>,
+
     /// Return a document together with the concurrent values that are normally hidden
     #[arg(long, conflicts_with = "sibling")]
     pub(crate) conflicts: bool,
+
     /// Print nothing and exit with code 6 if the value still has this ETag
-    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    #[arg(long, value_name = "ETAG", value_parser = parse_etags)]
     pub(crate) if_none_match: Option<String>,
+
     /// Print the value's metadata and size as JSON instead of the value
     #[arg(long)]
     pub(crate) head: bool,
@@ -100,31 +119,41 @@ pub(crate) struct GetArgs {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+
     /// The value. If omitted or "-", it is read from stdin
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     third: Option<String>,
+
     /// Generate a unique key and print it. The first argument is then just the bucket
     #[arg(long, conflicts_with_all = ["bucket", "third", "idempotency_key"])]
     pub(crate) new_key: bool,
+
     /// Read the value from a file
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
+
     /// Media type of the value [default: text/plain for an argument, otherwise application/octet-stream]
     #[arg(long, value_name = "TYPE")]
     pub(crate) content_type: Option<String>,
+
     /// Metadata to store with the value, sent as the Rondo-Meta-NAME header. Can be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = metadata)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_metadata)]
     pub(crate) meta: Vec<(String, String)>,
+
     /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum, each-quorum or strong
     #[arg(long)]
     pub(crate) w: Option<String>,
+
     /// TTL of the value: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: the bucket's TTL]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
+
     #[command(flatten)]
     pub(crate) condition: Condition,
+
     #[command(flatten)]
     pub(crate) idempotency: Idempotency,
+
     /// Write only if the key has no value
     #[arg(long, value_name = "*", num_args = 0..=1, require_equals = true, default_missing_value = "*")]
     #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with_all = ["if_match", "if_exists"])]
@@ -137,25 +166,33 @@ pub(crate) struct PutArgs {
 pub(crate) struct PatchArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+
     /// The fields to set; null removes a field. If omitted or "-", the JSON is read from stdin
     #[arg(value_name = "JSON")]
     pub(crate) third: Option<String>,
+
     /// Replicas that must acknowledge the write, in a bucket with conflict=merge
     #[arg(long)]
     pub(crate) w: Option<String>,
+
     /// New TTL: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: unchanged]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
+
     /// Apply --ttl only if the key is new
     #[arg(long)]
     pub(crate) keep_ttl: bool,
+
     #[command(flatten)]
     pub(crate) condition: Condition,
+
     #[command(flatten)]
     pub(crate) idempotency: Idempotency,
+
     /// Write only if the key has no value
     #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_none_match: bool,
+
     /// Treat the JSON as a list of JSON Patch operations (RFC 6902), applied atomically. Requires a linearizable bucket
     #[arg(long)]
     pub(crate) json_patch: bool,
@@ -167,11 +204,14 @@ pub(crate) struct PatchArgs {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+
     /// Replicas that must acknowledge the delete: a number, one, quorum, all, local-quorum, each-quorum or strong
     #[arg(long)]
     pub(crate) w: Option<String>,
+
     #[command(flatten)]
     pub(crate) condition: Condition,
+
     #[command(flatten)]
     pub(crate) idempotency: Idempotency,
 }
@@ -184,60 +224,60 @@ pub(crate) struct DelArgs {
 pub(crate) struct RenewArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+
     /// New TTL: seconds, a duration such as 90s, 15m, 1h or 7d, or none
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: String,
+
     /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum, each-quorum or strong
     #[arg(long)]
     pub(crate) w: Option<String>,
+
     #[command(flatten)]
     pub(crate) condition: Condition,
+
     #[command(flatten)]
     pub(crate) idempotency: Idempotency,
 }
 
 impl Condition {
-    /// The value of `If-Match`.
+    /// Returns the value of the `If-Match` header.
     pub(crate) fn if_match(&self) -> Option<&str> {
-        self.if_match.as_deref().or(self.if_exists.then_some("*"))
+        match &self.if_match {
+            Some(etags) => Some(etags),
+            None if self.if_exists => Some("*"),
+            None => None,
+        }
     }
 
-    /// Gives a request the condition.
-    pub(crate) fn add_to(&self, request: Request) -> Request {
-        let request = self.if_field.iter().fold(request, |request, FieldTest { pointer, value }| {
-            request.query("if_field", Some(pointer.as_str())).query("eq", Some(value.get()))
-        });
+    /// Adds the condition to a request.
+    pub(crate) fn add_to(&self, mut request: Request) -> Request {
+        for FieldTest { pointer, value } in &self.if_field {
+            request = request.query("if_field", Some(pointer.as_str())).query("eq", Some(value.get()));
+        }
+
+        // With `typed`, the node reads each `eq` as JSON.
         request.flag("typed", !self.if_field.is_empty()).optional("If-Match", self.if_match())
     }
 }
 
 impl ObjectArgs {
-    /// The names and values of the headers that these arguments stand for.
+    /// Returns the names and values of the request headers that these arguments stand for.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
-        let named =
+        let flags =
             [("Rondo-Context", &self.context), ("Rondo-Quorum", &self.quorum), ("Rondo-Timeout", &self.timeout)];
-        let named = named.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
-        named.chain(self.header.iter().map(|(name, value)| (&**name, &**value)))
+        let from_flags = flags.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        let additional = self.header.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+
+        from_flags.chain(additional)
     }
 
-    /// Returns the object, and the second argument unless it is a part of the name.
-    fn name_and_rest(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
-        let second = self.second.as_deref();
-        let Some(bucket) = &self.bucket else { return ObjectName::parse(&self.first, second) };
-        Ok((ObjectName { bucket: not_empty("bucket", bucket)?, key: not_empty("key", &self.first)? }, second))
+    /// Returns `--timeout`, if it is valid. The node rejects an invalid one.
+    pub(crate) fn parsed_timeout(&self) -> Option<Duration> {
+        self.timeout.as_deref().and_then(rondo_text::duration)
     }
 
-    fn one_too_many(&self, extra: &str) -> Failure {
-        let first = &self.first;
-        match self.bucket {
-            Some(_) => {
-                Failure::Usage(format!("{extra:?} is one argument too many: with --bucket, {first:?} is the key"))
-            }
-            None => one_too_many(extra, first),
-        }
-    }
-
-    /// Returns the object of a command without further arguments.
+    /// Returns the object's name, for a command that takes no value.
     pub(crate) fn name(&self) -> Result<ObjectName<'_>, Failure> {
         match self.name_and_rest()? {
             (name, None) => Ok(name),
@@ -245,71 +285,122 @@ impl ObjectArgs {
         }
     }
 
-    /// Returns the object and the value, which is `None` if it is not an argument.
-    pub(crate) fn name_and<'a>(&'a self, third: Option<&'a str>) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
+    /// Returns the object's name, and the argument after it if there is one. `third` is the command's third argument.
+    pub(crate) fn name_and_value<'a>(
+        &'a self,
+        third: Option<&'a str>,
+    ) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
         let (name, rest) = self.name_and_rest()?;
-        match (rest, third) {
-            (Some(_), Some(extra)) => Err(self.one_too_many(extra)),
-            (value, None) | (None, value) => Ok((name, value)),
+
+        if let (Some(_), Some(extra)) = (rest, third) {
+            return Err(self.one_too_many(extra));
         }
+
+        Ok((name, rest.or(third)))
+    }
+
+    /// Returns the object's name, and the second argument unless it is part of the name.
+    fn name_and_rest(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
+        let second = self.second.as_deref();
+
+        match &self.bucket {
+            Some(bucket) => Ok((ObjectName::new(bucket, &self.first)?, second)),
+            None => ObjectName::parse(&self.first, second),
+        }
+    }
+
+    fn one_too_many(&self, extra: &str) -> Failure {
+        let first = &self.first;
+        if self.bucket.is_some() {
+            return Failure::Usage(format!("{extra:?} is one argument too many: with --bucket, {first:?} is the key"));
+        }
+
+        one_too_many(extra, first)
     }
 }
 
 impl PutArgs {
-    /// Returns the object and the value for `--new-key`.
-    pub(crate) fn under<'a>(&'a self, key: &'a str) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
+    /// Returns the object's name, and the value if it is an argument.
+    pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
+        self.object.name_and_value(self.third.as_deref())
+    }
+
+    /// Like [`Self::name_and_value`], for a key that `--new-key` has generated. The arguments are `BUCKET [VALUE]`.
+    pub(crate) fn name_and_value_with_key<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
         let bucket = not_empty("bucket", &self.object.first)?;
         if bucket.contains('/') {
             return Err(Failure::Usage(format!("{bucket:?} has a key, but --new-key takes only a bucket")));
         }
+
         Ok((ObjectName { bucket, key }, self.object.second.as_deref()))
     }
 
-    /// Whether there are just two words, as in `rondo put colour blue`. They look like key and value, but are bucket and key.
+    /// Returns whether there are just two words, as in `rondo put colour blue`. They look like a key and a value, but
+    /// are a bucket and a key.
     pub(crate) fn resembles_key_and_value(&self) -> bool {
-        self.object.second.is_some() && !self.new_key && matches!(self.name_and_value(), Ok((_, None)))
-    }
+        if self.object.second.is_none() || self.new_key {
+            return false;
+        }
 
-    pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
-        self.object.name_and(self.third.as_deref())
+        matches!(self.name_and_value(), Ok((_, None)))
     }
 }
 
-/// Adds the quotes that `If-Match` requires. The commands show ETags without quotes, because a shell would remove them.
-///
-/// An empty ETag is most often a shell variable that is not set. Without this error, the write would have no condition.
-fn etags(given: &str) -> Result<String, String> {
-    let quoted = |etag: &str| match etag.trim() {
-        "" => Err("the ETag is empty, so nothing was sent; is a shell variable unset?".to_owned()),
-        "*" => Ok("*".to_owned()),
-        quoted if quoted.contains('"') => Ok(quoted.to_owned()),
-        bare => Ok(format!("\"{bare}\"")),
-    };
-    Ok(given.split(',').map(quoted).collect::<Result<Vec<_>, _>>()?.join(", "))
+/// Parses a list of ETags, and adds the quotes that `If-Match` requires. The commands print ETags without quotes,
+/// because a shell would remove them.
+fn parse_etags(text: &str) -> Result<String, String> {
+    let mut etags = Vec::new();
+
+    for etag in text.split(',') {
+        let etag = match etag.trim() {
+            // Without this error, a shell variable that is not set would make the write unconditional.
+            "" => return Err("the ETag is empty, so nothing was sent; is a shell variable unset?".to_owned()),
+            "*" => "*".to_owned(),
+            quoted if quoted.contains('"') => quoted.to_owned(),
+            bare => format!("\"{bare}\""),
+        };
+        etags.push(etag);
+    }
+
+    Ok(etags.join(", "))
 }
 
 /// Splits `POINTER=VALUE` at the first `=`.
-fn field_test(given: &str) -> Result<FieldTest, String> {
-    let (pointer, value) = given.split_once('=').ok_or("expected POINTER=VALUE, as in /status=held")?;
-    let value = RawValue::from_string(value.to_owned()).or_else(|_| to_raw_value(value));
-    Ok(FieldTest { pointer: pointer.to_owned(), value: value.map_err(|error| error.to_string())? })
+fn parse_field_test(text: &str) -> Result<FieldTest, String> {
+    let (pointer, value) = text.split_once('=').ok_or("expected POINTER=VALUE, as in /status=held")?;
+
+    let value = match RawValue::from_string(value.to_owned()) {
+        Ok(json) => json,
+        // A value that is not valid JSON is a string.
+        Err(_) => to_raw_value(value).map_err(|error| error.to_string())?,
+    };
+
+    Ok(FieldTest { pointer: pointer.to_owned(), value })
 }
 
-/// Splits `NAME: VALUE`. An empty value is refused, because the nodes would take the header for absent.
-fn header(given: &str) -> Result<(String, String), &'static str> {
-    let (name, value) =
-        given.split_once(':').filter(|(_, value)| !value.trim().is_empty()).ok_or("expected NAME: VALUE")?;
-    Ok((name.trim().into(), value.trim().into()))
+/// Splits `NAME: VALUE`. An empty value is refused, because the nodes would treat the header as absent.
+fn parse_header(text: &str) -> Result<(String, String), &'static str> {
+    match text.split_once(':') {
+        Some((name, value)) if !value.trim().is_empty() => Ok((name.trim().into(), value.trim().into())),
+        _ => Err("expected NAME: VALUE"),
+    }
 }
 
 /// Splits `NAME=VALUE` at the first `=`. Returns the name of the header, and its value.
-fn metadata(given: &str) -> Result<(String, String), String> {
-    let (name, value) = given.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+fn parse_metadata(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+
     let header = format!("Rondo-Meta-{name}");
-    HeaderName::from_bytes(header.as_bytes())
-        .map_err(|_| format!("the name {name:?} is not valid in a header name: use letters, digits, - and _"))?;
-    HeaderValue::from_bytes(value.as_bytes())
-        .map_err(|_| "the value contains a control character, such as a line break")?;
+    if HeaderName::from_bytes(header.as_bytes()).is_err() {
+        return Err(format!("the name {name:?} is not valid in a header name: use letters, digits, - and _"));
+    }
+    if HeaderValue::from_bytes(value.as_bytes()).is_err() {
+        return Err("the value contains a control character, such as a line break".into());
+    }
+
     Ok((header, value.to_owned()))
 }
 
@@ -363,20 +454,20 @@ mod tests {
 
     #[test]
     fn etags_get_their_quotes() {
-        assert_eq!(etags("a-1").unwrap(), "\"a-1\"");
-        assert_eq!(etags("a-1,\"b-2\"").unwrap(), "\"a-1\", \"b-2\"");
-        assert_eq!((&*etags("*").unwrap(), &*etags("W/\"a-1\"").unwrap()), ("*", "W/\"a-1\""));
+        assert_eq!(parse_etags("a-1").unwrap(), "\"a-1\"");
+        assert_eq!(parse_etags("a-1,\"b-2\"").unwrap(), "\"a-1\", \"b-2\"");
+        assert_eq!((&*parse_etags("*").unwrap(), &*parse_etags("W/\"a-1\"").unwrap()), ("*", "W/\"a-1\""));
         for empty in ["", " ", "a-1,", ","] {
-            assert!(etags(empty).unwrap_err().contains("is empty"), "{empty:?}");
+            assert!(parse_etags(empty).unwrap_err().contains("is empty"), "{empty:?}");
         }
     }
 
     #[test]
     fn metadata_is_a_header() {
-        assert_eq!(metadata("owner=a=b").unwrap(), ("Rondo-Meta-owner".into(), "a=b".into()));
-        assert_eq!(metadata("owner=").unwrap(), ("Rondo-Meta-owner".into(), String::new()));
+        assert_eq!(parse_metadata("owner=a=b").unwrap(), ("Rondo-Meta-owner".into(), "a=b".into()));
+        assert_eq!(parse_metadata("owner=").unwrap(), ("Rondo-Meta-owner".into(), String::new()));
         for bad in ["owner", "=me", "", "the owner=me", "é=me", "owner=a\nb"] {
-            assert!(metadata(bad).is_err(), "{bad:?}");
+            assert!(parse_metadata(bad).is_err(), "{bad:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The object that a command is about: `BUCKET/KEY` or `BUCKET KEY`.
+//! Parses the name of an object on the command line: `BUCKET/KEY` or `BUCKET KEY`.
 
 use std::fmt;
 
@@ -12,18 +12,24 @@ pub(crate) struct ObjectName<'a> {
 }
 
 impl<'a> ObjectName<'a> {
-    /// Reads a name from the first two arguments. If the first one contains a slash, it is the whole name, and the
-    /// second one is returned as well. A bucket never contains a slash, so the text after the first slash is the key.
+    /// Parses a name from the first two arguments. Also returns the second argument if it is not part of the name.
     pub(crate) fn parse(first: &'a str, second: Option<&'a str>) -> Result<(Self, Option<&'a str>), Failure> {
-        let (bucket, key, rest) = match (first.split_once('/'), second) {
-            (Some((bucket, key)), rest) => (bucket, key, rest),
-            (None, Some(key)) => (first, key, None),
-            (None, None) => {
-                let why = format!("the key is missing after the bucket {first:?}: use BUCKET/KEY or BUCKET KEY");
-                return Err(Failure::Usage(why));
-            }
+        // A bucket never contains a slash, so the text after the first slash is the key.
+        if let Some((bucket, key)) = first.split_once('/') {
+            return Ok((Self::new(bucket, key)?, second));
+        }
+
+        let Some(key) = second else {
+            let message = format!("the key is missing after the bucket {first:?}: use BUCKET/KEY or BUCKET KEY");
+            return Err(Failure::Usage(message));
         };
-        Ok((Self { bucket: not_empty("bucket", bucket)?, key: not_empty("key", key)? }, rest))
+
+        Ok((Self::new(first, key)?, None))
+    }
+
+    /// Fails if the bucket or the key is empty.
+    pub(super) fn new(bucket: &'a str, key: &'a str) -> Result<Self, Failure> {
+        Ok(Self { bucket: not_empty("bucket", bucket)?, key: not_empty("key", key)? })
     }
 }
 
@@ -33,9 +39,13 @@ impl fmt::Display for ObjectName<'_> {
     }
 }
 
-/// Refuses an empty part of a name before a request is sent. Most often a shell variable is not set.
+/// Refuses an empty part of a name before a request is sent. The usual cause is a shell variable that is not set.
 pub(crate) fn not_empty<'a>(what: &str, text: &'a str) -> Result<&'a str, Failure> {
-    if text.is_empty() { Err(Failure::Usage(format!("the {what} is empty"))) } else { Ok(text) }
+    if text.is_empty() {
+        return Err(Failure::Usage(format!("the {what} is empty")));
+    }
+
+    Ok(text)
 }
 
 /// Returns the error for an argument after a complete name.

@@ -1,4 +1,7 @@
-//! The terminal, which only one process group at a time can read.
+//! Lends the terminal to the command of `rondo lock`.
+//!
+//! Only the terminal's *foreground* process group can read from it, and the command runs in a group of its own. So
+//! `rondo lock` puts that group in the foreground, as a shell does.
 
 use std::fs::File;
 use std::io::{IsTerminal, stdin, stdout};
@@ -6,48 +9,63 @@ use std::io::{IsTerminal, stdin, stdout};
 use rustix::process::{Pid, Signal, getpgrp};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
-use super::group::Group;
+use super::group::ProcessGroup;
 use super::signals;
 
-/// The controlling terminal, which `rondo lock` lends to its command. Dropping this takes it back.
+/// The controlling terminal. Dropping this takes it back from the command.
 #[derive(Debug)]
 pub(super) struct Terminal {
     file: File,
-    command: Group,
+    command: ProcessGroup,
+
+    /// Whether the command should be in the foreground.
     is_wanted: bool,
 }
 
 impl Terminal {
-    /// Returns `None` without a terminal. In a pipeline, another program may need it, as a pager does. There the command
-    /// gets it only when it tries to use it.
-    pub(super) fn open(command: Group) -> Option<Self> {
+    /// Returns `None` if this process has no controlling terminal.
+    pub(super) fn open(command: ProcessGroup) -> Option<Self> {
         let file = File::open("/dev/tty").ok()?;
-        // This signal would stop a process in the background that writes a message, or takes the terminal back.
+
+        // This process will be in the background. SIGTTOU would stop it there when it writes a message, or takes the
+        // terminal back.
         signals::ignore(Signal::TTOU);
-        Some(Self { file, command, is_wanted: stdin().is_terminal() && stdout().is_terminal() })
+
+        // In a pipeline, another program may need the terminal, as a pager does. There the command gets it only when it
+        // tries to use it.
+        let is_wanted = stdin().is_terminal() && stdout().is_terminal();
+        Some(Self { file, command, is_wanted })
     }
 
-    /// Reacts to the signal that has stopped the command. Ctrl-Z is undone: a stopped command would block the lock.
+    /// Reacts to the signal that has stopped the command.
     pub(super) fn on_stop(&mut self, signal: i32) {
         match signal {
+            // The command has tried to use the terminal from the background.
             libc::SIGTTIN | libc::SIGTTOU => self.is_wanted = true,
+            // Ctrl-Z is undone, because a stopped command would hold the lock indefinitely.
             libc::SIGTSTP => self.command.signal(Signal::CONT),
             _ => {}
         }
     }
 
-    /// Passes the terminal on if the command wants it. In the background, that has to wait for the shell's `fg`.
+    /// Puts the command in the foreground, if it wants the terminal and this process has it. If `rondo lock` runs in
+    /// the background, that has to wait for the shell's `fg`.
     pub(super) fn lend(&self) {
-        if self.is_wanted && self.is_with(getpgrp()) && tcsetpgrp(&self.file, self.command.0).is_ok() {
+        if !self.is_wanted || !self.is_foreground(getpgrp()) {
+            return;
+        }
+
+        if tcsetpgrp(&self.file, self.command.leader).is_ok() {
+            // The command may have been stopped for using the terminal too early.
             self.command.signal(Signal::CONT);
         }
     }
 
     pub(super) fn is_lent(&self) -> bool {
-        self.is_with(self.command.0)
+        self.is_foreground(self.command.leader)
     }
 
-    fn is_with(&self, group: Pid) -> bool {
+    fn is_foreground(&self, group: Pid) -> bool {
         tcgetpgrp(&self.file) == Ok(group)
     }
 }
