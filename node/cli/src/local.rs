@@ -1,4 +1,4 @@
-//! Commands that start nodes on this machine, or make their files.
+//! The commands that start nodes on this machine, or prepare what nodes need: settings, secrets and certificates.
 
 pub(crate) mod cert;
 pub(crate) mod config;

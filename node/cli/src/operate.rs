@@ -1,4 +1,4 @@
-//! Commands that show how a cluster is, and change its members.
+//! The commands with which an operator inspects a running cluster and changes its membership.
 
 pub(crate) mod cluster;
 pub(crate) mod diag;

@@ -1,10 +1,14 @@
-//! `rondo dev`: a local cluster. Each node is a process of its own with its own data directory.
+//! `rondo dev`: runs a cluster on this machine. Each node is a child process with its own data directory.
+//!
+//! Without a subcommand, this process is the *supervisor*: it starts the nodes, runs the demo if asked to, and watches
+//! the nodes until Ctrl-C. A subcommand such as `rondo dev add` runs in another process (`change.rs`), and sends its
+//! request to the supervisor over a Unix socket (`control.rs`).
 
 pub(crate) mod arguments;
 mod change;
+mod cluster;
 mod control;
 mod demo;
-mod local;
 mod network;
 mod ports;
 mod process;
@@ -20,17 +24,18 @@ use tempfile::TempDir;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::arguments::{DevArgs, DevCommand};
-use self::control::{Asked, ControlSocket, Question, Reply, socket_path};
-use self::local::{LocalCluster, existing_nodes};
+use self::cluster::{LocalCluster, existing_nodes};
+use self::control::{ControlRequest, ControlResponse, ControlSocket, IncomingRequest, socket_path};
 use self::network::Network;
 use self::ports::{Ports, node_name};
 use self::process::LocalNode;
 use self::regions::Regions;
+use super::secret;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
-/// Number of nodes of a new cluster, in each of its regions.
-const NODES: u8 = 3;
+/// The default size of a new cluster. A cluster without regions counts as one region.
+const NODES_PER_REGION: u8 = 3;
 
 pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     match &args.command {
@@ -46,56 +51,72 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
 
 async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
     let base_port = args.base.port;
-    let regions = Regions::of_cluster(args)?;
-    let numbers = node_numbers(args, regions.as_ref().map_or(1, Regions::count))?;
-    let ports = numbers.into_iter().map(|number| Ports::of_node(base_port, number));
-    let ports = ports.collect::<Result<Vec<_>, _>>()?;
-    ports.iter().try_for_each(Ports::check_free)?;
-    // Signals are handled before the first node starts.
-    let mut stop = Stop::new()?;
+    let regions = Regions::from_args(args)?;
+    let region_count = regions.as_ref().map_or(1, Regions::count);
+    let numbers = node_numbers(args, region_count)?;
+    let ports = free_ports(base_port, &numbers)?;
+
+    // Install the handlers before the first node starts, so that Ctrl-C always reaches the cleanup below.
+    let mut stop_signals = StopSignals::new()?;
     let control = ControlSocket::open(socket_path(base_port))?;
-    let directory = Directory::new(args.data_dir.as_deref())?;
+
+    let directory = ClusterDirectory::new(args.data_dir.as_deref())?;
     let secret = secret_file(&directory.path())?;
-    regions.iter().try_for_each(|regions| regions.save(&directory.path()))?;
+    if let Some(regions) = &regions {
+        regions.save(&directory.path())?;
+    }
+
     let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port);
-    let round_trip = regions.as_ref().map_or(Duration::ZERO, |regions| regions.round_trip);
-    cluster.network = (!args.direct).then(|| Network::new(round_trip));
+    if !args.direct {
+        let round_trip = regions.as_ref().map_or(Duration::ZERO, |regions| regions.round_trip);
+        cluster.network = Some(Network::new(round_trip));
+    }
     cluster.regions = regions;
     cluster.extend(&ports)?;
-    let result = tokio::select! {
+
+    // A signal during the start or the demo is a failure. Afterwards, it is the normal way to stop.
+    let mut result = tokio::select! {
         biased;
-        () = stop.asked() => Err(Failure::Failed("interrupted".into())),
-        result = work(args, &mut cluster, &directory) => result,
+        () = stop_signals.received() => Err(Failure::Failed("interrupted".into())),
+        result = start_and_show(args, &mut cluster, &directory) => result,
     };
-    let result = match result {
-        Ok(()) if !args.exit => tokio::select! {
+    if result.is_ok() && !args.exit {
+        result = tokio::select! {
             biased;
-            () = stop.asked() => Ok(()),
-            result = keep_running(&mut cluster, &control) => result,
-        },
-        result => result,
-    };
-    cluster.stop().await;
-    directory.end(result)
-}
-
-/// The numbers of the nodes to start: those that have data already, or the first ones.
-fn node_numbers(args: &DevArgs, regions: u8) -> Result<Vec<u8>, Failure> {
-    let new = || Ok((1..=args.nodes.unwrap_or(NODES * regions)).collect());
-    let Some(directory) = &args.data_dir else { return new() };
-    let existing = existing_nodes(directory);
-    match args.nodes {
-        _ if existing.is_empty() => new(),
-        Some(nodes) if usize::from(nodes) != existing.len() => Err(other_number(nodes, directory, &existing)),
-        _ => Ok(existing),
+            () = stop_signals.received() => Ok(()),
+            result = supervise(&mut cluster, &control) => result,
+        };
     }
+
+    cluster.stop().await;
+    directory.finish(result)
 }
 
-/// The number of nodes of an existing cluster changes only while it runs, because its data has to move.
-fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
+/// Returns the numbers of the nodes to start: those that already have data in `--data-dir`, or else 1, 2, 3 and so on.
+fn node_numbers(args: &DevArgs, region_count: u8) -> Result<Vec<u8>, Failure> {
+    if let Some(directory) = &args.data_dir {
+        let existing = existing_nodes(directory);
+        if !existing.is_empty() {
+            // A cluster changes its size only while it runs, because data has to move.
+            if let Some(wanted) = args.nodes
+                && usize::from(wanted) != existing.len()
+            {
+                return Err(node_count_mismatch(wanted, directory, &existing));
+            }
+            return Ok(existing);
+        }
+    }
+
+    let count = args.nodes.unwrap_or(NODES_PER_REGION * region_count);
+    Ok((1..=count).collect())
+}
+
+/// Returns the error for a `--nodes` that differs from the size of the cluster in `directory`.
+fn node_count_mismatch(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
     let names: Vec<_> = existing.iter().map(|&number| node_name(number)).collect();
-    let is_more = usize::from(wanted) > existing.len();
-    let change = if is_more { "`rondo dev add`" } else { "`rondo dev remove` (N nodes must remain)" };
+    let wants_more = usize::from(wanted) > existing.len();
+    let change = if wants_more { "`rondo dev add`" } else { "`rondo dev remove` (N nodes must remain)" };
+
     Failure::Usage(format!(
         "--nodes {wanted}: the cluster in {} has {} ({}). Start it without --nodes, then use {change}; or \
          use another --data-dir for a new cluster",
@@ -105,84 +126,121 @@ fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
     ))
 }
 
-async fn work(args: &DevArgs, cluster: &mut LocalCluster, directory: &Directory) -> Result<(), Failure> {
+/// Returns the ports of the nodes with these numbers. Fails if any of them is in use.
+fn free_ports(base_port: u16, numbers: &[u8]) -> Result<Vec<Ports>, Failure> {
+    let mut all_ports = Vec::new();
+    for &number in numbers {
+        all_ports.push(Ports::of_node(base_port, number)?);
+    }
+
+    for ports in &all_ports {
+        ports.check_free()?;
+    }
+    Ok(all_ports)
+}
+
+/// Starts the nodes and shows them to the user, with the demo if `--demo` is given.
+async fn start_and_show(
+    args: &DevArgs,
+    cluster: &mut LocalCluster,
+    directory: &ClusterDirectory,
+) -> Result<(), Failure> {
     print(&format!("Console: {}/ui/", cluster.nodes[0].endpoint))?;
-    print(&format!(
-        "starting {}, data and logs in {}",
-        counted(cluster.nodes.len(), "node", "nodes"),
-        directory.path().display()
-    ))?;
+    let nodes = counted(cluster.nodes.len(), "node", "nodes");
+    print(&format!("starting {}, data and logs in {}", nodes, directory.path().display()))?;
+
     cluster.start().await?;
+
     print(&cluster.table())?;
     if let Some(regions) = &cluster.regions {
         print(&format!("A round trip between two regions takes {} ms.", regions.round_trip.as_millis()))?;
     }
+
     if args.demo {
         demo::run(cluster).await?;
     }
     if !args.exit {
-        print(&transcript::to_try(cluster))?;
+        print(&transcript::commands_to_try(cluster))?;
     }
     Ok(())
 }
 
-/// Reports nodes that exit, and answers the questions of other `rondo dev` processes. Only returns after an error.
-async fn keep_running(cluster: &mut LocalCluster, control: &ControlSocket) -> Result<(), Failure> {
+/// Reports nodes that exit, and serves the requests of subcommands, one at a time. Returns only after an error.
+async fn supervise(cluster: &mut LocalCluster, control: &ControlSocket) -> Result<(), Failure> {
     loop {
         tokio::select! {
             biased;
-            (index, status) = cluster.next_end() => print(&cluster.on_end(index, status).await?)?,
+            (index, status) = cluster.next_exit() => {
+                let message = cluster.on_exit(index, status).await?;
+                print(&message)?;
+            }
             stream = control.accept() => {
-                if let Some(asked) = Asked::read(stream).await {
-                    let reply = answer(cluster, &asked.question).await?;
-                    asked.reply(&reply).await;
+                if let Some(incoming) = IncomingRequest::read(stream).await {
+                    let response = handle(cluster, &incoming.request).await?;
+                    incoming.respond(&response).await;
                 }
             }
         }
     }
 }
 
-async fn answer(cluster: &mut LocalCluster, question: &Question) -> Result<Reply, Failure> {
-    let address = |node: &LocalNode| (node.name.clone(), node.endpoint.to_string());
-    let done = |result: Result<(), Failure>| result.map(|()| Vec::new()).map_err(|failure| failure.message().into());
-    Ok(match question {
-        Question::Nodes => Ok(cluster.nodes.iter().map(address).collect()),
-        Question::Cut(names) => done(cluster.cut(names)),
-        Question::Heal => {
+/// Carries out the request of a subcommand. If the request fails, the response says so. An `Err` means that the
+/// supervisor itself cannot print, and ends it.
+async fn handle(cluster: &mut LocalCluster, request: &ControlRequest) -> Result<ControlResponse, Failure> {
+    let response = match request {
+        ControlRequest::Nodes => Ok(cluster.nodes.iter().map(name_and_endpoint).collect()),
+        ControlRequest::Cut(names) => empty_response(cluster.cut(names)),
+        ControlRequest::Heal => {
             cluster.heal();
             Ok(Vec::new())
         }
-        Question::Kill(name) => done(cluster.kill(name).await),
-        Question::Start(name) => {
-            let started = cluster.start_again(name).await;
+        ControlRequest::Kill(name) => empty_response(cluster.kill(name).await),
+        ControlRequest::Start(name) => {
+            let started = cluster.restart_by_name(name).await;
             if started.is_ok() {
                 print(&format!("{name} is running again\n{}", cluster.table()))?;
             }
-            done(started)
+            empty_response(started)
         }
-        Question::Add => match cluster.add().await {
+        ControlRequest::Add => match cluster.add().await {
             Ok(node) => {
                 print(&format!("{} has joined the cluster: {}", node.name, node.endpoint))?;
-                Ok(vec![address(node)])
+                Ok(vec![name_and_endpoint(node)])
             }
             Err(failure) => Err(failure.message().into()),
         },
-    })
+    };
+    Ok(response)
+}
+
+fn name_and_endpoint(node: &LocalNode) -> (String, String) {
+    (node.name.clone(), node.endpoint.to_string())
+}
+
+/// Returns the response to a request that lists no nodes if it succeeds.
+fn empty_response(result: Result<(), Failure>) -> ControlResponse {
+    match result {
+        Ok(()) => Ok(Vec::new()),
+        Err(failure) => Err(failure.message().into()),
+    }
 }
 
 /// Receives Ctrl-C and SIGTERM.
-struct Stop {
+struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Stop {
+impl StopSignals {
     fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|e| Failure::Failed(format!("cannot listen for signals: {e}")));
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+        let failed = |e| Failure::Failed(format!("cannot listen for signals: {e}"));
+        let interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+        let terminate = signal(SignalKind::terminate()).map_err(failed)?;
+        Ok(Self { interrupt, terminate })
     }
 
-    async fn asked(&mut self) {
+    /// Waits for either signal.
+    async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -191,23 +249,26 @@ impl Stop {
 }
 
 /// The directory for the nodes' data and logs.
-enum Directory {
-    /// A directory of the user, which is kept.
+enum ClusterDirectory {
+    /// The user's `--data-dir`, which is never removed.
     Kept(PathBuf),
-    /// Removed at the end, but kept after a failure, because the logs show the cause.
+
+    /// A directory that is removed at the end. It is kept after a failure, because the logs show the cause.
     Temporary(TempDir),
 }
 
-impl Directory {
-    fn new(path: Option<&Path>) -> Result<Self, Failure> {
-        let Some(path) = path else {
-            let made = tempfile::Builder::new().prefix("rondo-dev-").tempdir();
+impl ClusterDirectory {
+    fn new(data_dir: Option<&Path>) -> Result<Self, Failure> {
+        let Some(path) = data_dir else {
             let failed = |e| Failure::Failed(format!("cannot create a temporary directory: {e} (try --data-dir)"));
-            return made.map(Self::Temporary).map_err(failed);
+            let temporary = tempfile::Builder::new().prefix("rondo-dev-").tempdir().map_err(failed)?;
+            return Ok(Self::Temporary(temporary));
         };
+
         let failed = |e| Failure::Failed(format!("{}: cannot create the data directory: {e}", path.display()));
         fs::create_dir_all(path).map_err(failed)?;
-        fs::canonicalize(path).map(Self::Kept).map_err(failed)
+        let absolute = fs::canonicalize(path).map_err(failed)?;
+        Ok(Self::Kept(absolute))
     }
 
     fn path(&self) -> PathBuf {
@@ -217,7 +278,9 @@ impl Directory {
         }
     }
 
-    fn end(self, result: Result<(), Failure>) -> Result<(), Failure> {
+    /// Passes the result of the command on. Removes a temporary directory, or after a failure adds its path to the
+    /// message.
+    fn finish(self, result: Result<(), Failure>) -> Result<(), Failure> {
         match (self, result) {
             (Self::Temporary(directory), Err(Failure::Failed(why))) => {
                 let path = directory.keep();
@@ -228,10 +291,12 @@ impl Directory {
     }
 }
 
-/// Returns the cluster secret file. A file of an earlier run in the same directory is used again.
+/// Returns the path of the cluster secret. Creates the file, unless an earlier run has left one in the directory.
 fn secret_file(directory: &Path) -> Result<PathBuf, Failure> {
     let path = directory.join("cluster-secret");
-    rondo_config::ClusterSecret::make(&path, &super::secret::random()?).map(|_| path).map_err(super::secret::failed)
+    let random = secret::random_bytes()?;
+    rondo_config::ClusterSecret::make(&path, &random).map_err(secret::to_failure)?;
+    Ok(path)
 }
 
 #[cfg(test)]
@@ -285,9 +350,9 @@ mod tests {
     #[test]
     fn logs_outlive_a_failure_and_nothing_else() {
         let ended = |result| {
-            let directory = Directory::new(None).unwrap();
+            let directory = ClusterDirectory::new(None).unwrap();
             let path = directory.path();
-            let result = directory.end(result);
+            let result = directory.finish(result);
             (path, result)
         };
         assert!(!ended(Ok(())).0.exists());

@@ -1,21 +1,29 @@
-//! `rondo helm-hook`, which only the chart runs.
+//! `rondo helm-hook`: checks and prepares the Kubernetes objects of a release before Helm changes them.
+//!
+//! Only the Helm chart runs this command, in a job.
 
 use rondo_kubernetes::{ApiServer, KubernetesError, VolumeSize, peer_tls, prepare_release, resize_volumes};
 
 use crate::terminal::failure::Failure;
 
-/// `wanted_tls` is what [`peer_tls`] will return after the change.
+/// `name` is the name of the StatefulSet. `wanted_tls` says whether its pods will use TLS between each other after the
+/// change, and is `None` if they will accept peers both with and without TLS.
 pub(crate) async fn run(name: &str, wanted_tls: Option<bool>, volume_size: Option<VolumeSize>) -> Result<(), Failure> {
     let api = api_server()?;
-    // A rollback renders no template, so the chart's own check of this does not run.
+
+    // The chart's templates make the same check, but a rollback renders no template.
     let running_tls = peer_tls(&api, name).await?;
-    if running_tls.zip(wanted_tls).is_some_and(|(running, wanted)| running != wanted) {
+    if let Some(running) = running_tls
+        && let Some(wanted) = wanted_tls
+        && running != wanted
+    {
         return Err(Failure::Failed(
             "pods with TLS and pods without it would refuse each other, so nothing was changed; first roll back to \
              the revision with config.peer_tls_optional=true"
                 .into(),
         ));
     }
+
     prepare_release(&api, name).await?;
     if let Some(size) = volume_size {
         resize_volumes(&api, name, &size).await?;
@@ -27,12 +35,14 @@ impl From<KubernetesError> for Failure {
     fn from(error: KubernetesError) -> Self {
         match error {
             KubernetesError::NotExpandable { .. } => Self::Failed(error.to_string()),
-            // The job retries after this exit code. Even a missing right may pass: `kubectl apply` can create the job before its role.
+            // The job retries after the exit code of `Unavailable`. Even a missing permission may be temporary, because
+            // `kubectl apply` can create the job before its role.
             _ => Self::Unavailable(error.to_string()),
         }
     }
 }
 
+/// Returns a client for the Kubernetes cluster in which this process runs.
 pub(super) fn api_server() -> Result<ApiServer, Failure> {
     let api = ApiServer::from_variables(|name| std::env::var(name).ok());
     api.ok_or_else(|| Failure::Failed("not running in a pod: KUBERNETES_SERVICE_HOST or its port is not set".into()))

@@ -1,4 +1,4 @@
-//! `rondo server`.
+//! `rondo server`: loads the settings, and runs a node until it is stopped.
 
 use std::io::{ErrorKind, Read};
 use std::time::Duration;
@@ -12,31 +12,43 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 /// How long a node may drain after its parent has exited.
-const DRAIN: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(args: &ServerArgs, server: RunServer) -> Result<(), Failure> {
-    let settings = load(args)?.settings;
+    let settings = load_settings(args)?.settings;
     settings.check_memory(memory_bytes()).map_err(|error| Failure::Failed(error.to_string()))?;
+
     if args.exit_with_parent {
-        std::thread::spawn(follow_parent);
+        std::thread::spawn(exit_with_parent);
     }
+
     server(settings).map_err(|error| Failure::Failed(error.to_string()))
 }
 
 /// Loads the settings from the flags, the environment and the configuration file.
-pub(crate) fn load(args: &ServerArgs) -> Result<Loaded, Failure> {
-    let environment = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    let environment = environment.map(|(name, value)| (name, value.to_string_lossy().into_owned())).collect();
-    let memory_bytes = Some(memory_bytes());
-    let sources = Sources { file: args.config.clone(), environment, flags: flags(args), memory_bytes };
+pub(super) fn load_settings(args: &ServerArgs) -> Result<Loaded, Failure> {
+    let environment = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        Some((name, value.to_string_lossy().into_owned()))
+    });
+    let sources = Sources {
+        file: args.config.clone(),
+        environment: environment.collect(),
+        flags: flags(args),
+        memory_bytes: Some(memory_bytes()),
+    };
+
     let loaded = sources.load().map_err(|errors| Failure::Failed(errors.to_string()))?;
-    loaded.notices.iter().for_each(|notice| say(&format!("rondo: {notice}")));
+    for notice in &loaded.notices {
+        say(&format!("rondo: {notice}"));
+    }
     Ok(loaded)
 }
 
+/// Returns the flags that were given, each under the name of its setting.
 fn flags(args: &ServerArgs) -> Vec<Flag> {
     let insecure = args.insecure.then(|| "true".to_string());
-    let given = [
+    let all_flags = [
         ("name", &args.name),
         ("data_dir", &args.data_dir),
         ("client_addr", &args.client_addr),
@@ -55,26 +67,38 @@ fn flags(args: &ServerArgs) -> Vec<Flag> {
         ("insecure", &insecure),
         ("cors_origins", &args.cors_origins),
     ];
-    given.into_iter().filter_map(|(key, value)| Some(Flag { key, value: value.clone()? })).collect()
+
+    let mut given = Vec::new();
+    for (key, value) in all_flags {
+        if let Some(value) = value {
+            given.push(Flag { key, value: value.clone() });
+        }
+    }
+    given
 }
 
-/// Stops this process when its parent exits. The parent holds the other end of stdin and writes nothing, so stdin
-/// closes when the parent exits, however that happens.
-fn follow_parent() {
+/// Stops this process once its parent has exited. `rondo dev` relies on this to leave no nodes behind.
+fn exit_with_parent() {
+    // The parent holds the other end of stdin, so stdin closes when the parent exits, even after a SIGKILL.
+    wait_until_stdin_closes();
+
+    // The first signal starts a drain, and the second ends the process at once.
+    for _ in 0..2 {
+        let _ = kill_process(getpid(), Signal::TERM);
+        std::thread::sleep(DRAIN_TIMEOUT);
+    }
+    std::process::exit(1);
+}
+
+fn wait_until_stdin_closes() {
     let mut byte = [0];
     loop {
         match std::io::stdin().read(&mut byte) {
-            Ok(0) => break,
-            Err(e) if e.kind() != ErrorKind::Interrupted => break,
+            Ok(0) => return,
+            Err(e) if e.kind() != ErrorKind::Interrupted => return,
             _ => {}
         }
     }
-    // The first signal starts a drain, the second ends the process at once.
-    for _ in 0..2 {
-        let _ = kill_process(getpid(), Signal::TERM);
-        std::thread::sleep(DRAIN);
-    }
-    std::process::exit(1);
 }
 
 #[cfg(test)]

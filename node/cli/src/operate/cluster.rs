@@ -1,4 +1,6 @@
-//! `rondo status | members | ring`.
+//! `rondo status | members | ring`: shows the cluster's health, its members, and where keys are placed.
+//!
+//! Many other commands also use [`report`] and [`show`], which print a response as text or as JSON.
 
 use http::StatusCode;
 use jiff::Timestamp;
@@ -16,129 +18,183 @@ use crate::operate::transfers;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say, shell_word, table};
 
+/// `rondo status`. The exit code tells a script whether the cluster is healthy.
 pub(crate) async fn status(target: &Target) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?;
-    if answer.status == StatusCode::SERVICE_UNAVAILABLE {
-        say(&format!("rondo: {}", answer.error()));
+    let response = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?;
+    if response.status == StatusCode::SERVICE_UNAVAILABLE {
+        say(&format!("rondo: {}", response.error()));
         return Err(Failure::Degraded);
     }
-    let answer = answer.successful()?;
-    let cluster: Cluster = answer.json()?;
-    let moves = moves(target, &cluster.members).await.map(|moves| format!("\n\n{moves}")).unwrap_or_default();
-    let backup = LastBackup::read(&target.endpoint).await;
+    let response = response.successful()?;
+    let cluster: Cluster = response.json()?;
+
+    let transfers = match target.output {
+        Output::Table => fetch_transfers_table(target, &cluster.members).await,
+        Output::Json => None,
+    };
+    let last_backup = LastBackup::read(&target.endpoint).await;
+
     match target.output {
-        Output::Table => {
-            let backup = backup.map(|last| format!("\n{}", last.text(Timestamp::now()))).unwrap_or_default();
-            let version =
-                cluster.upgrade.as_ref().map(|one| format!("\n{}", upgrade::in_words(one))).unwrap_or_default();
-            let (verdict, summary) = (verdict(&cluster), summary(&cluster));
-            let workers = Vec::from_iter(cluster.workers.iter().map(ToString::to_string)).join(", ");
-            let workers = if workers.is_empty() { workers } else { format!("\nworkers of this node: {workers}") };
-            let tables = Vec::from_iter(regions::text(&cluster.regions).into_iter().chain([short(&cluster.members)]));
-            print(&format!("{verdict}\n\n{summary}{backup}{version}{workers}\n\n{}{moves}", tables.join("\n\n")))?;
-        }
+        Output::Table => print(&describe_status(&cluster, last_backup, transfers))?,
         Output::Json => {
-            let mut shown: Value = answer.json()?;
-            shown["last_backup"] = json!(backup);
-            print_json(&shown)?;
+            let mut status: Value = response.json()?;
+            status["last_backup"] = json!(last_backup);
+            print_json(&status)?;
         }
     }
-    if cluster.health == "healthy" && !cluster.advice.iter().any(Advice::is_critical) {
-        Ok(())
-    } else {
-        Err(Failure::Degraded)
+
+    if cluster.health != "healthy" || cluster.advice.iter().any(Advice::is_critical) {
+        return Err(Failure::Degraded);
     }
+    Ok(())
 }
 
-/// Returns what moves between the members. `None` if nothing does, or if the node cannot say: the rest of the status
-/// matters more then.
-async fn moves(target: &Target, members: &[Member]) -> Option<String> {
-    if target.output == Output::Json {
-        return None;
-    }
-    let answer = fetch(&target.endpoint, "/v1/transfers").await.ok()?;
-    transfers::text(&answer.json().ok()?, members)
+/// Returns a table of the transfers between members, if there are any. Errors are ignored, because the rest of the
+/// status matters more.
+async fn fetch_transfers_table(target: &Target, members: &[Member]) -> Option<String> {
+    let response = fetch(&target.endpoint, "/v1/transfers").await.ok()?;
+    let transfers = response.json().ok()?;
+    transfers::describe(&transfers, members)
 }
 
-/// Shows whether one node accepts requests. Container health checks use it.
+/// Returns the text of `rondo status`: the verdict, the overview, and the tables of regions, members and transfers.
+fn describe_status(cluster: &Cluster, last_backup: Option<LastBackup>, transfers: Option<String>) -> String {
+    let mut overview = vec![summary(cluster)];
+    if let Some(backup) = last_backup {
+        overview.push(backup.text(Timestamp::now()));
+    }
+    if let Some(upgrade) = &cluster.upgrade {
+        overview.push(upgrade::describe(upgrade));
+    }
+
+    let workers = Vec::from_iter(cluster.workers.iter().map(ToString::to_string)).join(", ");
+    if !workers.is_empty() {
+        overview.push(format!("workers of this node: {workers}"));
+    }
+
+    let mut sections = vec![verdict_with_advice(cluster), overview.join("\n")];
+    sections.extend(regions::regions_table(&cluster.regions));
+    sections.push(status_table(&cluster.members));
+    sections.extend(transfers);
+    sections.join("\n\n")
+}
+
+/// `rondo status --ready`: shows whether one node accepts requests. Container health checks use it.
 pub(crate) async fn ready(target: &Target) -> Result<(), Failure> {
-    let answer = call_unchecked(&target.endpoint, Request::get("/readyz?verbose"), None).await?;
-    let known = [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&answer.status);
-    let answer = if known { answer } else { answer.successful()? };
-    let readiness: Readiness = answer.json()?;
-    show(target, &answer, || in_words(&readiness))?;
-    if readiness.ready { Ok(()) } else { Err(Failure::Degraded) }
+    let mut response = call_unchecked(&target.endpoint, Request::get("/readyz?verbose"), None).await?;
+
+    // A node that is not ready responds with 503, and the body says why.
+    if response.status != StatusCode::SERVICE_UNAVAILABLE {
+        response = response.successful()?;
+    }
+
+    let readiness: Readiness = response.json()?;
+    show(target, &response, || describe_readiness(&readiness))?;
+
+    if !readiness.ready {
+        return Err(Failure::Degraded);
+    }
+    Ok(())
 }
 
-fn in_words(readiness: &Readiness) -> String {
-    match (&readiness.waiting_for, readiness.draining) {
-        _ if readiness.ready => "ready".into(),
-        (_, true) => "draining".into(),
-        (Some(what), _) => format!("waiting for {what}"),
-        (None, _) => "not ready".into(),
+fn describe_readiness(readiness: &Readiness) -> String {
+    if readiness.ready {
+        return "ready".into();
+    }
+    if readiness.draining {
+        return "draining".into();
+    }
+
+    match &readiness.waiting_for {
+        Some(what) => format!("waiting for {what}"),
+        None => "not ready".into(),
     }
 }
 
-/// Prints the settings that apply to the whole cluster.
-pub(crate) async fn settings(endpoint: &[Endpoint], output: Output) -> Result<(), Failure> {
-    let answer = fetch(endpoint, "/v1/cluster").await?;
-    let cluster: Cluster = answer.json()?;
+/// `rondo config show --cluster`: prints the settings that apply to the whole cluster.
+pub(crate) async fn settings(endpoints: &[Endpoint], output: Output) -> Result<(), Failure> {
+    let cluster: Cluster = fetch(endpoints, "/v1/cluster").await?.json()?;
     let settings = [("n", u32::from(cluster.n)), ("partitions", cluster.partitions.total)];
+
     match output {
         Output::Table => {
-            let row = |(key, value): (&str, u32)| vec![key.to_owned(), value.to_string()];
-            print(&table(&["setting", "value"], &settings.map(row)))
+            let rows = settings.map(|(key, value)| vec![key.to_owned(), value.to_string()]);
+            print(&table(&["setting", "value"], &rows))
         }
         Output::Json => {
-            print_json(&settings.map(|(key, value)| json!({"key": key, "value": value})).into_iter().collect::<Value>())
+            let items = settings.map(|(key, value)| json!({"key": key, "value": value}));
+            print_json(&Value::from_iter(items))
         }
     }
 }
 
+/// `rondo members`.
 pub(crate) async fn members(target: &Target) -> Result<(), Failure> {
-    report(target, "/v1/cluster", |cluster: &Cluster| long(&cluster.members)).await
+    report(target, "/v1/cluster", |cluster: &Cluster| members_table(&cluster.members)).await
 }
 
+/// `rondo ring`: shows the replicas of one key, or without a key each member's share of the ring.
 pub(crate) async fn ring(args: &RingArgs) -> Result<(), Failure> {
-    let Some(key) = &args.key else { return report(&args.target, "/v1/cluster", ownership).await };
-    let bucket = args.bucket.as_deref().unwrap_or("default");
-    // Other commands take BUCKET/KEY. Here, scripts rely on a slash being a part of the key.
-    if let (None, Some((first, rest))) = (&args.bucket, key.split_once('/')) {
+    let Some(key) = &args.key else {
+        return report(&args.target, "/v1/cluster", describe_ring).await;
+    };
+
+    // Other commands take BUCKET/KEY, so the user may have meant that. It is only a hint, because scripts rely on this
+    // command treating a slash as part of the key.
+    if args.bucket.is_none()
+        && let Some((first, rest)) = key.split_once('/')
+    {
         let line = format!("rondo ring {} --bucket {}", shell_word(rest), shell_word(first));
         say(&format!("rondo: treating {key:?} as a key in the default bucket; for the bucket {first:?}, use: {line}"));
     }
-    let text = |place: &KeyPlacement| placement(place, bucket);
-    report(&args.target, &format!("/v1/ring?bucket={}&key={}", encoded(bucket), encoded(key)), text).await
+
+    let bucket = args.bucket.as_deref().unwrap_or("default");
+    let path = format!("/v1/ring?bucket={}&key={}", encoded(bucket), encoded(key));
+    report(&args.target, &path, |placement| describe_placement(placement, bucket)).await
 }
 
-/// Shows the response to a GET, as text or as JSON.
+/// Sends a GET, and prints the response as `--output` says: as JSON, or as the text that `describe` makes of it.
 pub(crate) async fn report<T: DeserializeOwned>(
     target: &Target,
     path: &str,
-    text: impl FnOnce(&T) -> String,
+    describe: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
-    let answer = fetch(&target.endpoint, path).await?;
-    if target.output == Output::Json { print_json(&answer.json()?) } else { print(&text(&answer.json()?)) }
-}
-
-pub(crate) fn show(target: &Target, answer: &Answer, text: impl FnOnce() -> String) -> Result<(), Failure> {
+    let response = fetch(&target.endpoint, path).await?;
     match target.output {
-        Output::Table => print(&text()),
-        Output::Json => print_json(&answer.json::<Value>()?),
+        Output::Table => print(&describe(&response.json()?)),
+        Output::Json => print_json(&response.json()?),
     }
 }
 
-/// Whether everything is all right, and a line for each problem.
-fn verdict(cluster: &Cluster) -> String {
-    let lines = cluster.advice.iter().map(|advice| format!("\n- {}. {}.", advice.problem, advice.remedy));
-    lines.fold(cluster.verdict.clone(), |text, line| text + &line)
+/// Prints a response as `--output` says: as JSON, or as the text from `describe`.
+pub(crate) fn show(target: &Target, response: &Answer, describe: impl FnOnce() -> String) -> Result<(), Failure> {
+    match target.output {
+        Output::Table => print(&describe()),
+        Output::Json => print_json(&response.json::<Value>()?),
+    }
 }
 
+/// Returns the node's one-line assessment of the cluster, and a line for each problem with its remedy.
+fn verdict_with_advice(cluster: &Cluster) -> String {
+    let mut text = cluster.verdict.clone();
+    for advice in &cluster.advice {
+        text.push_str(&format!("\n- {}. {}.", advice.problem, advice.remedy));
+    }
+    text
+}
+
+/// Returns the cluster's identity and how well its partitions are replicated, with a warning if the node is insecure.
 fn summary(cluster: &Cluster) -> String {
     let Partitions { total, all_owners, quorum, below_quorum } = cluster.partitions;
+
+    // `insecure` lists the protections that the node lacks.
     let without = cluster.insecure.join(", ");
-    let open =
-        (!without.is_empty()).then(|| format!("\ninsecure: other machines can reach this node without {without}"));
+    let warning = if without.is_empty() {
+        String::new()
+    } else {
+        format!("\ninsecure: other machines can reach this node without {without}")
+    };
+
     format!(
         "cluster {}: {}, epoch {}, voters: {}\n{total}: {all_owners} fully replicated, {quorum} with a quorum, \
          {below_quorum} below quorum{}",
@@ -146,74 +202,98 @@ fn summary(cluster: &Cluster) -> String {
         cluster.health,
         cluster.epoch,
         cluster.voters.join(", "),
-        open.unwrap_or_default(),
+        warning,
         total = counted(total, "partition", "partitions")
     )
 }
 
-/// A zone, behind its region if it has one.
-fn zone(region: Option<&str>, zone: &str) -> String {
-    region.map_or_else(|| zone.into(), |region| format!("{region}/{zone}"))
-}
-
-fn short(members: &[Member]) -> String {
-    let row = |m: &Member| {
-        vec![
-            m.name.clone(),
-            m.state.clone(),
-            zone(m.region.as_deref(), &m.zone),
-            m.weight.to_string(),
-            percent(m.share),
-            bytes(m.disk.used_bytes),
-            bytes(m.disk.available_bytes),
-            m.client_addr.clone(),
-        ]
-    };
+/// Returns the short table of members for `rondo status`.
+fn status_table(members: &[Member]) -> String {
     let header = ["name", "state", "zone", "weight", "share", "used", "free", "client address"];
-    table(&header, &members.iter().map(row).collect::<Vec<_>>())
+
+    let mut rows = Vec::new();
+    for member in members {
+        rows.push(vec![
+            member.name.clone(),
+            member.state.clone(),
+            qualified_zone(member.region.as_deref(), &member.zone),
+            member.weight.to_string(),
+            percent(member.share),
+            bytes(member.disk.used_bytes),
+            bytes(member.disk.available_bytes),
+            member.client_addr.clone(),
+        ]);
+    }
+    table(&header, &rows)
 }
 
-fn long(members: &[Member]) -> String {
+/// Returns the full table for `rondo members`.
+fn members_table(members: &[Member]) -> String {
     let header =
         ["name", "id", "state", "zone", "weight", "client address", "peer address", "share", "used", "free", "version"];
-    let row = |m: &Member| {
-        vec![
-            m.name.clone(),
-            m.id.clone(),
-            m.state.clone(),
-            zone(m.region.as_deref(), &m.zone),
-            m.weight.to_string(),
-            m.client_addr.clone(),
-            m.peer_addr.clone(),
-            percent(m.share),
-            bytes(m.disk.used_bytes),
-            bytes(m.disk.available_bytes),
-            m.version.clone(),
-        ]
-    };
-    table(&header, &members.iter().map(row).collect::<Vec<_>>())
+
+    let mut rows = Vec::new();
+    for member in members {
+        rows.push(vec![
+            member.name.clone(),
+            member.id.clone(),
+            member.state.clone(),
+            qualified_zone(member.region.as_deref(), &member.zone),
+            member.weight.to_string(),
+            member.client_addr.clone(),
+            member.peer_addr.clone(),
+            percent(member.share),
+            bytes(member.disk.used_bytes),
+            bytes(member.disk.available_bytes),
+            member.version.clone(),
+        ]);
+    }
+    table(&header, &rows)
 }
 
-fn ownership(cluster: &Cluster) -> String {
-    let row = |m: &Member| {
-        vec![m.name.clone(), zone(m.region.as_deref(), &m.zone), m.owned_partitions.to_string(), percent(m.share)]
-    };
-    let rows: Vec<_> = cluster.members.iter().map(row).collect();
+fn describe_ring(cluster: &Cluster) -> String {
+    let mut rows = Vec::new();
+    for member in &cluster.members {
+        rows.push(vec![
+            member.name.clone(),
+            qualified_zone(member.region.as_deref(), &member.zone),
+            member.owned_partitions.to_string(),
+            percent(member.share),
+        ]);
+    }
+
     let members = table(&["name", "zone", "partition replicas", "share"], &rows);
-    format!("{}, epoch {}\n\n{members}", counted(cluster.partitions.total, "partition", "partitions"), cluster.epoch)
+    let partitions = counted(cluster.partitions.total, "partition", "partitions");
+    format!("{}, epoch {}\n\n{members}", partitions, cluster.epoch)
 }
 
-fn placement(place: &KeyPlacement, bucket: &str) -> String {
-    let known = |text: &Option<String>| text.clone().unwrap_or_else(|| "(unknown)".into());
-    let row = |role: &str, node: &Node| {
-        vec![role.to_string(), known(&node.name), zone(node.region.as_deref(), &known(&node.zone)), node.id.clone()]
-    };
-    let replicas = place.owners.iter().enumerate().map(|(i, replica)| row(&format!("replica {}", i + 1), replica));
-    let fallbacks = place.fallbacks.iter().map(|node| row("fallback", node));
-    let rows: Vec<_> = replicas.chain(fallbacks).collect();
+/// Returns a key's position on the ring, and its preference list: the replicas, then the fallbacks.
+fn describe_placement(placement: &KeyPlacement, bucket: &str) -> String {
+    let mut rows = Vec::new();
+    for (index, replica) in placement.owners.iter().enumerate() {
+        rows.push(placement_row(&format!("replica {}", index + 1), replica));
+    }
+    for fallback in &placement.fallbacks {
+        rows.push(placement_row("fallback", fallback));
+    }
+
     let nodes = table(&["role", "name", "zone", "id"], &rows);
-    let KeyPlacement { token, partition, n, epoch, .. } = place;
+    let KeyPlacement { token, partition, n, epoch, .. } = placement;
     format!("token {token}, partition {partition}, N {n}, epoch {epoch} (bucket {bucket})\n\n{nodes}")
+}
+
+fn placement_row(role: &str, node: &Node) -> Vec<String> {
+    let name = node.name.as_deref().unwrap_or("(unknown)");
+    let zone = node.zone.as_deref().unwrap_or("(unknown)");
+    vec![role.to_string(), name.to_string(), qualified_zone(node.region.as_deref(), zone), node.id.clone()]
+}
+
+/// Returns `region/zone`, or only the zone if there is no region.
+fn qualified_zone(region: Option<&str>, zone: &str) -> String {
+    match region {
+        Some(region) => format!("{region}/{zone}"),
+        None => zone.into(),
+    }
 }
 
 fn percent(share: f64) -> String {
@@ -244,7 +324,7 @@ mod tests {
             "cluster c1: degraded, epoch 1, voters: n1, n2\n256 partitions: 0 fully replicated, 256 with a quorum"
         ));
         assert!(text.ends_with(" below quorum"), "{text}");
-        let members = short(&cluster().members);
+        let members = status_table(&cluster().members);
         let expected = "n2    down   a     1       33.3 %  2.00 KiB  1.00 MiB  127.0.0.1:7700";
         assert_eq!(members.lines().nth(2), Some(expected), "{members}");
     }
@@ -252,7 +332,12 @@ mod tests {
     #[test]
     fn a_node_that_is_not_ready_says_why() {
         let words = |ready, draining, what: Option<&str>| {
-            in_words(&Readiness { ready, draining, waiting_for: what.map(Into::into), ..Readiness::default() })
+            describe_readiness(&Readiness {
+                ready,
+                draining,
+                waiting_for: what.map(Into::into),
+                ..Readiness::default()
+            })
         };
         assert_eq!(words(true, false, None), "ready");
         assert_eq!(words(false, true, None), "draining");
@@ -261,9 +346,9 @@ mod tests {
 
     #[test]
     fn members_show_their_disks() {
-        let text = long(&cluster().members);
+        let text = members_table(&cluster().members);
         assert!(text.contains("2.00 KiB") && text.contains("1.00 MiB"), "{text}");
-        assert!(ownership(&cluster()).contains("256                 33.3 %"), "{}", ownership(&cluster()));
+        assert!(describe_ring(&cluster()).contains("256                 33.3 %"), "{}", describe_ring(&cluster()));
     }
 
     #[test]
@@ -271,7 +356,7 @@ mod tests {
         let node = |name: &str| json!({"id": "00", "name": name, "zone": "a"});
         let place = json!({"token": "ab", "partition": 7, "epoch": 1, "n": 2, "owners": [node("n2"), node("n1")],
             "fallbacks": [node("n3")]});
-        let text = placement(&serde_json::from_value(place).unwrap(), "b");
+        let text = describe_placement(&serde_json::from_value(place).unwrap(), "b");
         let roles: Vec<_> = text.lines().skip(3).map(|line| line.split("  ").next().unwrap()).collect();
         assert_eq!(roles, ["replica 1", "replica 2", "fallback"]);
     }

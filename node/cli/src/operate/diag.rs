@@ -1,4 +1,7 @@
-//! `rondo diag`: collects what helps to find out what is wrong, from every node. It has no secrets, keys or values.
+//! `rondo diag`: collects the status, metrics and log of every node into one archive, for troubleshooting.
+//!
+//! The archive is meant to be shared, so it contains no secrets, keys or values. The two responses that can mention
+//! keys, the log and the events, are filtered.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,7 +13,7 @@ use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
-use rondo_api::{Cluster, Member};
+use rondo_api::Cluster;
 use rondo_client::{Answer, Endpoint, Request};
 use serde_json::Value;
 use tar::{Builder, Header};
@@ -20,17 +23,20 @@ use crate::connection::client::{PATIENCE, call, connect};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{self, say};
 
-/// Time for one retry. A node that is not ready refuses most pages, which is a finding and no reason to wait.
-const PAGE_WAIT: Duration = Duration::from_secs(2);
-const LOG: &str = "log.json";
-const EVENTS: &str = "events.json";
-/// What is collected from each node, and the names of the files.
-const PAGES: [(&str, &str); 11] = [
+/// How long a refused request is retried, which is enough for one retry. A node that is not ready refuses most
+/// requests. That is itself a finding, and no reason to wait.
+const RETRY_FOR: Duration = Duration::from_secs(2);
+
+const LOG_FILE: &str = "log.json";
+const EVENTS_FILE: &str = "events.json";
+
+/// The files that the archive has for each node, and the HTTP paths from which they come.
+const FILES: [(&str, &str); 11] = [
     ("cluster.json", "/v1/cluster"),
     ("ready.json", "/readyz?verbose"),
     ("metrics.txt", "/metrics"),
-    (LOG, "/v1/admin/log"),
-    (EVENTS, "/v1/events?limit=1000"),
+    (LOG_FILE, "/v1/admin/log"),
+    (EVENTS_FILE, "/v1/events?limit=1000"),
     ("transfers.json", "/v1/transfers"),
     ("repair.json", "/v1/repair"),
     ("hints.json", "/v1/hints"),
@@ -44,131 +50,166 @@ const PAGES: [(&str, &str); 11] = [
 pub(crate) struct DiagArgs {
     #[command(flatten)]
     target: Target,
+
     /// Output file, such as diag.tar.gz, or "-" for stdout
     file: PathBuf,
 }
 
 pub(crate) async fn run(args: &DiagArgs) -> Result<(), Failure> {
-    let (given, mut bundle) = (&args.target.endpoint, Bundle::new());
-    for (name, node) in members(given).await {
-        bundle.collect(&name, &node).await;
+    let given_endpoints = &args.target.endpoint;
+
+    let mut bundle = Bundle::new();
+    for (name, endpoint) in member_endpoints(given_endpoints).await {
+        bundle.collect_from(&name, &endpoint).await;
     }
-    // Outside of their network, the members' own addresses may lead nowhere.
-    if bundle.files == 0 {
-        for node in given {
-            bundle.collect(node.authority(), node).await;
+
+    // From outside the cluster's network, the addresses that the members advertise may be unreachable.
+    if bundle.file_count == 0 {
+        for endpoint in given_endpoints {
+            bundle.collect_from(endpoint.authority(), endpoint).await;
         }
     }
-    let files = bundle.files;
-    let (missing, packed) = bundle.finish();
-    for line in missing.lines() {
+
+    for line in bundle.missing.lines() {
         say(&format!("rondo: {line}"));
     }
+    let files = bundle.file_count;
     if files == 0 {
         return Err(Failure::Unreachable("no node responded".into()));
     }
-    let written = write(&args.file, &packed);
-    written.map_err(|error| Failure::Failed(format!("{}: {error}", args.file.display())))?;
-    say(&format!(
-        "{files} files, {}. They contain node names, addresses and bucket names",
-        output::bytes(packed.len() as u64)
-    ));
+
+    let archive = bundle.finish();
+    write_output(&args.file, &archive).map_err(|error| Failure::Failed(format!("{}: {error}", args.file.display())))?;
+
+    let size = output::bytes(archive.len() as u64);
+    say(&format!("{files} files, {size}. They contain node names, addresses and bucket names"));
     Ok(())
 }
 
-/// Returns every member with its address, if a node can say who they are.
-async fn members(given: &[Endpoint]) -> Vec<(String, Endpoint)> {
-    let cluster = call(given, Request::get("/v1/cluster"), PATIENCE).await.ok();
-    let members = cluster.and_then(|answer| answer.json::<Cluster>().ok()).map(|cluster| cluster.members);
-    let address = |member: Member| Some((member.name, given[0].beside(&member.client_addr)?));
-    members.unwrap_or_default().into_iter().filter_map(address).collect()
+/// Returns the name and the endpoint of every member, or nothing if no node can list the members.
+async fn member_endpoints(given: &[Endpoint]) -> Vec<(String, Endpoint)> {
+    let Ok(response) = call(given, Request::get("/v1/cluster"), PATIENCE).await else { return Vec::new() };
+    let Ok(cluster) = response.json::<Cluster>() else { return Vec::new() };
+
+    let mut endpoints = Vec::new();
+    for member in cluster.members {
+        // `beside` gives the member's address the scheme of the given endpoint: HTTP or HTTPS.
+        if let Some(endpoint) = given[0].beside(&member.client_addr) {
+            endpoints.push((member.name, endpoint));
+        }
+    }
+    endpoints
 }
 
-async fn page(node: &Endpoint, path: &str) -> Result<Answer, Failure> {
+async fn get_from(node: &Endpoint, path: &str) -> Result<Answer, Failure> {
     let client = connect(std::slice::from_ref(node))?.with_attempt_timeout(PATIENCE);
-    Ok(client.send_once_waiting(&Request::get(path), PAGE_WAIT).await?)
+    Ok(client.send_once_waiting(&Request::get(path), RETRY_FOR).await?)
 }
 
-/// A compressed archive.
+/// A `.tar.gz` archive that is being built in memory.
 struct Bundle {
     archive: Builder<GzEncoder<Vec<u8>>>,
-    files: usize,
+
+    /// The number of files that nodes have provided.
+    file_count: usize,
+
+    /// A line for each file that could not be fetched, with the reason.
     missing: String,
-    now_s: u64,
+
+    /// The modification time of all files, in Unix seconds.
+    modified_s: u64,
 }
 
 impl Bundle {
     fn new() -> Self {
-        let archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-        Self { archive, files: 0, missing: String::new(), now_s: Timestamp::now().as_second().unsigned_abs() }
-    }
-
-    /// Adds everything that one node tells.
-    async fn collect(&mut self, name: &str, node: &Endpoint) {
-        for (file, path) in PAGES {
-            match page(node, path).await {
-                Ok(answer) if answer.status.is_success() => {
-                    self.files += 1;
-                    let content = match file {
-                        LOG => without_details(&answer),
-                        EVENTS => without_ranges(&answer),
-                        _ => answer.body,
-                    };
-                    self.add(&format!("{name}/{file}"), &content);
-                }
-                Ok(answer) => self.missing(name, path, &answer.error().to_string()),
-                Err(error) => {
-                    self.missing(name, path, error.message());
-                    // The other pages would take as long to fail.
-                    return;
-                }
-            }
+        Self {
+            archive: Builder::new(GzEncoder::new(Vec::new(), Compression::default())),
+            file_count: 0,
+            missing: String::new(),
+            modified_s: Timestamp::now().as_second().unsigned_abs(),
         }
     }
 
-    fn add(&mut self, name: &str, content: &[u8]) {
+    /// Adds the files of one node, in a directory with this name.
+    async fn collect_from(&mut self, name: &str, node: &Endpoint) {
+        for (file, path) in FILES {
+            let response = match get_from(node, path).await {
+                Ok(response) => response,
+                Err(error) => {
+                    // The node does not respond, so each of the other requests would take as long to fail.
+                    self.note_missing(name, path, error.message());
+                    return;
+                }
+            };
+
+            if !response.status.is_success() {
+                self.note_missing(name, path, &response.error().to_string());
+                continue;
+            }
+
+            let content = match file {
+                LOG_FILE => without_debug_lines(&response),
+                EVENTS_FILE => without_deleted_ranges(&response),
+                _ => response.body,
+            };
+            self.add_file(&format!("{name}/{file}"), &content);
+            self.file_count += 1;
+        }
+    }
+
+    fn add_file(&mut self, name: &str, content: &[u8]) {
         let mut header = Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o644);
-        header.set_mtime(self.now_s);
+        header.set_mtime(self.modified_s);
+
         let added = self.archive.append_data(&mut header, format!("rondo-diag/{name}"), content);
         added.expect("invariant: names of nodes are short and have no slash, and memory takes every byte");
     }
 
-    fn missing(&mut self, node: &str, path: &str, why: &str) {
+    fn note_missing(&mut self, node: &str, path: &str, why: &str) {
         self.missing += &format!("{node}: {path}: {why}\n");
     }
 
-    /// Returns what is missing, and the bytes of the archive.
-    fn finish(mut self) -> (String, Vec<u8>) {
-        if !self.missing.is_empty() {
-            let missing = self.missing.clone();
-            self.add("missing.txt", missing.as_bytes());
+    /// Adds the list of missing files, and returns the bytes of the archive.
+    fn finish(mut self) -> Vec<u8> {
+        let missing = std::mem::take(&mut self.missing);
+        if !missing.is_empty() {
+            self.add_file("missing.txt", missing.as_bytes());
         }
-        let packed = self.archive.into_inner().and_then(GzEncoder::finish);
-        (self.missing, packed.expect("invariant: memory takes every byte"))
+
+        let compressed = self.archive.into_inner().and_then(GzEncoder::finish);
+        compressed.expect("invariant: memory takes every byte")
     }
 }
 
-/// Removes the lines of the levels debug and trace, which can have keys.
-fn without_details(answer: &Answer) -> Bytes {
-    let Ok(mut log) = answer.json::<Value>() else { return Bytes::new() };
-    let has_details = |line: &Value| line.as_str().is_none_or(|line| line.contains("DEBUG") || line.contains("TRACE"));
+/// Returns a log without its lines at the levels debug and trace, which can contain keys.
+fn without_debug_lines(response: &Answer) -> Bytes {
+    let Ok(mut log) = response.json::<Value>() else { return Bytes::new() };
+
     if let Some(lines) = log["lines"].as_array_mut() {
-        lines.retain(|line| !has_details(line));
+        lines.retain(|line| line.as_str().is_some_and(|line| !line.contains("DEBUG") && !line.contains("TRACE")));
     }
     log.to_string().into()
 }
 
-/// Removes the ranges of deletes, which can have keys.
-fn without_ranges(answer: &Answer) -> Bytes {
-    let Ok(mut page) = answer.json::<Value>() else { return Bytes::new() };
-    for event in page["events"].as_array_mut().into_iter().flatten().filter(|event| event["kind"] == "deleted") {
-        event["detail"] = event["detail"].as_str().and_then(|detail| detail.split(": ").next()).into();
+/// Returns a page of events without the key ranges of bulk deletes.
+fn without_deleted_ranges(response: &Answer) -> Bytes {
+    let Ok(mut page) = response.json::<Value>() else { return Bytes::new() };
+
+    if let Some(events) = page["events"].as_array_mut() {
+        for event in events.iter_mut().filter(|event| event["kind"] == "deleted") {
+            // The detail has the form `bucket NAME, 7 keys: RANGE`.
+            let without_range = event["detail"].as_str().and_then(|detail| detail.split(": ").next());
+            event["detail"] = without_range.into();
+        }
     }
     page.to_string().into()
 }
 
-fn write(file: &Path, packed: &[u8]) -> io::Result<()> {
-    if file == Path::new("-") { io::stdout().write_all(packed) } else { File::create(file)?.write_all(packed) }
+fn write_output(file: &Path, archive: &[u8]) -> io::Result<()> {
+    if file == Path::new("-") {
+        return io::stdout().write_all(archive);
+    }
+    File::create(file)?.write_all(archive)
 }

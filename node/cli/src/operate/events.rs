@@ -1,4 +1,4 @@
-//! `rondo events`: what happened to the members.
+//! `rondo events`: shows the recent history of the cluster, such as members that joined or went down.
 
 use rondo_api::admin::{Event, Events};
 
@@ -8,17 +8,19 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::table;
 
 pub(crate) async fn run(args: &EventsArgs) -> Result<(), Failure> {
-    report(&args.target, &format!("/v1/events?limit={}", args.limit), text).await
+    let path = format!("/v1/events?limit={}", args.limit);
+    report(&args.target, &path, describe).await
 }
 
-/// A table with the newest event last, next to the prompt.
-fn text(events: &Events) -> String {
-    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
-    let row = |event: &Event| {
-        vec![event.at.clone(), or_dash(&event.subject), event.kind.clone(), or_dash(&event.by), event.detail.clone()]
-    };
-    let rows: Vec<_> = events.events.iter().rev().map(row).collect();
+fn describe(events: &Events) -> String {
+    // The node sends the newest event first. The table has it last, next to the prompt.
+    let rows: Vec<_> = events.events.iter().rev().map(event_row).collect();
     table(&["time", "member", "event", "by", "detail"], &rows)
+}
+
+fn event_row(event: &Event) -> Vec<String> {
+    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
+    vec![event.at.clone(), or_dash(&event.subject), event.kind.clone(), or_dash(&event.by), event.detail.clone()]
 }
 
 #[cfg(test)]
@@ -39,7 +41,7 @@ mod tests {
         };
         let moved = event("2026-12-22T08:00:09Z", "moved", None, None);
         let joined = event("2026-12-22T08:00:00Z", "joined", Some("n4"), Some("ada"));
-        let text = text(&Events { events: vec![moved, joined], next: None });
+        let text = describe(&Events { events: vec![moved, joined], next: None });
         let expected = "TIME                  MEMBER  EVENT   BY   DETAIL\n\
                         2026-12-22T08:00:00Z  n4      joined  ada  d\n\
                         2026-12-22T08:00:09Z  -       moved   -    d";

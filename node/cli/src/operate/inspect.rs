@@ -1,4 +1,8 @@
-//! `rondo inspect`: what each node holds of a key, side by side.
+//! `rondo inspect`: shows what each node stores for one key, side by side.
+//!
+//! The table has a column for each node and a row for each version. A version is identified by its *dot*, the unique ID
+//! of its write. The node that responds also sends the *lineage*: a readable label for each dot, and the causal order
+//! of the versions.
 
 use clap::Args;
 use rondo_api::versions::{self, Descent, Dot, Lineage, Local, Replicas};
@@ -11,123 +15,183 @@ use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, compact, print, print_exact, table_as_named};
 
-/// Maximum number of characters of a value in the table.
+/// The number of characters of a value that the table shows.
 const VALUE_CHARS_MAX: usize = 30;
-/// The number of hex digits that are shown of an actor.
+
+/// The number of hex digits that are shown of a dot's actor, the storage instance that made the write.
 const ACTOR_DIGITS: usize = 8;
 
 /// `rondo inspect`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InspectArgs {
     /// The bucket and the key
-    #[arg(value_name = "BUCKET/KEY", value_parser = name)]
+    #[arg(value_name = "BUCKET/KEY", value_parser = parse_bucket_and_key)]
     name: (String, String),
+
     #[command(flatten)]
     target: Target,
 }
 
+/// One node's entry in the response. Despite the name, the node may hold the key without being a replica, for example
+/// as a fallback: `owner` tells them apart. `copy` is `None` if the node did not respond.
 type Replica = versions::Replica<Version>;
 
+/// The response with its replicas left unparsed, so that `--output json` does not round the numbers in values.
 #[derive(Deserialize)]
 struct Unread {
     replicas: Box<RawValue>,
 }
 
-/// What tables show of a version. Only one on a disk has a dot, and a tombstone has no size.
+/// The fields of a version that tables show, here and for the siblings of a read. The value is in one of `value`,
+/// `text` and `base64`.
 #[derive(Deserialize)]
 pub(crate) struct Version {
+    /// `None` for the siblings of a read.
     dot: Option<Dot>,
+
     pub(crate) etag: String,
+
     pub(crate) modified: String,
+
+    /// The size of the value. `None` for a tombstone.
     pub(crate) bytes: Option<u64>,
+
     expires: Option<String>,
+
+    /// The value if it is JSON. It stays unparsed, so that its numbers keep all their digits.
     value: Option<Box<RawValue>>,
+
+    /// The value if it is other text.
     text: Option<String>,
+
+    /// The value if it is binary.
     base64: Option<String>,
 }
 
 impl Version {
-    /// The value, with all digits of its numbers.
+    /// Returns the value as text, or a placeholder for a binary value or a tombstone.
     pub(crate) fn shown(&self) -> String {
-        match self {
-            Self { text: Some(text), .. } => text.clone(),
-            Self { base64: Some(_), .. } => "(binary)".into(),
-            Self { bytes: None, .. } => "(deleted)".into(),
-            Self { value, .. } => compact(value.as_deref().unwrap_or(RawValue::NULL)),
+        if let Some(text) = &self.text {
+            return text.clone();
         }
+        if self.base64.is_some() {
+            return "(binary)".into();
+        }
+        if self.bytes.is_none() {
+            return "(deleted)".into();
+        }
+
+        // The JSON value `null` is deserialized as `None`.
+        compact(self.value.as_deref().unwrap_or(RawValue::NULL))
     }
 }
 
-fn name(text: &str) -> Result<(String, String), String> {
+fn parse_bucket_and_key(text: &str) -> Result<(String, String), String> {
     let (bucket, key) = text.split_once('/').ok_or("expected BUCKET/KEY")?;
     Ok((bucket.into(), key.into()))
 }
 
 pub(crate) async fn run(args: &InspectArgs) -> Result<(), Failure> {
-    let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
-    let answer = fetch(&args.target.endpoint, &path).await?;
+    let (bucket, key) = &args.name;
+    let path = format!("/v1/replicas/{}/{}", encoded(bucket), encoded(key));
+    let response = fetch(&args.target.endpoint, &path).await?;
+
     match args.target.output {
-        Output::Table => print(&side_by_side(&answer.json::<Replicas<Version>>()?)),
-        Output::Json => print_exact(&answer.json::<Unread>()?.replicas),
+        Output::Table => print(&side_by_side(&response.json::<Replicas<Version>>()?)),
+        Output::Json => print_exact(&response.json::<Unread>()?.replicas),
     }
 }
 
-/// A column for each node. A version has one row, so a node that lacks it shows as a gap.
+/// Returns the table, then how the versions are related, then whether the replicas agree.
 fn side_by_side(Replicas { replicas, lineage }: &Replicas<Version>) -> String {
-    let row = |title: &str, cell: &dyn Fn(&Replica) -> Option<String>| -> Vec<String> {
-        let cells = replicas.iter().map(|replica| cell(replica).unwrap_or_else(|| "-".into()));
-        [title.to_owned()].into_iter().chain(cells).collect()
-    };
-    let clock = |copy: &Local<Version>| {
-        let mut entries: Vec<String> = copy.clock.iter().map(|entry| label(&entry.0, lineage)).collect();
-        entries.sort();
-        entries.into_iter().reduce(|all, entry| format!("{all}\n{entry}"))
-    };
-    let mut rows = vec![row("role", &|one| Some(role(one))), row("vector clock", &|one| clock(one.copy.as_ref()?))];
-    for dot in dots(replicas) {
-        let held = |replica: &Replica| versions(replica).find(|version| version.dot.as_ref() == Some(dot)).map(text);
-        rows.push(row(&format!("version\n{}", label(dot, lineage)), &held));
+    let header = row("node", replicas, |replica| Some(replica.node.clone()));
+    let mut rows = vec![
+        row("role", replicas, |replica| Some(role(replica))),
+        row("vector clock", replicas, |replica| clock_cell(replica, lineage)),
+    ];
+
+    for dot in distinct_dots(replicas) {
+        let title = format!("version\n{}", label(dot, lineage));
+        rows.push(row(&title, replicas, |replica| version_with_dot(replica, dot).map(version_cell)));
     }
-    let header = row("node", &|replica| Some(replica.node.clone()));
+
     format!("{}\n\n{}{}", table_as_named(header, &rows), relations(lineage), verdict(replicas))
+}
+
+/// Returns a title and a cell for each node. A node for which `cell` returns `None` gets a dash.
+fn row(title: &str, replicas: &[Replica], cell: impl Fn(&Replica) -> Option<String>) -> Vec<String> {
+    let mut row = vec![title.to_owned()];
+    for replica in replicas {
+        row.push(cell(replica).unwrap_or_else(|| "-".into()));
+    }
+    row
+}
+
+/// Returns the node's vector clock with one entry to a line, or `None` if it has no entries.
+fn clock_cell(replica: &Replica, lineage: &Lineage) -> Option<String> {
+    let clock = &replica.copy.as_ref()?.clock;
+    if clock.is_empty() {
+        return None;
+    }
+
+    let mut entries: Vec<String> = clock.iter().map(|entry| label(&entry.0, lineage)).collect();
+    entries.sort();
+    Some(entries.join("\n"))
 }
 
 /// Says which version descends from which, with a line for each relation.
 fn relations(lineage: &Lineage) -> String {
-    let descent = lineage.descent.iter().flat_map(|Descent { versions, ancestors }| match &versions[..] {
-        [version] => vec![format!("{version} descends from {}\n", ancestors.join(" and "))],
-        // Siblings share one vector clock, which does not tell which of them has seen an earlier write.
-        siblings => {
-            let siblings = siblings.join(" and ");
-            ancestors.iter().map(|ancestor| format!("at least one of {siblings} descends from {ancestor}\n")).collect()
+    let mut text = String::new();
+
+    for Descent { versions, ancestors } in &lineage.descent {
+        if let [version] = versions.as_slice() {
+            text.push_str(&format!("{version} descends from {}\n", ancestors.join(" and ")));
+            continue;
         }
-    });
-    let concurrent = Some(&lineage.concurrent).filter(|versions| !versions.is_empty());
-    descent.chain(concurrent.map(|versions| format!("{} are concurrent\n", versions.join(" and ")))).collect()
+
+        // Siblings share one vector clock, which does not tell which of them has seen an earlier write.
+        let siblings = versions.join(" and ");
+        for ancestor in ancestors {
+            text.push_str(&format!("at least one of {siblings} descends from {ancestor}\n"));
+        }
+    }
+
+    if !lineage.concurrent.is_empty() {
+        text.push_str(&format!("{} are concurrent\n", lineage.concurrent.join(" and ")));
+    }
+    text
 }
 
-/// The dots of all versions, each of them once.
-fn dots(replicas: &[Replica]) -> Vec<&Dot> {
-    let mut dots: Vec<&Dot> = replicas.iter().flat_map(versions).flat_map(|version| &version.dot).collect();
+/// Returns the dots of the versions on all nodes, each once, ordered by counter.
+fn distinct_dots(replicas: &[Replica]) -> Vec<&Dot> {
+    let mut dots: Vec<&Dot> = replicas.iter().flat_map(dots_of).collect();
     dots.sort_by_key(|dot| (dot.counter, &dot.actor));
     dots.dedup();
     dots
 }
 
-fn verdict(replicas: &[Replica]) -> &'static str {
-    let owners = || replicas.iter().filter(|replica| replica.owner);
-    let answered = owners().filter(|owner| owner.copy.is_some());
-    let held: Vec<Vec<&Dot>> =
-        answered.map(|owner| versions(owner).flat_map(|version| &version.dot).collect()).collect();
-    match held.len() {
-        0 => "no replica responded",
-        _ if replicas.iter().flat_map(versions).next().is_none() => "no node that responded stores this key",
-        _ if held.iter().any(|dots| *dots != held[0]) => {
-            "the replicas differ; read repair or anti-entropy will fix that"
-        }
-        answers if answers < owners().count() => "the replicas that responded agree",
-        _ => "all replicas agree",
+/// Says whether the key's replicas store the same versions. Other nodes are not compared.
+fn verdict(nodes: &[Replica]) -> &'static str {
+    let replicas: Vec<&Replica> = nodes.iter().filter(|node| node.owner).collect();
+    let responded: Vec<&Replica> = replicas.iter().copied().filter(|replica| replica.copy.is_some()).collect();
+
+    let Some(first) = responded.first() else {
+        return "no replica responded";
+    };
+
+    let is_stored = nodes.iter().any(|node| versions_of(node).next().is_some());
+    if !is_stored {
+        return "no node that responded stores this key";
     }
+
+    if responded.iter().any(|replica| dots_of(replica) != dots_of(first)) {
+        return "the replicas differ; read repair or anti-entropy will fix that";
+    }
+
+    if responded.len() < replicas.len() {
+        return "the replicas that responded agree";
+    }
+    "all replicas agree"
 }
 
 fn role(replica: &Replica) -> String {
@@ -140,23 +204,42 @@ fn role(replica: &Replica) -> String {
     }
 }
 
-fn versions(replica: &Replica) -> impl Iterator<Item = &Version> {
+fn versions_of(replica: &Replica) -> impl Iterator<Item = &Version> {
     replica.copy.iter().flat_map(|copy| &copy.versions)
 }
 
-/// Releases up to 0.4.0 send no labels.
-fn label(dot: &Dot, lineage: &Lineage) -> String {
-    let bare = || format!("{}:{}", dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor), dot.counter);
-    lineage.labels.iter().find(|known| known.dot == *dot).map_or_else(bare, |known| known.label.clone())
+fn dots_of(replica: &Replica) -> Vec<&Dot> {
+    versions_of(replica).filter_map(|version| version.dot.as_ref()).collect()
 }
 
-fn text(version: &Version) -> String {
-    let value = version.text.as_ref().map_or_else(|| version.shown(), |text| text.escape_debug().to_string());
+fn version_with_dot<'a>(replica: &'a Replica, dot: &Dot) -> Option<&'a Version> {
+    versions_of(replica).find(|version| version.dot.as_ref() == Some(dot))
+}
+
+/// Returns the name of a write for the user, such as `n1@14:03:30.865382`.
+fn label(dot: &Dot, lineage: &Lineage) -> String {
+    if let Some(known) = lineage.labels.iter().find(|known| known.dot == *dot) {
+        return known.label.clone();
+    }
+
+    // Releases up to 0.4.0 send no labels.
+    let actor = dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor);
+    format!("{}:{}", actor, dot.counter)
+}
+
+/// Returns the start of the value, and below it the time of the write, the size and the expiry.
+fn version_cell(version: &Version) -> String {
+    // A line break in a text would become a new line of the cell.
+    let value = match &version.text {
+        Some(text) => text.escape_debug().to_string(),
+        None => version.shown(),
+    };
+
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
-    let dots = if shown.len() < value.len() { "…" } else { "" };
+    let ellipsis = if shown.len() < value.len() { "…" } else { "" };
     let size = version.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
     let expires = version.expires.as_ref().map(|time| format!("\nexpires {time}")).unwrap_or_default();
-    format!("{shown}{dots}\n{}{size}{expires}", version.modified)
+    format!("{shown}{ellipsis}\n{}{size}{expires}", version.modified)
 }
 
 #[cfg(test)]
@@ -225,6 +308,6 @@ mod tests {
     #[test]
     fn a_long_value_is_cut() {
         let replica = holding("n1", &[(1, &"x".repeat(50))]);
-        assert_eq!(text(versions(&replica).next().unwrap()), "x".repeat(VALUE_CHARS_MAX) + "…\nnoon");
+        assert_eq!(version_cell(versions_of(&replica).next().unwrap()), "x".repeat(VALUE_CHARS_MAX) + "…\nnoon");
     }
 }

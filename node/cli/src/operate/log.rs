@@ -1,4 +1,4 @@
-//! `rondo log`: the last lines of a node's log, and how much it logs.
+//! `rondo log`: shows the last lines of a node's log, or sets its log level.
 
 use clap::Args;
 use http::Method;
@@ -16,6 +16,7 @@ use crate::terminal::failure::Failure;
 pub(crate) struct LogArgs {
     #[command(flatten)]
     target: Target,
+
     /// Set the log level until the node restarts: off, error, warn, info, debug, trace, or part=level
     #[arg(long)]
     level: Option<String>,
@@ -24,14 +25,16 @@ pub(crate) struct LogArgs {
 pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     let request = match &args.level {
         None => Request::get("/v1/admin/log"),
-        Some(level) => {
-            let request = Request::new(Method::POST, "/v1/admin/log").header("Content-Type", "application/json");
-            request.body(json!({"level": level}).to_string())
-        }
+        Some(level) => Request::new(Method::POST, "/v1/admin/log")
+            .header("Content-Type", "application/json")
+            .body(json!({"level": level}).to_string()),
     };
-    let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
-    let shown: Log = answer.json()?;
-    let text =
-        || if args.level.is_some() { format!("the log level is {}", shown.level) } else { shown.lines.join("\n") };
-    show(&args.target, &answer, text)
+
+    let response = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
+    let log: Log = response.json()?;
+
+    show(&args.target, &response, || match args.level {
+        None => log.lines.join("\n"),
+        Some(_) => format!("the log level is {}", log.level),
+    })
 }

@@ -1,4 +1,8 @@
-//! `rondo leave | stay | remove | replace | weight | zone | regions`, and what `rondo plan` says of them.
+//! `rondo leave | stay | remove | replace | weight | zone | regions`: changes the membership. `rondo plan` previews
+//! these changes.
+//!
+//! A change has three stages. A node *accepts* the request, the voters *decide* on it, and then partitions move. A
+//! command returns after the first stage, or with `--wait` after the last.
 
 pub(crate) mod arguments;
 pub(crate) mod drain;
@@ -21,80 +25,103 @@ use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
 use crate::arguments::Target;
 use crate::connection::client::{PATIENCE, call, call_unchecked};
 use crate::operate::cluster::show;
-use crate::operate::transfers::wait::{Goal, until};
+use crate::operate::transfers::wait::{self, Goal};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{bytes, say, table};
 
-/// Longest name that a node notes for the sender of a request, in characters.
+/// The longest user name that a node records as the sender of a request.
 const SENDER_CHARS_MAX: usize = 100;
 
 /// Requests a change. With `--wait`, returns when it is complete.
 pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(), Failure> {
     let ChangeOptions { target, wait, space } = command.options();
+
+    if let ChangeCommand::Regions { regions, .. } = command {
+        // Without arguments, `rondo regions` changes nothing.
+        if regions.is_empty() {
+            return regions::list(target).await;
+        }
+        regions::check_all_named(target, regions).await?;
+    }
+
     let request = space.applied_to(command.request());
-    let answer = match command {
-        // The node that answers leaves. That must not become another one because the first is slow or cut off.
+    let response = match command {
+        // Without a name, the node that receives the request leaves. `send` turns to another endpoint if the first is
+        // slow or cut off, which would make the wrong node leave.
         ChangeCommand::Leave { member: None, .. } => {
             call_unchecked(&target.endpoint, request, None).await?.successful()?
         }
-        ChangeCommand::Regions { regions, .. } if regions.is_empty() => return regions::list(target).await,
-        ChangeCommand::Regions { regions, .. } => {
-            regions::check_all_named(target, regions).await?;
-            send(target, request).await?
-        }
         _ => send(target, request).await?,
     };
-    let accepted: AcceptedChange = answer.json()?;
+
+    let accepted: AcceptedChange = response.json()?;
     let what = format!("{} {}", accepted.change, command.subject(&accepted.node));
     if !wait {
-        let text = || {
+        return show(target, &response, || {
             format!("{what}: accepted. The change starts within seconds; `rondo transfers --wait` shows its progress")
-        };
-        return show(target, &answer, text);
+        });
     }
+
     say(&format!("{what}: accepted. The change starts within seconds"));
-    let is_as_requested = |member: Option<&Member>| command.is_shown_by(member);
-    match command {
-        ChangeCommand::Regions { regions, .. } => {
-            until(&target.endpoint, Goal::Cluster(&|cluster: &Cluster| regions::are_shown(regions, cluster))).await?;
-        }
-        _ => until(&target.endpoint, Goal::Member { member: &accepted.id, is_as_requested: &is_as_requested }).await?,
-    }
-    show(target, &answer, || format!("{what}: complete"))
+    wait_until_complete(command, &accepted, target).await?;
+    show(target, &response, || format!("{what}: complete"))
 }
 
-/// Shows what a change would move. Changes nothing.
-pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
-    if let PlanCommand::Change(ChangeCommand::Regions { regions, options }) = command {
-        regions::check_all_named(options, regions).await?;
+/// Waits until the voters have decided on the change, and its partitions have moved.
+async fn wait_until_complete(
+    command: &ChangeCommand<ChangeOptions>,
+    accepted: &AcceptedChange,
+    target: &Target,
+) -> Result<(), Failure> {
+    if let ChangeCommand::Regions { regions, .. } = command {
+        let is_as_requested = |cluster: &Cluster| regions::are_reflected_in(regions, cluster);
+        return wait::until(&target.endpoint, Goal::Cluster(&is_as_requested)).await;
     }
-    let (mut request, target) = match command {
+
+    let is_as_requested = |member: Option<&Member>| command.is_reflected_in(member);
+    let goal = Goal::Member { member: &accepted.id, is_as_requested: &is_as_requested };
+    wait::until(&target.endpoint, goal).await
+}
+
+/// `rondo plan`: shows what a change would move. Changes nothing.
+pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
+    match command {
         PlanCommand::Join { name, region, zone, weight, target } => {
             let mut body = json!({"node": name, "zone": zone, "weight": weight});
-            // Earlier releases refuse this field.
-            region.iter().for_each(|region| body["region"] = json!(region));
-            (admin("join", &body), target)
+
+            // Releases without regions reject this field, so it is sent only if it is set.
+            if let Some(region) = region {
+                body["region"] = json!(region);
+            }
+
+            let response = send_as_plan(target, admin("join", &body)).await?;
+            let planned: PlannedChange = response.json()?;
+            show(target, &response, || describe_plan(&planned))
         }
-        PlanCommand::Drain { member, target } => return plan_drain(member.as_deref(), target).await,
-        PlanCommand::Change(change) => (change.request(), change.options()),
-    };
-    request.path.push_str("?plan=true");
-    let answer = send(target, request.only_reading()).await?;
-    let mut planned: PlannedChange = answer.json()?;
-    if let PlanCommand::Change(change) = command {
-        planned.node = change.subject(&planned.node);
+        PlanCommand::Drain { member, target } => plan_drain(member.as_deref(), target).await,
+        PlanCommand::Change(change) => plan_change(change).await,
     }
-    show(target, &answer, || in_words(&planned))
+}
+
+async fn plan_change(change: &ChangeCommand<Target>) -> Result<(), Failure> {
+    let target = change.options();
+    if let ChangeCommand::Regions { regions, .. } = change {
+        regions::check_all_named(target, regions).await?;
+    }
+
+    let response = send_as_plan(target, change.request()).await?;
+    let mut planned: PlannedChange = response.json()?;
+    planned.node = change.subject(&planned.node);
+    show(target, &response, || describe_plan(&planned))
 }
 
 /// Says whether a member may stop now. If it may not, the node refuses the request with the reason.
 async fn plan_drain(member: Option<&str>, target: &Target) -> Result<(), Failure> {
-    let mut request = admin("drain", &json!({"node": member, "if_safe": true}));
-    request.path.push_str("?plan=true");
-    let answer = send(target, request.only_reading()).await?;
+    let request = admin("drain", &json!({"node": member, "if_safe": true}));
+    let response = send_as_plan(target, request).await?;
 
-    let Drained { node, if_stopped, .. } = answer.json()?;
-    show(target, &answer, || match if_stopped.below_quorum {
+    let Drained { node, if_stopped, .. } = response.json()?;
+    show(target, &response, || match if_stopped.below_quorum {
         0 => format!(
             "{node} can stop now. Every partition keeps its quorum without it. Before you replace its disk, run \
              rondo drain {node} --wait"
@@ -107,17 +134,32 @@ async fn plan_drain(member: Option<&str>, target: &Target) -> Result<(), Failure
     })
 }
 
+/// Sends the request for a change as a dry run.
+async fn send_as_plan(target: &Target, mut request: Request) -> Result<Answer, Failure> {
+    request.path.push_str("?plan=true");
+    send(target, request.only_reading()).await
+}
+
+/// Sends a request to the first endpoint that responds and sees most members. Fails unless it succeeds there.
 async fn send(target: &Target, request: Request) -> Result<Answer, Failure> {
     Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
 }
 
-/// Creates a request to `/v1/admin/{command}`. The cluster's history names the user who sent it.
+/// Creates a POST to `/v1/admin/{command}`. It names the local user, whom `rondo events` then shows as the sender.
 pub(crate) fn admin(command: &str, body: &Value) -> Request {
-    let user = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
-    let user =
-        user.filter(|name| (1..=SENDER_CHARS_MAX).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic()));
-    let request = Request::new(Method::POST, format!("/v1/admin/{command}")).optional("Rondo-By", user.as_deref());
-    request.header("Content-Type", "application/json").body(body.to_string())
+    Request::new(Method::POST, format!("/v1/admin/{command}"))
+        .optional("Rondo-By", user_name().as_deref())
+        .header("Content-Type", "application/json")
+        .body(body.to_string())
+}
+
+/// Returns the login name of the user, if a node would record it.
+fn user_name() -> Option<String> {
+    let name = std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).ok()?;
+
+    let has_valid_length = (1..=SENDER_CHARS_MAX).contains(&name.len());
+    let is_printable = name.bytes().all(|byte| byte.is_ascii_graphic());
+    if has_valid_length && is_printable { Some(name) } else { None }
 }
 
 impl<O: Args> ChangeCommand<O> {
@@ -133,7 +175,8 @@ impl<O: Args> ChangeCommand<O> {
         }
     }
 
-    /// What changes, in words. `member` is the name in the answer.
+    /// Returns what the change applies to, for messages: regions such as `eu=3 us=3`, or else `member`, the name from
+    /// the node's response.
     fn subject(&self, member: &str) -> String {
         match self {
             Self::Regions { regions, .. } => Vec::from_iter(regions.iter().map(ToString::to_string)).join(" "),
@@ -154,20 +197,22 @@ impl<O: Args> ChangeCommand<O> {
         }
     }
 
-    /// Returns whether the cluster has decided on the change, as its member shows. `None`: it is not a member any more.
-    fn is_shown_by(&self, member: Option<&Member>) -> bool {
+    /// Whether the affected member shows that the voters have decided on the change. `member` is `None` if that node is
+    /// not in the list of members.
+    fn is_reflected_in(&self, member: Option<&Member>) -> bool {
         match self {
             Self::Leave { .. } => member.is_none_or(|member| member.state == "leaving"),
             Self::Stay { .. } => member.is_some_and(|member| member.state != "leaving"),
             Self::Remove { .. } | Self::Replace { .. } => member.is_none(),
             Self::Weight { weight, .. } => member.is_some_and(|member| member.weight == *weight),
             Self::Zone { zone, .. } => member.is_some_and(|member| member.zone == *zone),
+            // This change affects no single member. `regions::are_reflected_in` checks it.
             Self::Regions { .. } => false,
         }
     }
 }
 
-fn in_words(planned: &PlannedChange) -> String {
+fn describe_plan(planned: &PlannedChange) -> String {
     let PlannedChange { change, node, partitions, .. } = planned;
     let size = bytes(planned.bytes);
     let time = HumanDuration(Duration::from_secs(planned.eta_seconds));
@@ -175,24 +220,36 @@ fn in_words(planned: &PlannedChange) -> String {
         0 => format!("taking about {time} on an idle cluster"),
         missing => format!("but they do not fit: the disks lack about {}", bytes(missing)),
     };
-    let sum = format!(
+    let summary = format!(
         "{change} {node}: {partitions} would move, about {size}, {outcome}. Nothing has changed",
         partitions = counted(partitions, "partition replica", "partition replicas")
     );
-    let with_size = |count: usize, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
-    let row = |member: &PlannedMember| {
-        vec![
-            member.name.clone(),
-            with_size(member.receives, member.bytes_received),
-            with_size(member.gives, member.bytes_given),
-            member.owns.to_string(),
-            member.bytes_room.map_or_else(|| "unknown".into(), bytes),
-            if member.bytes_missing == 0 { "-".into() } else { bytes(member.bytes_missing) },
-        ]
-    };
-    let mut rows: Vec<_> = planned.members.iter().map(row).collect();
+
+    let mut rows: Vec<_> = planned.members.iter().map(plan_row).collect();
     rows.sort_unstable();
-    format!("{sum}\n\n{}", table(&["name", "receives", "sends", "would own", "room", "lacks"], &rows))
+    format!("{summary}\n\n{}", table(&["name", "receives", "sends", "would own", "room", "lacks"], &rows))
+}
+
+fn plan_row(member: &PlannedMember) -> Vec<String> {
+    let free_space = match member.bytes_room {
+        Some(room) => bytes(room),
+        None => "unknown".into(),
+    };
+    let missing_space = if member.bytes_missing == 0 { "-".into() } else { bytes(member.bytes_missing) };
+
+    vec![
+        member.name.clone(),
+        partitions_with_size(member.receives, member.bytes_received),
+        partitions_with_size(member.gives, member.bytes_given),
+        member.owns.to_string(),
+        free_space,
+        missing_space,
+    ]
+}
+
+/// Returns a cell such as `12 (3.00 MiB)`.
+fn partitions_with_size(count: usize, size: u64) -> String {
+    if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) }
 }
 
 #[cfg(test)]
@@ -249,7 +306,10 @@ mod tests {
             ("zone n2 b", Some(&up), Some(&other)),
         ] {
             let command = command(line);
-            assert!(!command.is_shown_by(before) && command.is_shown_by(after), "{line}: {before:?}, {after:?}");
+            assert!(
+                !command.is_reflected_in(before) && command.is_reflected_in(after),
+                "{line}: {before:?}, {after:?}"
+            );
         }
     }
 
@@ -261,7 +321,7 @@ mod tests {
         };
         let planned = json!({"change": "leave", "node": "n2", "id": "0a", "partitions": 12, "bytes": 12288, "eta_seconds": 90,
             "members": [member("n2", 0, 12), member("n1", 12, 0)]});
-        let text = in_words(&serde_json::from_value(planned).unwrap());
+        let text = describe_plan(&serde_json::from_value(planned).unwrap());
         let lines: Vec<&str> = text.lines().collect();
         let sum = "leave n2: 12 partition replicas would move, about 12.00 KiB, taking about 2 minutes on an idle \
              cluster. Nothing";
@@ -276,7 +336,7 @@ mod tests {
             "bytes_given": 0, "bytes_room": 1024, "bytes_missing": 3072});
         let planned = json!({"change": "leave", "node": "n2", "id": "0b", "partitions": 4, "bytes": 4096,
             "eta_seconds": 1, "bytes_missing": 3072, "members": [member]});
-        let text = in_words(&serde_json::from_value(planned).unwrap());
+        let text = describe_plan(&serde_json::from_value(planned).unwrap());
         assert!(text.contains("do not fit: the disks lack about 3.00 KiB") && !text.contains("second"), "{text}");
         assert!(text.ends_with("1.00 KiB  3.00 KiB"), "{text}");
     }

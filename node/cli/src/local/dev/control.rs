@@ -1,7 +1,10 @@
-//! How `rondo dev add` and its like reach the `rondo dev` that runs the nodes: a Unix socket, with one
-//! question and one reply per connection, each a line of JSON.
+//! The control socket, over which subcommands such as `rondo dev add` reach the *supervisor*: the `rondo dev` process
+//! that runs the nodes.
+//!
+//! It is a Unix socket. Each connection carries one request and one response, each a line of JSON.
 
 use std::fs::{self, Permissions};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,65 +17,83 @@ use tokio::time::{sleep, timeout};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
-/// How long the other process may take to send its question.
-const ASKED_WITHIN: Duration = Duration::from_secs(1);
-/// Pause after a failed attempt to accept a connection.
+/// How long a subcommand may take to send its request after it has connected.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after a failed attempt to accept a connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A question to the running `rondo dev`.
+/// Only the user who runs the supervisor may connect.
+const SOCKET_MODE: u32 = 0o600;
+
+/// A request to the supervisor. Its response lists no nodes, unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Question {
-    /// Add a node. The reply has this node only.
+pub(super) enum ControlRequest {
+    /// Add a node. The response lists that node.
     Add,
-    /// Start this node again. The reply is empty.
+
+    /// Restart this node.
     Start(String),
-    /// Which nodes are there?
+
+    /// List all nodes in the response.
     Nodes,
-    /// Kill this node. The reply is empty.
+
+    /// Kill this node.
     Kill(String),
-    /// Cut these nodes and regions off from the others. The reply is empty.
+
+    /// Cut these nodes and regions off from the others.
     Cut(Vec<String>),
-    /// End all cuts. The reply is empty.
+
+    /// Restore all links.
     Heal,
 }
 
-/// The names and client addresses of nodes, or the reason for a failure.
-pub(super) type Reply = Result<Vec<(String, String)>, String>;
+/// The name and the client address of each of several nodes.
+pub(super) type NodeList = Vec<(String, String)>;
 
-/// The socket of the running `rondo dev`. Its file is removed at the end.
+/// The supervisor's response: a list of nodes, or the reason why the request failed.
+pub(super) type ControlResponse = Result<NodeList, String>;
+
+/// The supervisor's listening socket. Dropping it removes its file.
 #[derive(Debug)]
 pub(super) struct ControlSocket {
-    /// `None` if the socket could not be opened. The cluster runs all the same.
+    /// `None` if the socket could not be opened. The cluster then runs without subcommands.
     listener: Option<UnixListener>,
+
     path: PathBuf,
 }
 
-/// A connection with a question that waits for its reply.
-pub(super) struct Asked {
-    pub(super) question: Question,
+/// A request that the supervisor has read, with the connection for its response.
+pub(super) struct IncomingRequest {
+    pub(super) request: ControlRequest,
     stream: BufReader<UnixStream>,
 }
 
 impl ControlSocket {
-    /// Opens the socket. Fails if another `rondo dev` has it. Its nodes may use other ports by now.
+    /// Opens the socket. Fails only if another supervisor listens on it.
     pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
+        // Free ports do not rule out another supervisor, because its nodes may be using other ports by now.
         if std::os::unix::net::UnixStream::connect(&path).is_ok() {
             return Err(Failure::Failed("another `rondo dev` is running with this --base-port".into()));
         }
-        // A process that was killed leaves its file.
-        let _ = std::fs::remove_file(&path);
-        let bound = UnixListener::bind(&path);
-        let listener =
-            bound.and_then(|socket| fs::set_permissions(&path, Permissions::from_mode(0o600)).map(|()| socket));
-        if let Err(error) = &listener {
-            say(&format!("subcommands such as `rondo dev add` will not work: {}: {error}", path.display()));
-        }
-        Ok(Self { listener: listener.ok(), path })
+
+        // A supervisor that was killed leaves its file behind.
+        let _ = fs::remove_file(&path);
+
+        let listener = match bind(&path) {
+            Ok(listener) => Some(listener),
+            Err(error) => {
+                say(&format!("subcommands such as `rondo dev add` will not work: {}: {error}", path.display()));
+                None
+            }
+        };
+        Ok(Self { listener, path })
     }
 
-    /// Waits for a connection.
+    /// Waits for a connection, or for ever if the socket could not be opened.
     pub(super) async fn accept(&self) -> UnixStream {
         let Some(listener) = &self.listener else { return std::future::pending().await };
+
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => return stream,
@@ -85,45 +106,58 @@ impl ControlSocket {
 
 impl Drop for ControlSocket {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
+        let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Asked {
-    /// Reads the question. `None` if there is no valid one.
+fn bind(path: &Path) -> io::Result<UnixListener> {
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
+    Ok(listener)
+}
+
+impl IncomingRequest {
+    /// Reads the request of a new connection. Returns `None` if no valid one arrives in time.
     pub(super) async fn read(stream: UnixStream) -> Option<Self> {
-        let (mut stream, mut line) = (BufReader::new(stream), String::new());
-        timeout(ASKED_WITHIN, stream.read_line(&mut line)).await.ok()?.ok()?;
-        Some(Self { question: serde_json::from_str(&line).ok()?, stream })
+        let mut stream = BufReader::new(stream);
+        let mut line = String::new();
+        let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, stream.read_line(&mut line)).await else { return None };
+
+        let request = serde_json::from_str(&line).ok()?;
+        Some(Self { request, stream })
     }
 
-    /// Replies. An error is ignored: the other process has ended.
-    pub(super) async fn reply(mut self, reply: &Reply) {
-        let _ = self.stream.write_all(line(reply).as_bytes()).await;
+    pub(super) async fn respond(mut self, response: &ControlResponse) {
+        // An error means that the subcommand has exited.
+        let _ = self.stream.write_all(json_line(response).as_bytes()).await;
     }
 }
 
-/// Asks the `rondo dev` that has this socket.
-pub(super) async fn ask(path: &Path, question: Question) -> Result<Vec<(String, String)>, Failure> {
-    let missing = |e| {
-        let why = format!("no `rondo dev` is running with this --base-port: {}: {e}", path.display());
-        Failure::Unreachable(why)
+/// Sends a request to the supervisor that listens at `path`, and waits for its response.
+pub(super) async fn send(path: &Path, request: ControlRequest) -> Result<NodeList, Failure> {
+    let not_running =
+        |e| Failure::Unreachable(format!("no `rondo dev` is running with this --base-port: {}: {e}", path.display()));
+
+    let mut stream = BufReader::new(UnixStream::connect(path).await.map_err(not_running)?);
+    stream.write_all(json_line(&request).as_bytes()).await.map_err(not_running)?;
+
+    let mut line = String::new();
+    stream.read_line(&mut line).await.map_err(not_running)?;
+
+    let Ok(response) = serde_json::from_str::<ControlResponse>(&line) else {
+        return Err(Failure::Failed("`rondo dev` exited without replying".into()));
     };
-    let mut stream = BufReader::new(UnixStream::connect(path).await.map_err(missing)?);
-    stream.write_all(line(&question).as_bytes()).await.map_err(missing)?;
-    let mut reply = String::new();
-    stream.read_line(&mut reply).await.map_err(missing)?;
-    let ended = |_| Failure::Failed("`rondo dev` exited without replying".into());
-    serde_json::from_str::<Reply>(&reply).map_err(ended)?.map_err(Failure::Failed)
+    response.map_err(Failure::Failed)
 }
 
-/// The socket of the `rondo dev` with this base port. It is not in the data directory, whose path may be too long for a
-/// socket. Only its replica can connect.
+/// Returns the path of the socket for this user and base port. It is not in the data directory, whose path may be too
+/// long for a socket.
 pub(super) fn socket_path(base_port: u16) -> PathBuf {
-    std::env::temp_dir().join(format!("rondo-dev-{}-{base_port}.sock", rustix::process::getuid().as_raw()))
+    let user_id = rustix::process::getuid().as_raw();
+    std::env::temp_dir().join(format!("rondo-dev-{user_id}-{base_port}.sock"))
 }
 
-fn line(message: &impl Serialize) -> String {
+fn json_line(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("invariant: texts can be encoded as JSON") + "\n"
 }
 
@@ -143,11 +177,11 @@ mod tests {
         let nodes = vec![("n4".to_string(), "http://127.0.0.1:7730".to_string())];
         for reply in [Ok(nodes), Err("no".to_string())] {
             let answer = async {
-                let asked = Asked::read(socket.accept().await).await.unwrap();
-                assert_eq!(asked.question, Question::Add);
-                asked.reply(&reply).await;
+                let asked = IncomingRequest::read(socket.accept().await).await.unwrap();
+                assert_eq!(asked.request, ControlRequest::Add);
+                asked.respond(&reply).await;
             };
-            let (asked, ()) = tokio::join!(ask(&path, Question::Add), answer);
+            let (asked, ()) = tokio::join!(send(&path, ControlRequest::Add), answer);
             match (asked, reply) {
                 (Ok(asked), Ok(reply)) => assert_eq!(asked, reply),
                 (Err(Failure::Failed(asked)), Err(reply)) => assert_eq!(asked, reply),
@@ -157,6 +191,6 @@ mod tests {
         drop(socket);
         let nowhere = ControlSocket::open(directory.path().join("missing").join("s")).unwrap();
         assert!(timeout(RETRY_PAUSE, nowhere.accept()).await.is_err(), "the cluster runs without it");
-        assert!(matches!(ask(&path, Question::Nodes).await, Err(Failure::Unreachable(_))));
+        assert!(matches!(send(&path, ControlRequest::Nodes).await, Err(Failure::Unreachable(_))));
     }
 }

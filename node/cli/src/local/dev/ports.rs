@@ -1,13 +1,14 @@
-//! Numbers and ports of the nodes of `rondo dev`.
+//! Derives the name and the ports of each node of `rondo dev` from its number.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use crate::terminal::failure::Failure;
 
-/// Maximum number of local nodes.
+/// The largest number of nodes in a local cluster.
 pub(crate) const NODES_MAX: u8 = 16;
-/// Difference between the ports of one node and the next.
-const STEP: u32 = 10;
+
+/// The distance between the ports of one node and those of the next.
+const PORT_STRIDE: u32 = 10;
 
 /// A node's number, counted from 1, and its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,14 +19,15 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Assigns the ports of a node. Node i has client port base + 10·(i − 1) and the peer port above it.
+    /// Assigns the ports of a node. With the base port 7700, `n1` gets 7700 and 7701, and `n2` gets 7710 and 7711.
     pub(super) fn of_node(base: u16, number: u8) -> Result<Self, Failure> {
-        let client = u32::from(base) + STEP * (u32::from(number) - 1);
-        let addr = |port: u32| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(port).ok()?)));
-        let (Some(client), Some(peer)) = (addr(client), addr(client + 1)) else {
-            let why =
-                format!("--base-port {base}: node {number} would need port {}, but ports end at 65535", client + 1);
-            return Err(Failure::Usage(why));
+        let client_port = u32::from(base) + PORT_STRIDE * (u32::from(number) - 1);
+        let peer_port = client_port + 1;
+
+        let (Some(client), Some(peer)) = (localhost(client_port), localhost(peer_port)) else {
+            return Err(Failure::Usage(format!(
+                "--base-port {base}: node {number} would need port {peer_port}, but ports end at 65535"
+            )));
         };
         Ok(Self { number, client, peer })
     }
@@ -33,14 +35,22 @@ impl Ports {
     /// Binds both ports for a moment. One clear error now is better than a node that exits later.
     pub(super) fn check_free(&self) -> Result<(), Failure> {
         self.check_client_port()?;
-        TcpListener::bind(self.peer).map(drop).map_err(|e| self.taken(self.peer.port(), "peer", &e))
+        self.try_bind(self.peer, "peer")
     }
 
     pub(super) fn check_client_port(&self) -> Result<(), Failure> {
-        TcpListener::bind(self.client).map(drop).map_err(|e| self.taken(self.client.port(), "client", &e))
+        self.try_bind(self.client, "client")
     }
 
-    pub(super) fn taken(&self, port: u16, what: &str, error: &std::io::Error) -> Failure {
+    fn try_bind(&self, address: SocketAddr, what: &str) -> Result<(), Failure> {
+        match TcpListener::bind(address) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.listen_failure(address.port(), what, &error)),
+        }
+    }
+
+    /// Returns the error for a port that cannot be bound. `what` is `client` or `peer`.
+    pub(super) fn listen_failure(&self, port: u16, what: &str, error: &std::io::Error) -> Failure {
         let name = node_name(self.number);
         Failure::Failed(format!(
             "cannot listen on port {port}, the {what} port of {name}: {error}; use --base-port to choose other ports"
@@ -48,7 +58,13 @@ impl Ports {
     }
 }
 
-/// The name of a node. It is also the name of its data directory.
+/// Returns the loopback address with this port, or `None` if the port is out of range.
+fn localhost(port: u32) -> Option<SocketAddr> {
+    let port = u16::try_from(port).ok()?;
+    Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+}
+
+/// Returns the name of a node. It is also the name of its data directory.
 pub(super) fn node_name(number: u8) -> String {
     format!("n{number}")
 }

@@ -1,4 +1,4 @@
-//! Shows requests as curl commands, with their responses.
+//! Sends the requests of the demo, and prints them as curl commands that the user can repeat, with their responses.
 
 use std::time::{Duration, Instant};
 
@@ -6,153 +6,205 @@ use http::Method;
 use rondo_client::{Answer, Client, Endpoint, Request};
 use serde_json::Value;
 
-use super::local::LocalCluster;
+use super::cluster::LocalCluster;
 use crate::connection::client::connect;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{print, shell_word};
 
-/// Time limit for a response. The server's own deadline is 5 s for a key, but longer for a change of the defaults.
-const PATIENCE: Duration = Duration::from_secs(40);
-/// Response headers that are shown.
-const SHOWN: [&str; 6] = ["Rondo-Acks", "Rondo-Siblings", "ETag", "Rondo-Context", "Rondo-Deleted", "Retry-After"];
-/// Longer lines of a value are cut. Headers stay whole, because later commands need them.
-const TEXT_CHARS_MAX: usize = 96;
+/// The server's own deadline is 5 s for a key, but longer for a change of the bucket defaults.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A connection to each node.
+/// The response headers that are printed. They are never truncated, because later commands need them.
+const SHOWN_HEADERS: [&str; 6] =
+    ["Rondo-Acks", "Rondo-Siblings", "ETag", "Rondo-Context", "Rondo-Deleted", "Retry-After"];
+
+/// The number of lines that are printed of a value.
+const BODY_LINES_MAX: usize = 3;
+
+/// The number of characters that are printed of each line of a body.
+const LINE_CHARS_MAX: usize = 96;
+
+/// A client for each node. The methods select a node by its index in [`LocalCluster::nodes`].
 pub(super) struct Curl {
-    connections: Vec<(Endpoint, Client)>,
+    connections: Vec<Connection>,
 }
 
-/// A response and the time it took.
-pub(super) struct Timed {
-    pub(super) answer: Answer,
+struct Connection {
+    endpoint: Endpoint,
+    client: Client,
+}
+
+/// A response and the time that it took.
+pub(super) struct TimedResponse {
+    pub(super) response: Answer,
     pub(super) took: Duration,
 }
 
 impl Curl {
     pub(super) fn new(cluster: &LocalCluster) -> Result<Self, Failure> {
-        let to =
-            |node: &Endpoint| Ok((node.clone(), connect(std::slice::from_ref(node))?.with_attempt_timeout(PATIENCE)));
-        Ok(Self { connections: cluster.nodes.iter().map(|node| to(&node.endpoint)).collect::<Result<_, Failure>>()? })
+        let mut connections = Vec::new();
+        for node in &cluster.nodes {
+            let client = connect(std::slice::from_ref(&node.endpoint))?.with_attempt_timeout(RESPONSE_TIMEOUT);
+            connections.push(Connection { endpoint: node.endpoint.clone(), client });
+        }
+        Ok(Self { connections })
     }
 
-    /// Sends a request without printing anything.
-    pub(super) async fn quietly(&mut self, node: usize, request: &Request) -> Result<Timed, Failure> {
+    /// Sends a request without printing anything. The response may have any status.
+    pub(super) async fn send(&mut self, node: usize, request: &Request) -> Result<TimedResponse, Failure> {
+        let Connection { endpoint, client } = &self.connections[node];
+
         let started = Instant::now();
-        let (endpoint, client) = &self.connections[node];
-        let answer = client.send_once(request).await;
-        let line = || curl_line(endpoint, request);
-        let answer = answer.map_err(|error| Failure::Failed(format!("{error}: {}", line())))?;
-        Ok(Timed { answer, took: started.elapsed() })
+        match client.send_once(request).await {
+            Ok(response) => Ok(TimedResponse { response, took: started.elapsed() }),
+            Err(error) => Err(Failure::Failed(format!("{error}: {}", curl_line(endpoint, request)))),
+        }
     }
 
-    /// Sends a request, and prints it and the response. Fails if the response has another status than `status`.
+    /// Sends a request, and prints it and the response. Fails unless the response has this status.
     pub(super) async fn show(&mut self, node: usize, request: &Request, status: u16) -> Result<Answer, Failure> {
-        let line = curl_line(&self.connections[node].0, request);
+        let line = curl_line(&self.connections[node].endpoint, request);
         print(&format!("  $ {line}"))?;
-        let Timed { answer, took } = self.quietly(node, request).await?;
-        print(&in_short(&answer, took))?;
-        expect(&answer, status, &line)?;
-        Ok(answer)
+
+        let TimedResponse { response, took } = self.send(node, request).await?;
+        print(&summarize(&response, took))?;
+
+        expect_status(&response, status, &line)?;
+        Ok(response)
     }
 
-    /// Does the same as `show`, but prints nothing.
-    pub(super) async fn check(&mut self, node: usize, request: &Request, status: u16) -> Result<Timed, Failure> {
-        let timed = self.quietly(node, request).await?;
-        expect(&timed.answer, status, &curl_line(&self.connections[node].0, request))?;
+    /// Sends a request without printing anything. Fails unless the response has this status.
+    pub(super) async fn check(
+        &mut self,
+        node: usize,
+        request: &Request,
+        status: u16,
+    ) -> Result<TimedResponse, Failure> {
+        let timed = self.send(node, request).await?;
+
+        let line = curl_line(&self.connections[node].endpoint, request);
+        expect_status(&timed.response, status, &line)?;
         Ok(timed)
     }
 }
 
-fn expect(answer: &Answer, status: u16, line: &str) -> Result<(), Failure> {
-    if answer.status.as_u16() == status {
-        return Ok(());
+/// Fails unless the response has this status. `line` is the curl command, for the error message.
+fn expect_status(response: &Answer, status: u16, line: &str) -> Result<(), Failure> {
+    if response.status.as_u16() != status {
+        return Err(Failure::Failed(format!("expected {status}, got {}: {line}", response.error())));
     }
-    Err(Failure::Failed(format!("expected {status}, got {}: {line}", answer.error())))
+    Ok(())
 }
 
 /// Returns the request as a curl command.
 pub(super) fn curl_line(endpoint: &Endpoint, request: &Request) -> String {
     let mut words = vec!["curl -i".to_string()];
-    let header = |name: &str, value: &str| format!("-H {}", shell_word(&format!("{name}: {value}")));
-    words.extend(request.headers.iter().map(|(name, value)| header(name, value)));
+
+    for (name, value) in &request.headers {
+        let header = format!("{name}: {value}");
+        words.push(format!("-H {}", shell_word(&header)));
+    }
     if request.method != Method::GET {
         words.push(format!("-X {}", request.method));
     }
     if !request.body.is_empty() {
-        words.push(format!("--data-binary {}", shell_word(&String::from_utf8_lossy(&request.body))));
+        let body = String::from_utf8_lossy(&request.body);
+        words.push(format!("--data-binary {}", shell_word(&body)));
     }
-    words.push(shell_word(&format!("{endpoint}{}", request.path)));
+
+    let url = format!("{endpoint}{}", request.path);
+    words.push(shell_word(&url));
     words.join(" ")
 }
 
-fn cut(line: &str) -> String {
-    let short: String = line.chars().take(TEXT_CHARS_MAX).collect();
-    if short.len() < line.len() { format!("{short}…") } else { short }
-}
-
-fn in_short(answer: &Answer, took: Duration) -> String {
-    let mut text = if answer.status.is_client_error() || answer.status.is_server_error() {
-        format!("    {}", answer.error())
-    } else {
-        format!("    {}", answer.status)
-    };
+/// Returns a response in a few lines: its status and latency, the interesting headers, and the start of the body.
+fn summarize(response: &Answer, took: Duration) -> String {
+    let is_error = response.status.is_client_error() || response.status.is_server_error();
+    let mut text = if is_error { format!("    {}", response.error()) } else { format!("    {}", response.status) };
     text.push_str(&format!("  ({:.1} ms)", 1e3 * took.as_secs_f64()));
-    let headers = SHOWN.iter().filter_map(|name| Some(format!("{name}: {}", answer.header(name)?)));
-    let headers: Vec<String> = headers.collect();
+
+    let mut headers = Vec::new();
+    for name in SHOWN_HEADERS {
+        if let Some(value) = response.header(name) {
+            headers.push(format!("{name}: {value}"));
+        }
+    }
     if !headers.is_empty() {
         text.push_str(&format!("\n    {}", headers.join("   ")));
     }
-    for line in body_lines(answer) {
-        text.push_str(&format!("\n    {}", cut(&line)));
+
+    for line in body_lines(response) {
+        text.push_str(&format!("\n    {}", truncate(&line)));
     }
     text
 }
 
-/// Returns the first lines of the value, or one line for each version.
-fn body_lines(answer: &Answer) -> Vec<String> {
-    let body = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default();
-    let several = [("siblings", "sibling"), ("versions", "version")];
-    for (list, name) in several {
-        if let Some(versions) = body.get(list).and_then(Value::as_array).filter(|list| !list.is_empty()) {
-            return versions.iter().map(|version| format!("{name} {}", version_in_short(version))).collect();
+/// Returns one line for each version if the body lists versions, and otherwise the first lines of the value.
+fn body_lines(response: &Answer) -> Vec<String> {
+    let body = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
+
+    // A conflict lists `siblings`, and `/v1/local` lists `versions`.
+    for (field, name) in [("siblings", "sibling"), ("versions", "version")] {
+        if let Some(versions) = body[field].as_array()
+            && !versions.is_empty()
+        {
+            return versions.iter().map(|version| format!("{name} {}", summarize_version(version))).collect();
         }
     }
-    if answer.status.is_success() {
-        String::from_utf8_lossy(&answer.body).lines().take(3).map(String::from).collect()
-    } else {
-        Vec::new()
+
+    // The status line already shows the error.
+    if !response.status.is_success() {
+        return Vec::new();
     }
+
+    let value = String::from_utf8_lossy(&response.body);
+    value.lines().take(BODY_LINES_MAX).map(String::from).collect()
 }
 
-fn version_in_short(version: &Value) -> String {
+fn summarize_version(version: &Value) -> String {
     let etag = version["etag"].as_str().unwrap_or_default();
-    let text = version["text"].as_str().map_or_else(|| version["value"].to_string(), String::from);
+    let text = match version["text"].as_str() {
+        Some(text) => text.to_string(),
+        None => version["value"].to_string(),
+    };
     format!("{etag}: {text}")
 }
 
-/// Returns commands that the user can try next. They work with any number of nodes.
-pub(super) fn to_try(cluster: &LocalCluster) -> String {
+fn truncate(line: &str) -> String {
+    let short: String = line.chars().take(LINE_CHARS_MAX).collect();
+    if short.len() < line.len() { format!("{short}…") } else { short }
+}
+
+/// Returns commands that the user can try once the cluster runs. They work with any number of nodes.
+pub(super) fn commands_to_try(cluster: &LocalCluster) -> String {
     let first = &cluster.nodes[0].endpoint;
     let last = &cluster.nodes[cluster.nodes.len() - 1].endpoint;
-    let text = |request: Request| request.header("Content-Type", "text/plain");
-    let put = text(Request::object(Method::PUT, "fruit", "apple")).header("Rondo-W", "quorum").body("red");
+
+    let apple = |method| Request::object(method, "fruit", "apple");
+    let put = apple(Method::PUT).header("Content-Type", "text/plain").header("Rondo-W", "quorum").body("red");
+    let get = apple(Method::GET).header("Rondo-R", "quorum");
     let mut lines = vec![
         curl_line(first, &put),
-        curl_line(last, &Request::object(Method::GET, "fruit", "apple").header("Rondo-R", "quorum")),
-        curl_line(first, &Request::object(Method::DELETE, "fruit", "apple")),
+        curl_line(last, &get),
+        curl_line(first, &apple(Method::DELETE)),
         curl_line(first, &Request::get("/v1/cluster")),
         format!("rondo status --endpoint {first}"),
         format!("rondo dev add --base-port {}", cluster.base_port),
     ];
+
     if cluster.regions.is_some() {
         lines.push(format!("rondo spread --wait --endpoint {first}"));
     }
-    if let Some(second) = cluster.nodes.get(1).filter(|_| cluster.network.is_some()) {
+
+    // A cut needs the relay, and a second node.
+    if cluster.network.is_some()
+        && let Some(second) = cluster.nodes.get(1)
+    {
         let name = second.region.as_ref().unwrap_or(&second.name);
         lines.push(format!("rondo dev cut {name} --base-port {}", cluster.base_port));
         lines.push(format!("rondo dev heal --base-port {}", cluster.base_port));
     }
+
     format!("\nTry these in another terminal (Ctrl-C here stops the nodes):\n  {}", lines.join("\n  "))
 }
 
@@ -181,7 +233,7 @@ mod tests {
         let ports = [Ports::of_node(7700, 1).unwrap()];
         let mut cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700);
         cluster.extend(&ports).unwrap();
-        let text = to_try(&cluster);
+        let text = commands_to_try(&cluster);
         assert!(text.contains("'Rondo-W: quorum'") && text.contains("'Rondo-R: quorum'"), "{text}");
         assert!(!text.contains("Rondo-W: 2") && !text.contains("Rondo-R: 2"), "{text}");
     }
@@ -198,7 +250,7 @@ mod tests {
             "    409 Siblings  (1.5 ms)\n    Rondo-Acks: 2/3   Rondo-Context: {}\n    sibling e1: a\n    sibling e2: [1]",
             "x".repeat(99)
         );
-        assert_eq!(in_short(&answer, Duration::from_micros(1_500)), expected);
-        assert!(expect(&answer, 409, "").is_ok() && expect(&answer, 200, "").is_err());
+        assert_eq!(summarize(&answer, Duration::from_micros(1_500)), expected);
+        assert!(expect_status(&answer, 409, "").is_ok() && expect_status(&answer, 200, "").is_err());
     }
 }

@@ -1,4 +1,7 @@
-//! `rondo drain`: a member tells clients to go elsewhere.
+//! `rondo drain`: makes a member send its clients elsewhere, so that it can be stopped.
+//!
+//! A plain drain takes effect at once. With `--wait`, the request has `if_safe`: the node refuses it for as long as
+//! stopping the member would do avoidable harm, and this command retries until it is accepted.
 
 use std::time::{Duration, Instant};
 
@@ -16,89 +19,116 @@ use crate::terminal::output::say;
 use crate::terminal::typed;
 
 /// The pause between two attempts of `--wait`.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// `rondo drain`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Member name or id [default: the node you connect to]
     member: Option<String>,
+
     /// Let the member serve clients again
     #[arg(long)]
     undo: bool,
+
     /// Wait until no key needs the member for its quorum, and all its writes are also stored elsewhere. If several
     /// members are waiting, they take turns. The member is drained while it copies its writes
     #[arg(long, conflicts_with = "undo")]
     wait: bool,
+
     /// Stop waiting after this long, such as 90s or 30m, and exit with code 7 [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = typed::seconds)]
     timeout: Option<Duration>,
+
     #[command(flatten)]
     target: Target,
 }
 
 pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
-    let answer = match args.wait {
-        true => drain_when_safe(args).await?,
-        false => send(&args.target, admin("drain", &json!({"node": args.member, "undo": args.undo}))).await?,
+    let response = if args.wait {
+        drain_when_safe(args).await?
+    } else {
+        let request = admin("drain", &json!({"node": args.member, "undo": args.undo}));
+        send(&args.target, request).await?
     };
-    let drained: Drained = answer.json()?;
+    let state: Drained = response.json()?;
 
-    if drained.drained && drained.wait_reason.is_none() && !drained.handed_over {
+    // Releases before 0.6.0 have no handover: they report nothing to wait for, although the member has not copied its
+    // writes to other replicas.
+    if state.drained && state.wait_reason.is_none() && !state.handed_over {
         say(&format!(
             "warning: keep the disk of {}, which may have the only copies of some writes. Handing them over needs \
              Rondo 0.6.0 or later on that node and on the --endpoint",
-            drained.node
+            state.node
         ));
     }
 
-    show(&args.target, &answer, || describe(&drained, args.wait))
+    show(&args.target, &response, || describe(&state, args))
 }
 
-fn describe(Drained { node, drained, if_stopped, wait_reason, .. }: &Drained, has_waited: bool) -> String {
-    if !drained {
+/// Says whether the member can be stopped.
+fn describe(state: &Drained, args: &DrainArgs) -> String {
+    let node = &state.node;
+    if !state.drained {
         return format!("{node} is serving clients again");
     }
 
-    if let Some(reason) = wait_reason {
+    if let Some(reason) = &state.wait_reason {
         return format!("{node} is drained. Do not stop it yet: {reason}. To wait for that: rondo drain {node} --wait");
     }
 
-    let lost = counted(if_stopped.below_quorum, "partition", "partitions");
-    match if_stopped.below_quorum {
-        0 => format!("{node} is drained. Every partition keeps its quorum if you stop it"),
-        _ if has_waited => format!(
+    let below_quorum = state.if_stopped.below_quorum;
+    if below_quorum == 0 {
+        return format!("{node} is drained. Every partition keeps its quorum if you stop it");
+    }
+
+    let lost = counted(below_quorum, "partition", "partitions");
+    if args.wait {
+        return format!(
             "{node} is drained. While it is stopped, {lost} will have no quorum in at least one bucket. Waiting \
              would not change that"
-        ),
-        _ => format!("{node} is drained. Do not stop it: {lost} would be left without a quorum"),
+        );
     }
+    format!("{node} is drained. Do not stop it: {lost} would be left without a quorum")
 }
 
+/// Retries a safe drain until the node accepts it, and prints each new reason for waiting.
 async fn drain_when_safe(args: &DrainArgs) -> Result<Answer, Failure> {
-    // Any of them might answer, and the caller would then stop another node than the drained one.
+    // Without a name, the node that receives the request is drained. That could be any of the endpoints, and the caller
+    // might then stop a different node.
     if args.member.is_none() && args.target.endpoint.len() > 1 {
         return Err(Failure::Usage("with several endpoints, you must name the member: rondo drain NAME --wait".into()));
     }
-    let began = Instant::now();
+
+    let started = Instant::now();
     let mut last_reason = String::new();
     loop {
-        let reason = match send(&args.target, admin("drain", &json!({"node": args.member, "if_safe": true}))).await {
+        let request = admin("drain", &json!({"node": args.member, "if_safe": true}));
+        let has_been_refused = !last_reason.is_empty();
+
+        let reason = match send(&args.target, request).await {
+            // The drain is not safe yet, or the cluster cannot tell.
             Err(Failure::Conflict(reason) | Failure::Unavailable(reason)) => reason,
-            // The node that has answered so far may be having its own turn.
-            Err(Failure::Unreachable(reason)) if !last_reason.is_empty() => reason,
+
+            // Members take turns to restart, and it may be the turn of the node that has responded so far.
+            Err(Failure::Unreachable(reason)) if has_been_refused => reason,
+
+            // Releases before 0.5.0 reject the field.
             Err(Failure::Failed(reason)) if reason.contains("if_safe") => {
                 return Err(Failure::Failed("--wait needs an --endpoint that runs Rondo 0.5.0 or later".into()));
             }
+
             outcome => return outcome,
         };
-        if args.timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+
+        if args.timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
             return Err(Failure::Unavailable(reason));
         }
+
         if reason != last_reason {
             say(&format!("waiting: {reason}"));
             last_reason = reason;
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

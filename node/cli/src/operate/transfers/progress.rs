@@ -1,4 +1,6 @@
-//! Progress of transfers: a bar for each member on a terminal, otherwise lines every few seconds.
+//! Displays the progress of transfers on stderr while a command waits for them.
+//!
+//! A terminal gets a progress bar for each member. Any other output gets a line for each member every few seconds.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -7,53 +9,68 @@ use std::time::{Duration, Instant};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::wait::Observation;
+use super::{fraction_done, progress_line};
 use crate::terminal::output::say;
 
-/// Minimum time between two lines of a member if stderr is not a terminal.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// A message that is longer than the line is wrapped, since what holds the member up comes last.
-const TEMPLATE: &str = "{bar:10} {msg}";
-/// Steps of a bar.
-const STEPS: u64 = 1_000;
+/// The shortest time between two lines about one member, if stderr is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Prints the progress to stderr.
-pub(super) struct Progress {
+/// The layout of a bar. A long message wraps instead of being cut off, because its end says what holds the member up.
+const BAR_TEMPLATE: &str = "{bar:10} {msg}";
+
+/// The position of a full bar.
+const BAR_STEPS: u64 = 1_000;
+
+/// The display for all members that have transfers.
+pub(super) struct ProgressDisplay {
     is_terminal: bool,
     bars: MultiProgress,
-    /// The members that are shown, by name.
-    shown: BTreeMap<String, Shown>,
+    members_by_name: BTreeMap<String, MemberDisplay>,
 }
 
-struct Shown {
+struct MemberDisplay {
+    /// Hidden if stderr is not a terminal.
     bar: ProgressBar,
-    /// The last line, and when it was printed. Only used without a terminal.
-    printed: Option<(String, Instant)>,
+
+    /// Used only if stderr is not a terminal.
+    last_line: Option<PrintedLine>,
 }
 
-impl Progress {
+struct PrintedLine {
+    text: String,
+    printed_at: Instant,
+}
+
+impl ProgressDisplay {
     pub(super) fn new() -> Self {
         let is_terminal = std::io::stderr().is_terminal();
         let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        Self { is_terminal, bars: MultiProgress::with_draw_target(target), shown: BTreeMap::new() }
+        Self { is_terminal, bars: MultiProgress::with_draw_target(target), members_by_name: BTreeMap::new() }
     }
 
-    /// Shows the present state.
-    pub(super) fn update(&mut self, now: &Observation) {
-        let moves = &now.transfers.members;
-        self.shown.retain(|name, shown| {
-            let moves = moves.iter().any(|moves| moves.name == *name);
-            if !moves {
-                shown.bar.finish_and_clear();
+    /// Shows the latest state of the cluster's transfers.
+    pub(super) fn update(&mut self, observation: &Observation) {
+        let active = &observation.transfers.members;
+
+        // Remove the members that have finished.
+        self.members_by_name.retain(|name, display| {
+            let is_active = active.iter().any(|progress| progress.name == *name);
+            if !is_active {
+                display.bar.finish_and_clear();
             }
-            moves
+            is_active
         });
-        for moves in moves {
-            let line = super::line(moves, &now.cluster.members);
-            let shown = self.shown.entry(moves.name.clone()).or_insert_with(|| Shown::new(&self.bars));
+
+        for progress in active {
+            let line = progress_line(progress, &observation.cluster.members);
+            let entry = self.members_by_name.entry(progress.name.clone());
+            let display = entry.or_insert_with(|| MemberDisplay::new(&self.bars));
+
             if self.is_terminal {
-                shown.bar.set_message(line);
-                shown.bar.set_position((super::share(moves) * STEPS as f64) as u64);
-            } else if let Some(line) = shown.due(line, Instant::now()) {
+                let position = fraction_done(progress) * BAR_STEPS as f64;
+                display.bar.set_message(line);
+                display.bar.set_position(position as u64);
+            } else if let Some(line) = display.line_to_print(line, Instant::now()) {
                 say(&line);
             }
         }
@@ -61,23 +78,29 @@ impl Progress {
 
     /// Removes the bars.
     pub(super) fn finish(&self) {
-        self.shown.values().for_each(|shown| shown.bar.finish_and_clear());
+        for display in self.members_by_name.values() {
+            display.bar.finish_and_clear();
+        }
     }
 }
 
-impl Shown {
+impl MemberDisplay {
     fn new(bars: &MultiProgress) -> Self {
-        let style = ProgressStyle::with_template(TEMPLATE).expect("invariant: the template is valid, as a test shows");
-        Self { bar: bars.add(ProgressBar::new(STEPS).with_style(style)), printed: None }
+        let style =
+            ProgressStyle::with_template(BAR_TEMPLATE).expect("invariant: the template is valid, as a test shows");
+        let bar = bars.add(ProgressBar::new(BAR_STEPS).with_style(style));
+        Self { bar, last_line: None }
     }
 
-    /// Returns the line if it is new and the last one is old enough.
-    fn due(&mut self, line: String, now: Instant) -> Option<String> {
-        let is_due = self.printed.as_ref().is_none_or(|(last, at)| *last != line && now >= *at + INTERVAL);
-        if !is_due {
+    /// Returns the line and records it as printed, unless it repeats the last line or follows it too soon.
+    fn line_to_print(&mut self, line: String, now: Instant) -> Option<String> {
+        if let Some(last) = &self.last_line
+            && (last.text == line || now < last.printed_at + LINE_INTERVAL)
+        {
             return None;
         }
-        self.printed = Some((line.clone(), now));
+
+        self.last_line = Some(PrintedLine { text: line.clone(), printed_at: now });
         Some(line)
     }
 }
@@ -89,8 +112,9 @@ mod tests {
     #[test]
     fn a_line_is_printed_when_it_is_new_and_not_too_often() {
         let start = Instant::now();
-        let mut shown = Shown::new(&MultiProgress::with_draw_target(ProgressDrawTarget::hidden()));
-        let mut due = |line: &str, seconds| shown.due(line.into(), start + Duration::from_secs(seconds)).is_some();
+        let mut shown = MemberDisplay::new(&MultiProgress::with_draw_target(ProgressDrawTarget::hidden()));
+        let mut due =
+            |line: &str, seconds| shown.line_to_print(line.into(), start + Duration::from_secs(seconds)).is_some();
         assert!(due("a", 0) && !due("b", 4) && due("b", 5) && !due("b", 60) && due("c", 60));
     }
 }

@@ -1,4 +1,7 @@
-//! The demo's cart: two nodes change one document, and neither can reach the other.
+//! The demo's shopping cart: two replicas that cannot reach each other change one JSON document, and both changes
+//! survive.
+//!
+//! The demo with regions uses the same cart, and shares the requests at the end of this file.
 
 use std::time::Duration;
 
@@ -8,70 +11,108 @@ use rondo_client::Request;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::steps::{Demo, same, step};
+use super::{Demo, announce, expect_body};
 use crate::terminal::failure::Failure;
 
-/// Time limit for a node to find all others down.
-const ALONE_WITHIN: Duration = Duration::from_secs(60);
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const CARTS: &str = "carts";
+/// How long a node may take to detect that all others are down.
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const CARTS_BUCKET: &str = "carts";
+pub(super) const CART_KEY: &str = "c1";
+
+// The cart at first, its two concurrent changes as JSON merge patches, and the cart with both changes.
+const INITIAL_CART: &str = r#"{"items":{"tea":1,"jam":1}}"#;
+pub(super) const REMOVE_TEA: &str = r#"{"items":{"tea":null}}"#;
+pub(super) const ADD_EGGS: &str = r#"{"items":{"egg":6}}"#;
+pub(super) const MERGED_CART: &[u8] = br#"{"items":{"egg":6,"jam":1}}"#;
 
 impl Demo<'_> {
-    pub(super) async fn cart(&mut self) -> Result<(), Failure> {
-        step("With conflict=merge, concurrent changes to a JSON document are merged")?;
-        let bucket = Request::new(Method::PUT, "/v1/buckets/carts");
-        self.curl.show(0, &json(bucket, r#"{"conflict":"merge"}"#), 200).await?;
-        self.curl
-            .show(0, &json(cart(Method::PUT), r#"{"items":{"tea":1,"jam":1}}"#).header("Rondo-W", "all"), 204)
-            .await?;
+    pub(super) async fn merge_cart_changes(&mut self) -> Result<(), Failure> {
+        announce("With conflict=merge, concurrent changes to a JSON document are merged")?;
+        self.curl.show(0, &create_carts_bucket(), 200).await?;
+        self.curl.show(0, &put_cart().header("Rondo-W", "all"), 204).await?;
 
+        // The first two replicas each make one change.
         let replicas = self.replicas_of_cart().await?;
-        for (&node, patch) in replicas.iter().zip([r#"{"items":{"tea":null}}"#, r#"{"items":{"egg":6}}"#]) {
-            step(&format!(
-                "Change the cart on {} while all other nodes are frozen (SIGSTOP)",
-                self.cluster.nodes[node].name
-            ))?;
+        for (node, patch) in replicas.into_iter().zip([REMOVE_TEA, ADD_EGGS]) {
+            let name = &self.cluster.nodes[node].name;
+            announce(&format!("Change the cart on {name} while all other nodes are frozen (SIGSTOP)"))?;
+
             self.isolate(node).await?;
-            self.curl.show(node, &json(cart(Method::PATCH), patch).header("Rondo-W", "1"), 204).await?;
-            self.curl.show(node, &cart(Method::GET).header("Rondo-R", "1"), 200).await?;
+            self.curl.show(node, &patch_cart(patch).header("Rondo-W", "1"), 204).await?;
+            self.curl.show(node, &get_cart().header("Rondo-R", "1"), 200).await?;
         }
 
-        step("Resume all nodes. The cart has both changes")?;
-        self.cluster.nodes.iter().for_each(|node| node.signal(Signal::CONT));
-        self.settled("healthy").await?;
-        let merged = self.curl.show(0, &cart(Method::GET).header("Rondo-R", "all"), 200).await?;
-        same(&merged, br#"{"items":{"egg":6,"jam":1}}"#, "c1")
+        announce("Resume all nodes. The cart has both changes")?;
+        self.signal_all(Signal::CONT);
+        self.wait_until_healthy().await?;
+
+        let merged = self.curl.show(0, &get_cart().header("Rondo-R", "all"), 200).await?;
+        expect_body(&merged, MERGED_CART, CART_KEY)
     }
 
-    /// Freezes all other nodes, and waits until this one sends them no writes. They would find those when they go on.
+    /// Freezes all other nodes, and waits until this one considers them down.
+    ///
+    /// Until then, it would still send them its write. They would find it in their sockets when they resume, so the two
+    /// changes would not be concurrent.
     async fn isolate(&mut self, node: usize) -> Result<(), Failure> {
-        self.cluster.nodes.iter().for_each(|any| any.signal(Signal::STOP));
+        self.signal_all(Signal::STOP);
         self.cluster.nodes[node].signal(Signal::CONT);
-        let deadline = Instant::now() + ALONE_WITHIN;
+
+        let deadline = Instant::now() + ISOLATION_TIMEOUT;
         while Instant::now() < deadline {
-            let cluster: Cluster = self.curl.quietly(node, &Request::get("/v1/cluster")).await?.answer.json()?;
-            if cluster.members.iter().filter(|member| member.state != "down").count() == 1 {
+            let response = self.curl.send(node, &Request::get("/v1/cluster")).await?.response;
+            let cluster: Cluster = response.json()?;
+
+            let live_members = cluster.members.iter().filter(|member| member.state != "down").count();
+            if live_members == 1 {
                 return Ok(());
             }
-            sleep(CHECK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
-        Err(Failure::Failed(format!("{} did not detect that the other nodes are down", self.cluster.nodes[node].name)))
+
+        let name = &self.cluster.nodes[node].name;
+        Err(Failure::Failed(format!("{name} did not detect that the other nodes are down")))
     }
 
+    fn signal_all(&self, signal: Signal) {
+        for node in &self.cluster.nodes {
+            node.signal(signal);
+        }
+    }
+
+    /// Returns the indexes of the nodes that are replicas of the cart.
     async fn replicas_of_cart(&mut self) -> Result<Vec<usize>, Failure> {
         let mut replicas = Vec::new();
         for node in 0..self.cluster.nodes.len() {
-            let copy = self.curl.check(node, &Request::get("/v1/local/carts/c1"), 200).await?.answer;
-            replicas.extend((copy.json::<serde_json::Value>()?["owner"] == true).then_some(node));
+            let response = self.curl.check(node, &Request::get("/v1/local/carts/c1"), 200).await?.response;
+            let local_copy: serde_json::Value = response.json()?;
+            if local_copy["owner"] == true {
+                replicas.push(node);
+            }
         }
         Ok(replicas)
     }
 }
 
-pub(super) fn cart(method: Method) -> Request {
-    Request::object(method, CARTS, "c1")
+pub(super) fn create_carts_bucket() -> Request {
+    with_json(Request::new(Method::PUT, "/v1/buckets/carts"), r#"{"conflict":"merge"}"#)
 }
 
-pub(super) fn json(request: Request, body: &'static str) -> Request {
+pub(super) fn put_cart() -> Request {
+    with_json(Request::object(Method::PUT, CARTS_BUCKET, CART_KEY), INITIAL_CART)
+}
+
+pub(super) fn patch_cart(patch: &'static str) -> Request {
+    with_json(Request::object(Method::PATCH, CARTS_BUCKET, CART_KEY), patch)
+}
+
+pub(super) fn get_cart() -> Request {
+    Request::object(Method::GET, CARTS_BUCKET, CART_KEY)
+}
+
+fn with_json(request: Request, body: &'static str) -> Request {
     request.header("Content-Type", "application/json").body(body)
 }

@@ -1,4 +1,5 @@
-//! The demo with regions: their link is cut, both sides change one cart, and the link comes back.
+//! The demo with regions: the link between two regions is cut, each changes the same shopping cart, and the changes
+//! merge when the link is restored.
 
 use std::time::Duration;
 
@@ -6,65 +7,92 @@ use http::Method;
 use rondo_client::Request;
 use tokio::time::{Instant, sleep};
 
-use super::cart::{cart, json};
-use super::steps::{Demo, same, step};
+use super::cart::{ADD_EGGS, CART_KEY, MERGED_CART, REMOVE_TEA, create_carts_bucket, get_cart, patch_cart, put_cart};
+use super::{Demo, announce, expect_body};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
-/// Time limit for a change to reach the other region.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(90);
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The change of each side, and the cart that it then has.
-const CHANGES: [(&str, &str); 2] = [
-    (r#"{"items":{"tea":null}}"#, r#"{"items":{"jam":1}}"#),
-    (r#"{"items":{"egg":6}}"#, r#"{"items":{"egg":6,"jam":1,"tea":1}}"#),
-];
-const MERGED: &[u8] = br#"{"items":{"egg":6,"jam":1}}"#;
+/// How long a change may take to reach the other region after the link is restored.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+// The cart in each region while that region has seen only its own change.
+const CART_WITHOUT_TEA: &str = r#"{"items":{"jam":1}}"#;
+const CART_WITH_EGGS: &str = r#"{"items":{"egg":6,"jam":1,"tea":1}}"#;
 
 impl Demo<'_> {
-    pub(super) async fn regions(&mut self) -> Result<(), Failure> {
-        let (nodes, port) = (&self.cluster.nodes, self.cluster.base_port);
-        let far = nodes.iter().position(|node| node.region != nodes[0].region);
-        let sides = [0, far.ok_or_else(|| Failure::Usage("the demo needs nodes in two regions".into()))?];
-        let names = sides.map(|node| nodes[node].region.clone().unwrap_or_default());
-        self.fill_cart().await?;
+    pub(super) async fn run_with_regions(&mut self) -> Result<(), Failure> {
+        let port = self.cluster.base_port;
+        let nodes = &self.cluster.nodes;
 
-        step(&format!("Cut the link to {}", names[1]))?;
-        print(&format!("  $ rondo dev cut {} --base-port {port}", names[1]))?;
-        self.cluster.cut(&names[1..])?;
-        for ((node, name), (patch, changed)) in sides.into_iter().zip(&names).zip(CHANGES) {
-            step(&format!("{name} changes the cart without waiting for the other region"))?;
-            self.curl.show(node, &json(cart(Method::PATCH), patch), 204).await?;
-            same(&self.curl.show(node, &cart(Method::GET), 200).await?, changed.as_bytes(), "c1")?;
-        }
+        // The demo talks to one node on each side of the cut.
+        let near_node = 0;
+        let Some(far_node) = nodes.iter().position(|node| node.region != nodes[near_node].region) else {
+            return Err(Failure::Usage("the demo needs nodes in two regions".into()));
+        };
 
-        step("Restore the link. Both regions converge on one cart with both changes")?;
+        self.create_cart_in_all_regions().await?;
+
+        let far_region = self.region_of(far_node);
+        announce(&format!("Cut the link to {far_region}"))?;
+        print(&format!("  $ rondo dev cut {far_region} --base-port {port}"))?;
+        self.cluster.cut(&[far_region])?;
+
+        self.change_cart(near_node, REMOVE_TEA, CART_WITHOUT_TEA).await?;
+        self.change_cart(far_node, ADD_EGGS, CART_WITH_EGGS).await?;
+
+        announce("Restore the link. Both regions converge on one cart with both changes")?;
         print(&format!("  $ rondo dev heal --base-port {port}"))?;
         self.cluster.heal();
-        for node in sides {
-            self.show_merged_cart(node).await?;
-        }
-        self.settled("healthy").await
+
+        self.show_merged_cart(near_node).await?;
+        self.show_merged_cart(far_node).await?;
+        self.wait_until_healthy().await
     }
 
-    async fn fill_cart(&mut self) -> Result<(), Failure> {
-        step("Replicate all buckets to every region and keep requests local, as `rondo spread` does")?;
-        self.settled("healthy").await?;
+    fn region_of(&self, node: usize) -> String {
+        self.cluster.nodes[node].region.clone().unwrap_or_default()
+    }
+
+    async fn create_cart_in_all_regions(&mut self) -> Result<(), Failure> {
+        announce("Replicate all buckets to every region and keep requests local, as `rondo spread` does")?;
+        self.wait_until_healthy().await?;
         self.curl.show(0, &Request::new(Method::POST, "/v1/admin/spread"), 202).await?;
-        self.settled("healthy").await?;
-        step("Create a bucket of documents")?;
-        let properties = r#"{"conflict":"merge"}"#;
-        self.curl.show(0, &json(Request::new(Method::PUT, "/v1/buckets/carts"), properties), 200).await?;
-        step("A write can still wait for every region")?;
-        let put = json(cart(Method::PUT), r#"{"items":{"tea":1,"jam":1}}"#).header("Rondo-W", "each-quorum");
-        self.curl.show(0, &put, 204).await.map(drop)
+        self.wait_until_healthy().await?;
+
+        announce("Create a bucket of documents")?;
+        self.curl.show(0, &create_carts_bucket(), 200).await?;
+
+        announce("A write can still wait for every region")?;
+        self.curl.show(0, &put_cart().header("Rondo-W", "each-quorum"), 204).await?;
+        Ok(())
     }
 
+    /// Patches the cart through one node, and checks that the node then returns `expected`.
+    async fn change_cart(&mut self, node: usize, patch: &'static str, expected: &str) -> Result<(), Failure> {
+        let name = self.region_of(node);
+        announce(&format!("{name} changes the cart without waiting for the other region"))?;
+        self.curl.show(node, &patch_cart(patch), 204).await?;
+
+        let response = self.curl.show(node, &get_cart(), 200).await?;
+        expect_body(&response, expected.as_bytes(), CART_KEY)
+    }
+
+    /// Waits until the node returns the cart with both changes, and shows that read.
     async fn show_merged_cart(&mut self, node: usize) -> Result<(), Failure> {
-        let (get, deadline) = (cart(Method::GET), Instant::now() + ARRIVES_WITHIN);
-        while self.curl.quietly(node, &get).await?.answer.body != MERGED && Instant::now() < deadline {
-            sleep(CHECK_INTERVAL).await;
+        let get = get_cart();
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+        loop {
+            let response = self.curl.send(node, &get).await?.response;
+            if response.body == MERGED_CART || Instant::now() >= deadline {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        same(&self.curl.show(node, &get, 200).await?, MERGED, "c1")
+
+        // After a timeout, this shows the cart as it is, and fails.
+        let response = self.curl.show(node, &get, 200).await?;
+        expect_body(&response, MERGED_CART, CART_KEY)
     }
 }

@@ -1,189 +1,180 @@
-//! The demo's steps up to the restart of the killed node: load, read, kill a node, keep reading and writing, create and
-//! resolve a conflict.
+//! The order of the demo without regions, and its first steps: load records, read them, kill a node, keep reading and
+//! writing, and create and resolve a conflict.
+//!
+//! `curl.show(node, request, status)` sends a request to the node with this index, prints the exchange, and fails on
+//! any other status. `curl.check` does the same without printing.
 
 use std::time::Duration;
 
 use http::Method;
-use rondo_api::Cluster;
 use rondo_client::{Answer, Request};
-use tokio::time::{Instant, sleep};
 
-use super::super::local::LocalCluster;
-use super::super::transcript::Curl;
-use super::{BUCKET, packages};
+use super::{
+    DEMO_BUCKET, Demo, HEALTHY_TIMEOUT, MissedWrite, NODES_MIN, PACKAGES_BUCKET, announce, expect_body, packages,
+    quorum_get,
+};
 use crate::arguments::BulkWrite;
-use crate::bulk::load::record::Record;
 use crate::bulk::load::send::send;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
-/// The bucket for the demo's own values.
-pub(super) const DEMO: &str = "demo";
-/// Number of writes, and of reads, while a node is down.
+/// The number of writes, and of reads, while a node is down.
 const REQUESTS_WHILE_DOWN: usize = 100;
-/// Time limit for all nodes to agree on the cluster's health. It takes a few heartbeats or a move, and longer on a busy machine.
-const SETTLE_WITHIN: Duration = Duration::from_secs(120);
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// State of the demo.
-pub(super) struct Demo<'a> {
-    pub(super) cluster: &'a mut LocalCluster,
-    pub(super) curl: Curl,
-    pub(super) records: Vec<Record>,
-    /// Keys that were written while a node was down, with their values.
-    pub(super) missed: Vec<(String, String)>,
-}
+/// The distance between the records that are shown as examples.
+const SAMPLE_STRIDE: usize = 7;
 
 impl Demo<'_> {
-    pub(super) async fn all(&mut self) -> Result<(), Failure> {
-        let last = self.cluster.nodes.len() - 1;
-        self.load().await?;
-        self.read().await?;
-        self.kill(last).await?;
-        self.use_while_down(last).await?;
-        self.conflict(last).await?;
-        self.bring_back(last).await?;
-        self.cart().await?;
-        self.verify().await
+    pub(super) async fn run_without_regions(&mut self) -> Result<(), Failure> {
+        self.load_records().await?;
+        self.read_samples().await?;
+
+        // The last node is killed, so the nodes with lower indexes are the survivors.
+        let victim = self.cluster.nodes.len() - 1;
+        let survivor_count = victim;
+        self.kill(victim).await?;
+        self.read_and_write_while_down(survivor_count).await?;
+        self.fail_to_write_to_all().await?;
+        self.create_and_resolve_siblings(survivor_count).await?;
+
+        self.restart(victim).await?;
+        self.show_hinted_handoff(victim).await?;
+
+        self.merge_cart_changes().await?;
+        self.verify_all_records().await
     }
 
-    async fn load(&mut self) -> Result<(), Failure> {
-        step("Load 500 Debian package records, each acknowledged by two disks")?;
-        self.settled("healthy").await?;
+    async fn load_records(&mut self) -> Result<(), Failure> {
+        announce("Load 500 Debian package records, each acknowledged by two disks")?;
+        self.wait_until_healthy().await?;
+
         let endpoints: Vec<_> = self.cluster.nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let names: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
-        print(&format!("  $ rondo load packages.jsonl --bucket {BUCKET} --w 2 --endpoint {}", names.join(",")))?;
-        let options = BulkWrite { w: Some("2".into()), concurrency: 32, retry_for: SETTLE_WITHIN };
+        let urls: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
+        print(&format!(
+            "  $ rondo load packages.jsonl --bucket {PACKAGES_BUCKET} --w 2 --endpoint {}",
+            urls.join(",")
+        ))?;
+
+        // The records are read twice: first to check and count them, then to send them.
+        let options = BulkWrite { w: Some("2".into()), concurrency: 32, retry_for: HEALTHY_TIMEOUT };
         let totals = packages()?.check()?;
-        let summary = send(packages()?, Some(totals), BUCKET, &endpoints, &options).await?;
-        let (records, seconds) = (summary.totals.records, summary.duration.as_secs_f64());
-        print(&format!("    {records} records in {seconds:.2} s, {:.0} records/s", records as f64 / seconds.max(1e-6)))
+        let summary = send(packages()?, Some(totals), PACKAGES_BUCKET, &endpoints, &options).await?;
+
+        let records = summary.totals.records;
+        let seconds = summary.duration.as_secs_f64();
+        let rate = records as f64 / seconds.max(1e-6);
+        print(&format!("    {records} records in {seconds:.2} s, {rate:.0} records/s"))
     }
 
-    async fn read(&mut self) -> Result<(), Failure> {
-        step("Read from any node; two replicas must respond")?;
-        for node in 0..3 {
-            let record = self.records[node * 7].clone();
-            let answer = self.curl.show(node, &at_r2(BUCKET, &record.key), 200).await?;
-            same(&answer, &record.value, &record.key)?;
+    async fn read_samples(&mut self) -> Result<(), Failure> {
+        announce("Read from any node; two replicas must respond")?;
+
+        for node in 0..NODES_MIN {
+            let record = &self.records[node * SAMPLE_STRIDE];
+            let response = self.curl.show(node, &quorum_get(PACKAGES_BUCKET, &record.key), 200).await?;
+            expect_body(&response, &record.value, &record.key)?;
         }
         Ok(())
     }
 
     async fn kill(&mut self, node: usize) -> Result<(), Failure> {
-        let name = self.cluster.nodes[node].name.clone();
-        step(&format!("Kill {name}"))?;
-        let pid = self.cluster.nodes[node].kill().await?;
+        let node = &mut self.cluster.nodes[node];
+        let name = &node.name;
+        announce(&format!("Kill {name}"))?;
+
+        let pid = node.kill().await?;
         print(&format!("  $ kill -9 {pid}"))
     }
 
-    /// Reads and writes at once, before the other nodes have detected the failure.
-    async fn use_while_down(&mut self, lost: usize) -> Result<(), Failure> {
-        step("Two of three replicas are a quorum, so reads and writes continue")?;
+    /// Writes through one survivor and reads through the next. It starts before they have detected the failure.
+    async fn read_and_write_while_down(&mut self, survivor_count: usize) -> Result<(), Failure> {
+        announce("Two of three replicas are a quorum, so reads and writes continue")?;
+
         let mut slowest = Duration::ZERO;
         for i in 0..REQUESTS_WHILE_DOWN {
-            let (key, value) = (format!("meanwhile-{i}"), format!("written while a node was down, {i}"));
-            let put = text(&key, &value).header("Rondo-W", "2");
-            let get = at_r2(DEMO, &key);
-            let (writer, reader) = (i % lost, (i + 1) % lost);
+            let key = format!("meanwhile-{i}");
+            let value = format!("written while a node was down, {i}");
+            let put = quorum_put(&key, &value);
+            let get = quorum_get(DEMO_BUCKET, &key);
+            let writer = i % survivor_count;
+            let reader = (i + 1) % survivor_count;
+
+            // Only the first pair of requests is printed.
             if i == 0 {
                 self.curl.show(writer, &put, 204).await?;
                 self.curl.show(reader, &get, 200).await?;
             } else {
-                slowest = slowest.max(self.curl.check(writer, &put, 204).await?.took);
+                let write = self.curl.check(writer, &put, 204).await?;
                 let read = self.curl.check(reader, &get, 200).await?;
-                slowest = slowest.max(read.took);
-                same(&read.answer, value.as_bytes(), &key)?;
+                slowest = slowest.max(write.took).max(read.took);
+                expect_body(&read.response, value.as_bytes(), &key)?;
             }
-            self.missed.push((key, value));
+
+            self.missed.push(MissedWrite { key, value });
         }
+
         let ms = 1e3 * slowest.as_secs_f64();
         print(&format!(
             "    … {REQUESTS_WHILE_DOWN} writes and {REQUESTS_WHILE_DOWN} reads, all successful; the slowest took {ms:.1} ms"
-        ))?;
-        step("A write that needs all three replicas fails, and the response says so")?;
-        self.unsatisfiable().await
+        ))
     }
 
-    async fn unsatisfiable(&mut self) -> Result<(), Failure> {
-        let (key, value) = ("all-three", "needs three replicas");
-        let answer = self.curl.show(0, &text(key, value).header("Rondo-W", "3"), 503).await?;
-        let body: serde_json::Value = answer.json()?;
-        if body["outcome"].as_str().is_none() {
+    async fn fail_to_write_to_all(&mut self) -> Result<(), Failure> {
+        announce("A write that needs all three replicas fails, and the response says so")?;
+
+        let put = text_put("all-three", "needs three replicas").header("Rondo-W", "3");
+        let response = self.curl.show(0, &put, 503).await?;
+
+        let problem: serde_json::Value = response.json()?;
+        if !problem["outcome"].is_string() {
             return Err(Failure::Failed("the response does not state the outcome of the write".into()));
         }
         Ok(())
     }
 
-    /// Two clients change the same version through two nodes.
-    async fn conflict(&mut self, lost: usize) -> Result<(), Failure> {
-        step("Two clients change the same value concurrently")?;
+    /// Two clients replace the same version through two nodes. A third write then replaces both siblings.
+    async fn create_and_resolve_siblings(&mut self, survivor_count: usize) -> Result<(), Failure> {
+        announce("Two clients change the same value concurrently")?;
         let key = "basket";
-        let first = self.curl.show(0, &text(key, "apples").header("Rondo-W", "2"), 204).await?;
-        let seen = context(&first)?;
-        for (node, value) in [(0, "apples, pears"), (lost - 1, "apples, plums")] {
-            let put = text(key, value).header("Rondo-W", "2").header("Rondo-Context", &seen);
+        let last_survivor = survivor_count - 1;
+
+        let original = self.curl.show(0, &quorum_put(key, "apples"), 204).await?;
+        let original_context = context_of(&original)?;
+        for (node, value) in [(0, "apples, pears"), (last_survivor, "apples, plums")] {
+            let put = quorum_put(key, value).header("Rondo-Context", &original_context);
             self.curl.show(node, &put, 204).await?;
         }
+
         print("  Both values are kept as siblings. A read returns them with status 409.")?;
-        let both = self.curl.show(0, &at_r2(DEMO, key), 409).await?;
-        if both.header("Rondo-Siblings") != Some("2") {
+        let siblings = self.curl.show(0, &quorum_get(DEMO_BUCKET, key), 409).await?;
+        if siblings.header("Rondo-Siblings") != Some("2") {
             return Err(Failure::Failed("two siblings were expected".into()));
         }
+
         print("  A write that sends the context from that response replaces both.")?;
-        let value = "apples, pears, plums";
-        let put = text(key, value).header("Rondo-W", "2").header("Rondo-Context", context(&both)?);
+        let merged = "apples, pears, plums";
+        let put = quorum_put(key, merged).header("Rondo-Context", context_of(&siblings)?);
         self.curl.show(0, &put, 204).await?;
-        let resolved = self.curl.show(lost - 1, &at_r2(DEMO, key), 200).await?;
-        self.missed.push((key.into(), value.into()));
-        same(&resolved, value.as_bytes(), key)
-    }
 
-    /// Waits until every node reports this health and sees all members up.
-    pub(super) async fn settled(&mut self, health: &str) -> Result<(), Failure> {
-        let deadline = Instant::now() + SETTLE_WITHIN;
-        for node in 0..self.cluster.nodes.len() {
-            loop {
-                let answer = self.curl.quietly(node, &Request::get("/v1/cluster")).await?.answer;
-                let cluster = answer.json::<Cluster>();
-                let whole = cluster
-                    .as_ref()
-                    .is_ok_and(|c| c.health == health && !c.moving && c.members.iter().all(|m| m.state == "up"));
-                if whole {
-                    break;
-                }
-                if Instant::now() > deadline {
-                    let seen = cluster.map(|c| c.health).unwrap_or_else(|_| answer.status.to_string());
-                    let name = &self.cluster.nodes[node].name;
-                    return Err(Failure::Failed(format!("{name} sees the cluster as {seen}, not {health}")));
-                }
-                sleep(CHECK_INTERVAL).await;
-            }
-        }
-        Ok(())
+        let resolved = self.curl.show(last_survivor, &quorum_get(DEMO_BUCKET, key), 200).await?;
+        self.missed.push(MissedWrite { key: key.into(), value: merged.into() });
+        expect_body(&resolved, merged.as_bytes(), key)
     }
-}
-
-pub(super) fn step(title: &str) -> Result<(), Failure> {
-    print(&format!("\n== {title}"))
 }
 
 /// Creates a PUT of a text in the demo bucket.
-fn text(key: &str, value: &str) -> Request {
-    let put = Request::object(Method::PUT, DEMO, key).header("Content-Type", "text/plain");
-    put.body(value.to_string())
+fn text_put(key: &str, value: &str) -> Request {
+    Request::object(Method::PUT, DEMO_BUCKET, key).header("Content-Type", "text/plain").body(value.to_string())
 }
 
-pub(super) fn at_r2(bucket: &str, key: &str) -> Request {
-    Request::object(Method::GET, bucket, key).header("Rondo-R", "2")
+/// Creates a PUT of a text in the demo bucket, with W = 2.
+fn quorum_put(key: &str, value: &str) -> Request {
+    text_put(key, value).header("Rondo-W", "2")
 }
 
-/// Fails unless the response's body equals `value`.
-pub(super) fn same(answer: &Answer, value: &[u8], key: &str) -> Result<(), Failure> {
-    if answer.body == value { Ok(()) } else { Err(Failure::Failed(format!("{key}: the node returned another value"))) }
-}
-
-fn context(answer: &Answer) -> Result<String, Failure> {
-    let missing = || Failure::Failed("the response has no Rondo-Context".into());
-    answer.header("Rondo-Context").map(String::from).ok_or_else(missing)
+fn context_of(response: &Answer) -> Result<String, Failure> {
+    match response.header("Rondo-Context") {
+        Some(context) => Ok(context.into()),
+        None => Err(Failure::Failed("the response has no Rondo-Context".into())),
+    }
 }
