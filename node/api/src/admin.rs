@@ -1,4 +1,5 @@
-//! Changes of the members, their history, and the log of a node.
+//! The responses of the administrative routes: membership changes and their plans, the recovery of a cluster that has
+//! lost most of its voters, the event history, and the log of a node.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,11 +12,14 @@ pub struct AcceptedChange {
     /// The command.
     #[schemars(extend("enum" = ["leave", "stay", "remove", "replace", "weight", "zone", "regions"]))]
     pub change: String,
+
     /// Name of the member that changes. For `regions`, of the one that answers.
     pub node: String,
+
     /// Its id.
     #[schemars(with = "schema::NodeId")]
     pub id: String,
+
     /// The path that shows the progress.
     #[serde(default)]
     #[schemars(extend("const" = "/v1/transfers"))]
@@ -28,20 +32,27 @@ pub struct PlannedChange {
     /// The command.
     #[schemars(extend("enum" = ["join", "leave", "stay", "remove", "replace", "weight", "zone", "regions"]))]
     pub change: String,
+
     /// Name of the member that would change. For `regions`, of the one that answers.
     pub node: String,
+
     /// Its id.
     #[schemars(with = "schema::NodeId")]
     pub id: String,
+
     /// Replicas of partitions that would be copied to another member.
     pub partitions: usize,
+
     /// Estimated size of these replicas.
     pub bytes: u64,
+
     /// Estimated time to copy them, without load.
     pub eta_seconds: u64,
+
     /// Estimated disk space that the members lack, together. If it is above 0, the move would stall.
     #[serde(default)]
     pub bytes_missing: u64,
+
     /// What would move to and from each member.
     pub members: Vec<PlannedMember>,
 }
@@ -53,21 +64,29 @@ pub struct PlannedMember {
     /// The member's id.
     #[schemars(with = "schema::NodeId")]
     pub id: String,
+
     /// Its name.
     pub name: String,
+
     /// Partitions that the member would get.
     pub receives: usize,
+
     /// Partitions that the member would give up.
     pub gives: usize,
+
     /// Partitions that the member would own in the end.
     pub owns: usize,
+
     /// Estimated size of the partitions that it would get.
     pub bytes_received: u64,
+
     /// Estimated size of the partitions that it would give up.
     pub bytes_given: u64,
+
     /// The disk space that moves may take now. `null` if it is unknown, as for a member that is down or has not joined.
     #[serde(default)]
     pub bytes_room: Option<u64>,
+
     /// Estimated disk space that it lacks.
     #[serde(default)]
     pub bytes_missing: u64,
@@ -79,17 +98,23 @@ pub struct RecoveryLosses {
     /// The command.
     #[schemars(extend("const" = "recover"))]
     pub change: String,
+
     /// False if nothing has changed, because the request did not confirm it.
     pub recovered: bool,
+
     /// Names of the members that are given up.
     pub lost: Vec<String>,
+
     /// Names of the members that remain.
     pub survivors: Vec<String>,
+
     /// The partitions that lose data.
     pub partitions: LostPartitions,
+
     /// The buckets that may lose writes which were acknowledged with their own W. `*` stands for all without properties.
     #[serde(default)]
     pub buckets: Vec<String>,
+
     /// What each of these buckets loses.
     #[serde(default)]
     pub bucket_losses: Vec<BucketLoss>,
@@ -101,10 +126,13 @@ pub struct RecoveryLosses {
 pub struct BucketLoss {
     /// The bucket. `*` stands for all without properties.
     pub name: String,
+
     /// The partitions of which it has no copy left. With 0, it keeps its keys, and may lose their last writes.
     pub without_survivor: usize,
+
     /// Whether it is linearizable. Its counters may then go back, and its locks may seem to be free.
     pub linearizable: bool,
+
     /// Whether it refuses requests until it is restored, or its loss is accepted.
     pub closes: bool,
 }
@@ -114,6 +142,7 @@ pub struct BucketLoss {
 pub struct AcceptedLoss {
     /// The bucket. It takes requests.
     pub bucket: String,
+
     /// False if it took them before, so that nothing has changed.
     pub reopened: bool,
 }
@@ -124,8 +153,10 @@ pub struct AcceptedLoss {
 pub struct LostPartitions {
     /// All partitions.
     pub total: u16,
+
     /// Partitions whose data is lost, at least in the bucket with the smallest N.
     pub without_survivor: usize,
+
     /// Partitions that have lost a majority of their replicas, or enough for a bucket's W. Writes that only those acknowledged are lost.
     pub without_quorum: usize,
 }
@@ -135,6 +166,7 @@ pub struct LostPartitions {
 pub struct Events {
     /// The newest one first.
     pub events: Vec<Event>,
+
     /// The `before` of the next page. `null` if there are no older events.
     pub next: Option<u64>,
 }
@@ -145,21 +177,27 @@ pub struct Events {
 pub struct Event {
     /// Its place in the history of the node.
     pub number: u64,
+
     /// When the node noted it.
     #[schemars(extend("format" = "date-time"))]
     pub at: String,
+
     /// Name of the node that noted the event.
     pub node: String,
+
     /// What has happened.
     #[schemars(extend("enum" = [
         "joined", "left", "removed", "leaving", "staying", "moved", "down", "up", "repaired", "refused", "recovered",
         "backup", "drained", "resumed", "resizing", "resized", "upgraded", "deleted"
     ]))]
     pub kind: String,
+
     /// Name of the member that the event is about. `null` if it is about the whole cluster.
     pub subject: Option<String>,
+
     /// More about it, as text for people.
     pub detail: String,
+
     /// Who requested it. `null` if it happened by itself.
     pub by: Option<String>,
 }
@@ -170,6 +208,7 @@ pub struct Event {
 pub struct Log {
     /// How much the node logs.
     pub level: String,
+
     /// The oldest line first.
     #[serde(default)]
     pub lines: Vec<String>,

@@ -1,45 +1,68 @@
-//! What `rondo backup` and the nodes tell each other (docs/decisions/0037-backups.md).
+//! The messages between `rondo backup` and the nodes.
+//!
+//! A backup reads each partition in *pages* of rows: it sends a [`PageRequest`] and gets a [`Page`]. A *row* is a key
+//! with its *envelope*, the encoded object. A backup can also send a *survey* ([`SurveyRequest`]), which makes one
+//! replica of each partition catch up with the others and report its Merkle root.
+//!
+//! These messages are encoded with postcard, which has no field names. A field that a later release has added is
+//! therefore marked `#[serde(skip)]` and appended to the encoding by hand, where earlier releases ignore it.
+//! `docs/internals/formats.md` describes the format. The submodules hold the messages of the other backup routes.
 
+mod definitions;
+mod gaps;
 mod late;
 mod marks;
 mod snapshot;
+mod status;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use jiff::Timestamp;
-use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
+pub use definitions::{Definitions, SavedToken};
+pub use gaps::Gaps;
 pub use late::Late;
 pub use marks::{Hold, Marks, MarksRequest, Transactions};
 pub use snapshot::{Snapshot, SnapshotAnswer, SnapshotRequest};
+pub use status::{BackupFinding, BackupList, Finding, FinishedBackup, LastBackup, ListedBackup};
 
 /// Media type of a [`PageRequest`] and a [`Page`].
 pub const PAGE_TYPE: &str = "application/vnd.rondo.backup";
 
-/// A row of an earlier backup: its token and the digest of its envelope. A row with the same two is the same row,
-/// except with a probability of 2⁻¹²⁸.
+/// The first cluster version that has surveys.
+pub const SURVEYS_SINCE: u8 = 8;
+
+/// Maximum size of the fields that are appended to a request, most of which is the names of regions.
+const APPENDED_BYTES_MAX: usize = 4 << 10;
+
+/// Identifies a row of an earlier backup by the token (hash) of its key and the digest (checksum) of its envelope. Two
+/// rows with the same id are equal, except with a probability of 2⁻¹²⁸.
 pub type RowId = (u64, u64);
 
 /// `POST /v1/admin/backup/{partition}`: asks for the next rows of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageRequest {
-    /// The replica that has sent the previous page. `None`: a replica that first fetches what the others have.
+    /// The replica that has sent the previous page. With `None`, the node chooses a replica, which first catches up
+    /// with the others.
     pub source: Option<u128>,
-    /// The page begins behind this row key. Empty: at the beginning of the partition.
+
+    /// The page begins after this row key. If it is empty, the page begins at the start of the partition.
     pub after: Bytes,
-    /// Rows that an earlier backup has, sorted. They are named in the page, and not sent again.
+
+    /// Rows that an earlier backup has, sorted. The page lists only their ids, instead of sending them again.
     pub known: Vec<RowId>,
-    /// The last token that `known` covers; `None`: it covers the rest of the partition. The page ends there.
+
+    /// The last token that `known` covers. The page ends there. With `None`, `known` covers the rest of the partition.
     pub known_upto: Option<u64>,
-    /// The [regions to do without](Gaps::absent_regions). They follow the other fields, where earlier releases ignore them.
+
+    /// The [regions whose members are not contacted](Gaps::absent_regions). This is the first appended field.
     #[serde(skip)]
     pub without: Vec<String>,
-    /// The id of the [`Snapshot`] from which to take the keys of linearizable buckets. It follows the regions.
+
+    /// The id of the [`Snapshot`] from which to read linearizable buckets. This is the second appended field.
     #[serde(skip)]
     pub snapshot: Option<u64>,
 }
@@ -47,88 +70,27 @@ pub struct PageRequest {
 impl PageRequest {
     /// Maximum number of [`known`](Self::known) rows.
     pub const KNOWN_MAX: usize = 4_096;
-    /// Maximum length of [`after`](Self::after). No row key is as long.
+
+    /// Maximum length of [`after`](Self::after). Every row key is shorter.
     const AFTER_BYTES_MAX: usize = 2_048;
 
-    /// Encodes the request of a client.
+    /// Encodes the request, including its appended fields.
     pub fn encode(&self) -> Vec<u8> {
         encode(&(self, &self.without, self.snapshot))
     }
 
-    /// Decodes the request of a client. It reads the lengths first, because a row takes up to eight times its encoding.
+    /// Decodes the request of a client. Returns `None` if it is invalid or exceeds a limit.
     pub fn decode_bounded(bytes: &[u8]) -> Option<Self> {
-        let (_source, after, known): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
-        let is_bounded = after.len() <= Self::AFTER_BYTES_MAX && known <= Self::KNOWN_MAX;
-        let (request, without, rest) = is_bounded.then(|| decode_with_regions(bytes))??;
-        Some(Self { without, snapshot: decode(rest).flatten(), ..request })
-    }
-}
+        // A decoded row id takes up to eight times the size of its encoding, so the limits are checked first. A list is
+        // encoded with its length in front, so reading `known` as a number gives that length and allocates nothing.
+        let (_source, after, known_count): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
+        if after.len() > Self::AFTER_BYTES_MAX || known_count > Self::KNOWN_MAX {
+            return None;
+        }
 
-/// `POST /v1/admin/backup/survey`: asks replicas to catch up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SurveyRequest {
-    /// The partitions.
-    pub partitions: Range<u16>,
-    /// As in a [`PageRequest`].
-    pub without: Vec<String>,
-}
-
-impl SurveyRequest {
-    /// Decodes the request of a client.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode_with_regions(bytes).map(|(partitions, without, _)| Self { partitions, without })
-    }
-}
-
-/// Decodes a request and the names of regions behind it, and returns the remaining bytes. That of an earlier release has no names.
-fn decode_with_regions<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Vec<String>, &[u8])> {
-    /// Maximum size of the names.
-    const BYTES_MAX: usize = 4 << 10;
-    match postcard::take_from_bytes(bytes).ok()? {
-        (request, []) => Some((request, Vec::new(), &[])),
-        (_, rest) if rest.len() > BYTES_MAX => None,
-        (request, rest) => postcard::take_from_bytes(rest).ok().map(|(names, rest)| (request, names, rest)),
-    }
-}
-
-/// What a backup lacks, because regions are out of reach.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-#[schemars(rename = "BackupGaps", extend("additionalProperties" = true))]
-pub struct Gaps {
-    /// The regions whose members are not asked.
-    pub absent_regions: Vec<String>,
-    /// The regions whose latest writes may be missing.
-    pub latest_writes_of: Vec<String>,
-    /// The buckets that are missing, because all their replicas are in absent regions.
-    pub buckets: Vec<String>,
-    /// Whether further buckets may be missing, whose names only the absent regions know.
-    pub unknown_buckets: bool,
-}
-
-impl Gaps {
-    /// Whether nothing is missing.
-    pub fn is_empty(&self) -> bool {
-        self.latest_writes_of.is_empty() && !self.lacks_buckets()
-    }
-
-    /// Whether whole buckets may be missing.
-    pub fn lacks_buckets(&self) -> bool {
-        !self.buckets.is_empty() || self.unknown_buckets
-    }
-
-    /// What is missing, as the object of "lacks". `None` if nothing is.
-    pub fn in_words(&self) -> Option<String> {
-        let named = |what: &str, names: &[String]| match names {
-            [] => None,
-            [name] => Some(format!("{what} {name}")),
-            _ => Some(format!("{what}s {}", names.join(", "))),
-        };
-        let unknown =
-            self.unknown_buckets.then(|| format!("every bucket that is only in {}", self.absent_regions.join(", ")));
-        let parts =
-            [named("the bucket", &self.buckets), unknown, named("the latest writes of region", &self.latest_writes_of)];
-        (!self.is_empty()).then(|| Vec::from_iter(parts.into_iter().flatten()).join(", and "))
+        let RequestWithRegions { request, without, rest } = decode_with_regions(bytes)?;
+        let snapshot = decode::<Option<u64>>(rest).flatten();
+        Some(Self { without, snapshot, ..request })
     }
 }
 
@@ -137,214 +99,147 @@ impl Gaps {
 pub struct Page {
     /// The replica that has sent the page.
     pub source: u128,
+
     /// All rows from the beginning of the page to its end.
     pub rows: Vec<PageRow>,
-    /// The `after` of the next page. `None`: the partition has no further rows.
+
+    /// The `after` of the next page. `None` if the partition has no further rows.
     pub next: Option<Bytes>,
-    /// What the rows hold, by bucket.
+
+    /// The live values in these rows, counted by bucket.
     pub buckets: BTreeMap<String, LiveCount>,
-    /// What the rows add to the partition's Merkle root. It follows the other fields, where earlier releases ignore it.
+
+    /// The contribution of these rows to the partition's Merkle root. This is the first appended field.
     #[serde(skip)]
     pub digest: Option<u64>,
-    /// Whether a row is the committed primary of a transaction, whose other keys may lack their new versions. It follows the digest.
+
+    /// Whether a row records the commit of a transaction, whose other keys may still lack their new versions. This is
+    /// the second appended field.
     #[serde(skip)]
     pub has_commit: bool,
-    /// Whether its keys of linearizable buckets are from the [snapshot](PageRequest::snapshot) that was asked for. It comes last.
+
+    /// Whether the keys of linearizable buckets come from the requested [snapshot](PageRequest::snapshot). This is the
+    /// third appended field.
     #[serde(skip)]
     pub is_from_snapshot: bool,
 }
 
 impl Page {
-    /// Encodes the page with its digest.
+    /// Encodes the page, including its appended fields. Flags at the end are left out if they are false, so that such a
+    /// page has the same bytes as in earlier releases.
     pub fn encode(&self) -> Vec<u8> {
-        // Other pages keep the bytes of earlier releases.
-        match (self.has_commit, self.is_from_snapshot) {
-            (has_commit, true) => encode(&(self, self.digest, has_commit, true)),
-            (true, false) => encode(&(self, self.digest, true)),
-            (false, false) => encode(&(self, self.digest)),
+        if self.is_from_snapshot {
+            encode(&(self, self.digest, self.has_commit, self.is_from_snapshot))
+        } else if self.has_commit {
+            encode(&(self, self.digest, self.has_commit))
+        } else {
+            encode(&(self, self.digest))
         }
     }
 
-    /// Decodes a page. That of an earlier release has no digest.
+    /// Decodes a page. An appended field that is missing, as in a page of an earlier release, gets its default value.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (page, rest) = postcard::take_from_bytes(bytes).ok()?;
+
         let (digest, rest) = postcard::take_from_bytes(rest).unwrap_or((None, &[][..]));
         let (has_commit, rest) = postcard::take_from_bytes(rest).unwrap_or((false, &[][..]));
-        Some(Self { digest, has_commit, is_from_snapshot: decode(rest).unwrap_or_default(), ..page })
+        let is_from_snapshot = decode(rest).unwrap_or(false);
+
+        Some(Self { digest, has_commit, is_from_snapshot, ..page })
     }
-}
-
-/// The first cluster version that has surveys.
-pub const SURVEYS_SINCE: u8 = 8;
-
-/// `POST /v1/admin/backup/survey` takes a range of partitions. For each, it returns this, or `None` if no replica has caught up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Surveyed {
-    /// A replica that has every write which a majority had acknowledged before the request.
-    pub source: u128,
-    /// The Merkle root of its rows, which is 0 only without rows. `None` while its tree is built.
-    pub digest: Option<u64>,
-}
-
-/// `POST /v1/admin/backup/finding`: what only a client with access to the backups can know.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BackupFinding {
-    /// `restored`: the data is from another cluster's backup. `foreign`: a backup was refused, because its place is another
-    /// cluster's. `plain`: a backup without encryption was written beside encrypted ones. `inconsistent`: the last backup may have half of a
-    /// transaction.
-    pub finding: Finding,
-}
-
-/// The kind of a finding about backups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-#[allow(missing_docs, reason = "the field that has this type describes the variants")]
-pub enum Finding {
-    Restored,
-    Foreign,
-    Plain,
-    Inconsistent,
 }
 
 /// A row of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PageRow {
-    /// One of [`PageRequest::known`].
+    /// A row that is in [`PageRequest::known`].
     Known(RowId),
-    /// Row key and envelope, as they are stored, but without an intent.
+
+    /// The row key and the envelope as they are stored, except that a transaction's intent is removed.
     New(Bytes, Bytes),
 }
 
-/// Live values, without those that were deleted or have expired.
+/// The number and size of live values, which are those that are neither deleted nor expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCount {
     /// Keys with a live value.
     pub keys: u64,
+
     /// Size of all live values in bytes.
     pub bytes: u64,
 }
 
 impl LiveCount {
-    /// Adds another count. It may come from a file, so the sums stop at their maximum.
+    /// Adds another count. The sums saturate, because the count may come from a file and have any value.
     pub fn add(&mut self, other: Self) {
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
     }
 }
 
-/// `GET /v1/admin/backup/definitions`: what a backup has beside the rows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "BackupDefinitions", extend("additionalProperties" = true))]
-pub struct Definitions {
-    /// The properties that are set or differ from the cluster's defaults, of each bucket that has some.
-    pub buckets: BTreeMap<String, Map<String, Value>>,
-    /// The access tokens. Absent if the node is of a release that does not tell them.
-    #[schemars(with = "Vec<SavedToken>")]
-    pub tokens: Option<Vec<SavedToken>>,
-    /// What a backup would lack that began now. Only in a cluster with regions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gaps: Option<Gaps>,
-    /// The number of recoveries that the cluster has gone through.
-    #[serde(default)]
-    pub recoveries: u16,
+/// `POST /v1/admin/backup/survey`: asks one replica of each partition to catch up with the others. The response has an
+/// `Option<Surveyed>` for each partition, which is `None` if no replica has caught up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SurveyRequest {
+    /// The partitions.
+    pub partitions: Range<u16>,
+
+    /// The regions whose members are not contacted. Earlier releases do not send this field.
+    pub without: Vec<String>,
 }
 
-/// An access token without its text. `POST /v1/admin/tokens` takes it back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(extend("additionalProperties" = true))]
-pub struct SavedToken {
-    /// The name of the token.
-    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
-    pub name: String,
-    /// The hash of its text, 64 hex digits.
-    #[schemars(pattern("^[0-9a-f]{64}$"))]
-    pub hash: String,
-    /// What it allows, and until when. Only nodes read this.
-    #[schemars(extend("type" = "object", "additionalProperties" = true))]
-    pub grant: Value,
-}
-
-/// `POST /v1/admin/backup`: a complete backup, which the cluster notes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(extend("example" = {"name": "2026-12-22T17-05-00Z", "target": "s3://my-bucket/rondo", "started": "2026-12-22T17:05:00Z", "keys": 1204, "bytes": 3145728}))]
-pub struct FinishedBackup {
-    /// Name of the backup in its folder.
-    #[schemars(length(max = 1000))]
-    pub name: String,
-    /// The folder, or `s3://bucket/prefix`. Empty for a client that may not make backups.
-    #[schemars(length(max = 1000))]
-    pub target: String,
-    /// When it began, RFC 3339. It has every value that was acknowledged before.
-    #[schemars(extend("format" = "date-time"))]
-    pub started: String,
-    /// Keys with a live value.
-    pub keys: u64,
-    /// Size of all live values in bytes.
-    pub bytes: u64,
-}
-
-impl FinishedBackup {
-    /// When it began, in seconds since 1970. `None` if [`started`](Self::started) is not a time.
-    pub fn started_seconds(&self) -> Option<u64> {
-        let started: Timestamp = self.started.parse().ok()?;
-        started.as_second().try_into().ok()
+impl SurveyRequest {
+    /// Decodes the request of a client.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let RequestWithRegions { request: partitions, without, .. } = decode_with_regions(bytes)?;
+        Some(Self { partitions, without })
     }
 }
 
-/// `GET /v1/admin/backup`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LastBackup {
-    /// The last complete backup. `null` if the cluster knows of none.
-    pub last: Option<FinishedBackup>,
+/// The result of a [`SurveyRequest`] for one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Surveyed {
+    /// A replica that has every write that a majority had acknowledged before the request.
+    pub source: u128,
+
+    /// The Merkle root of that replica's rows, which is 0 only if there are none. `None` while its tree is being built.
+    pub digest: Option<u64>,
 }
 
-/// `GET /v1/admin/backups`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BackupList {
-    /// The node's `backup_target`. `null` if it has none.
-    pub target: Option<String>,
-    /// Whether the node writes a backup.
-    pub running: bool,
-    /// Why the last backup of the node is incomplete, or why the target cannot be read.
-    pub failure: Option<String>,
-    /// The last backups in the target, the newest one first.
-    pub backups: Vec<ListedBackup>,
+/// A decoded request, and the fields that were appended to it.
+struct RequestWithRegions<'a, T> {
+    request: T,
+
+    /// The regions whose members are not contacted.
+    without: Vec<String>,
+
+    /// The bytes that follow the regions.
+    rest: &'a [u8],
 }
 
-/// A backup in a target.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ListedBackup {
-    /// Name of the backup in its folder.
-    pub name: String,
-    /// When it began, RFC 3339.
-    #[schemars(extend("format" = "date-time"))]
-    pub started: String,
-    /// `complete`, `incomplete` or `unreadable`.
-    #[schemars(extend("enum" = ["complete", "incomplete", "unreadable"]))]
-    pub state: String,
-    /// Keys with a live value. `null` unless it is complete.
-    pub keys: Option<u64>,
-    /// Size of its files. `null` unless it is complete.
-    pub stored_bytes: Option<u64>,
-    /// What it lacks, because regions were out of reach, as text for people. Absent if it lacks nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lacks: Option<String>,
-    /// `whole`: it is consistent. `maybe-split`: it may have half of a transaction. Absent if the cluster had
-    /// seen no transaction.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Transactions")]
-    pub transactions: Option<Transactions>,
+/// Decodes a request and the names of the regions that are appended to it.
+fn decode_with_regions<T: DeserializeOwned>(bytes: &[u8]) -> Option<RequestWithRegions<'_, T>> {
+    let (request, appended) = postcard::take_from_bytes(bytes).ok()?;
+
+    // Earlier releases append nothing.
+    if appended.is_empty() {
+        return Some(RequestWithRegions { request, without: Vec::new(), rest: &[] });
+    }
+    if appended.len() > APPENDED_BYTES_MAX {
+        return None;
+    }
+
+    let (without, rest) = postcard::take_from_bytes(appended).ok()?;
+    Some(RequestWithRegions { request, without, rest })
 }
 
-/// Encodes a [`PageRequest`] or a [`Page`].
+/// Encodes a message with postcard. This omits the appended fields of a [`PageRequest`] or a [`Page`], which their own
+/// `encode` methods include.
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     postcard::to_vec(message).expect("writing to a vector cannot fail")
 }
 
-/// Decodes a [`PageRequest`] or a [`Page`]. `None` if the bytes are not one of this release.
+/// Decodes a message with postcard, and ignores any bytes after it. Returns `None` if it is invalid for this release.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
 }

@@ -1,8 +1,13 @@
-//! The list of checks. `rondo status`, the console and the alerts show what they find (docs/guides/alerts.md).
+//! The health checks of a cluster, each with its name and severity.
+//!
+//! A check that fails produces an [`Advice`]. `rondo status`, the console and the alerts show it
+//! (`docs/guides/alerts.md`).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Defines [`Check`] from entries of the form `Variant = "name", "severity";`. The variants and [`Check::ALL`] have the
+/// same order, so a variant's discriminant is its index in that list.
 macro_rules! checks {
     ($($(#[$what:meta])* $check:ident = $name:literal, $severity:literal;)*) => {
         /// Something that can be wrong with a cluster or a node.
@@ -29,74 +34,111 @@ macro_rules! checks {
 checks! {
     /// Some keys have too few replicas for the R or W of their bucket.
     Quorum = "quorum", "critical";
+
     /// A member is down, or does not answer.
     Member = "member", "warning";
-    /// The StatefulSet has no pods for members that have data, a broken pod blocks a rollout, or a pod lacks a right.
+
+    /// The StatefulSet has no pods for members that have data, a broken pod blocks a rollout, or a pod lacks a
+    /// permission.
     Pods = "pods", "warning";
+
     /// A pod was told to stop, and waits because that would cost some keys their quorum or their only copy.
     Stopping = "stopping", "warning";
-    /// An N is above the number of members.
+
+    /// A replication factor (N) is above the number of members.
     Owners = "owners", "warning";
-    /// A bucket is in only one of several regions, or members are in a region without places.
+
+    /// A bucket is in only one of several regions, or members are in a region without replica slots.
     Regions = "regions", "warning";
+
     /// Replicas of the same keys share a machine, or a member runs outside its zone.
     Placement = "placement", "warning";
+
     /// A member stores more than its share, because its zone is too small.
     Zones = "zones", "info";
+
     /// A disk has little room left.
     Space = "space", "warning";
+
     /// A bucket uses most of its quota.
     Quota = "quota", "warning";
+
     /// A bucket has reached its quota, and refuses writes.
     QuotaReached = "quota_reached", "warning";
+
     /// A bucket refuses requests, because it is being converted.
     Conversion = "conversion", "warning";
+
     /// A disk fails, or its data is incomplete.
     Disk = "disk", "warning";
+
     /// The syncs of a disk are slow.
     SlowDisk = "slow_disk", "warning";
+
     /// A write or a sync does not return.
     HungDisk = "hung_disk", "warning";
-    /// A process keeps stalling: it is starved of CPU, swapped out or paused. Or it responds far more slowly than the others.
+
+    /// A process keeps stalling: it is starved of CPU, swapped out or paused. Or it responds far more slowly than the
+    /// others.
     Stalls = "stalls", "warning";
+
     /// Large packets are lost on the path to a member, and small ones arrive.
     Network = "network", "warning";
+
     /// The name of another node does not resolve.
     Names = "names", "warning";
+
     /// Partitions should move, and do not.
     Move = "move", "warning";
+
     /// A member answers, but lacks writes that other members have.
     Behind = "behind", "warning";
+
     /// Hints do not reach a member that is up.
     Hints = "hints", "warning";
+
     /// Keys keep the intents of transactions that can be neither completed nor undone.
     Intents = "intents", "warning";
+
     /// Deleted objects stay on the disks.
     Reaping = "reaping", "warning";
+
     /// A key has very large siblings, or a row that could not be decoded.
     Keys = "keys", "warning";
+
     /// A clock differs from those of most members.
     Clock = "clock", "warning";
+
     /// A certificate expires soon, or has expired.
     Certificate = "certificate", "warning";
+
     /// An access token that is in use expires soon, or has expired.
     Token = "token", "warning";
+
     /// A node refuses requests for lack of memory.
     Memory = "memory", "warning";
+
     /// Traces or lines of the log do not reach their reader.
     Export = "export", "warning";
+
     /// No backup has succeeded yet, the last attempt has failed, or it lacked its encryption.
     Backup = "backup", "warning";
+
     /// The last backup may have half of a transaction.
     BackupConsistency = "backup_consistency", "warning";
+
     /// The last backup is too old.
     BackupAge = "backup_age", "warning";
+
     /// A node is building an index.
     Index = "index", "info";
+
     /// A data directory has the folder of a node that was given up with its data.
     Aside = "aside", "info";
+
     /// The nodes run different releases.
     Releases = "releases", "info";
+
     /// A group of keys is far larger than its share.
     Group = "group", "info";
 }
@@ -104,17 +146,18 @@ checks! {
 impl Check {
     /// The name of this check, as in [`Advice::check`].
     pub fn name(self) -> &'static str {
-        Self::ALL[self as usize].0
+        let (name, _severity) = Self::ALL[self as usize];
+        name
     }
 
-    /// A finding of this check. Both texts are sentences without a full stop.
+    /// Builds the advice for a failure of this check. Both texts are sentences without a full stop.
     pub fn advice(self, problem: impl Into<String>, remedy: impl Into<String>) -> Advice {
         let (name, severity) = Self::ALL[self as usize];
         Advice { check: name.into(), severity: severity.into(), problem: problem.into(), remedy: remedy.into() }
     }
 }
 
-// Nodes also send this to each other (postcard).
+// Nodes also send this type to each other, encoded with postcard, so the order of its fields is a wire format.
 /// A problem, and what to do about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline, extend("additionalProperties" = true))]
@@ -122,12 +165,15 @@ pub struct Advice {
     /// The name of the check, as in the metric `rondo_check_failing`. Empty from release 0.1.0.
     #[serde(default)]
     pub check: String,
+
     /// `critical`, `warning` or `info`.
     #[serde(default)]
     #[schemars(extend("enum" = ["critical", "warning", "info"]))]
     pub severity: String,
+
     /// What is wrong.
     pub problem: String,
+
     /// What an operator can do.
     pub remedy: String,
 }

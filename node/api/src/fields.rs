@@ -1,14 +1,15 @@
-//! Types, times and members, as all responses write them.
+//! Constants and helpers that all responses share: the default content type, timestamps, and JSON fields.
 
 use jiff::Timestamp;
 use serde::Serialize;
 
 /// Content type of a value that was stored without one.
 pub const DEFAULT_TYPE: &str = "application/octet-stream";
+
 /// The ETag of a key that has no value. In a condition, it matches only such a key.
 pub const ABSENT_ETAG: &str = "absent";
 
-/// `"name":value`.
+/// Appends `"name":value` to a JSON object. The caller writes the braces and commas.
 pub fn push(out: &mut Vec<u8>, name: &str, value: &impl Serialize) {
     serde_json::to_writer(&mut *out, name).expect("writing to a vector cannot fail");
     out.push(b':');
@@ -20,7 +21,8 @@ pub fn rfc3339(us: u64) -> String {
     timestamp(us).to_string()
 }
 
-/// Converts µs since 1970. Times after the end of the calendar become its end.
+/// Converts µs since 1970 to a timestamp. A time that is out of range becomes [`Timestamp::MAX`].
 pub fn timestamp(us: u64) -> Timestamp {
-    i64::try_from(us).ok().and_then(|us| Timestamp::from_microsecond(us).ok()).unwrap_or(Timestamp::MAX)
+    let Ok(us) = i64::try_from(us) else { return Timestamp::MAX };
+    Timestamp::from_microsecond(us).unwrap_or(Timestamp::MAX)
 }

@@ -1,9 +1,9 @@
-//! `/v1/buckets/{bucket}/indexes`.
+//! The secondary indexes of a bucket, as `/v1/buckets/{bucket}/indexes` lists them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The header in which a change of a bucket names the indexes that it has dropped or redefined, separated by commas.
+/// The response header that lists the indexes that a change of a bucket has dropped or redefined, separated by commas.
 pub const DROPPED_HEADER: &str = "rondo-dropped-indexes";
 
 /// The indexes of a bucket.
@@ -19,12 +19,16 @@ pub struct IndexList {
 pub struct Index {
     /// The name that queries give as `index`.
     pub name: String,
+
     /// One to three JSON Pointers, before which the word `group` may stand.
     pub fields: Vec<String>,
+
     /// Whether a key that lacks a later field stays in the index.
     pub keep_missing: bool,
+
     /// Whether texts are compared without regard to case.
     pub ignore_case: bool,
+
     /// Whether a pointer leads through all items of an array.
     pub through_arrays: bool,
 }

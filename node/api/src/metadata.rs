@@ -1,14 +1,16 @@
-//! The rules for what is stored beside a value, whether it comes in headers or in a line of a batch.
+//! The limits and rules for the metadata of a value. They apply to request headers and to the lines of a batch.
 
 /// Maximum number of `Rondo-Meta-…` headers of one value.
 pub const META_FIELDS_MAX: usize = 32;
-/// Maximum number of bytes in their names and values.
+
+/// Maximum number of bytes in the names and values of those headers.
 pub const META_BYTES_MAX: usize = 4 << 10;
+
 /// Longest `Content-Type` or `Content-Encoding`, in bytes.
 pub const TYPE_BYTES_MAX: usize = 1 << 10;
 
-/// Whether this is the type that `curl -d` sends with any data. It is not stored.
+/// Whether this is the content type of an HTML form. It is not stored, because `curl -d` sends it with any data.
 pub fn is_form(content_type: &[u8]) -> bool {
-    let essence = content_type.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
-    essence.eq_ignore_ascii_case(b"application/x-www-form-urlencoded")
+    let without_parameters = content_type.split(|&byte| byte == b';').next().unwrap_or_default();
+    without_parameters.trim_ascii().eq_ignore_ascii_case(b"application/x-www-form-urlencoded")
 }

@@ -16,41 +16,53 @@ pub struct Problem {
     #[serde(rename = "type")]
     #[schemars(with = "schema::ProblemType")]
     pub kind: String,
+
     /// A short summary of the problem type.
     pub title: Cow<'static, str>,
+
     /// The HTTP status of the response, or of the batch line.
     #[schemars(range(min = 400, max = 599))]
     pub status: u16,
+
     /// What went wrong in this request.
     pub detail: String,
+
     /// The value of `X-Request-Id`.
     pub request_id: String,
+
     /// The number of replicas that had to respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u8", range(min = 1, max = 9))]
     pub required: Option<u8>,
+
     /// The number of replicas that responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u8", range(max = 9))]
     pub acked: Option<u8>,
+
     /// The replication factor (N) of the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u8", range(min = 1, max = 9))]
     pub n: Option<u8>,
+
     /// The invalid header, parameter or field, as it was sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub parameter: Option<String>,
+
     /// Its value, cut to 100 characters.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub value: Option<String>,
+
     /// The values that are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub allowed: Option<String>,
+
     /// Whether the same request may succeed later or at another node.
     pub retryable: bool,
+
     /// What happened to a failed write. `not-applied`: no replica has it. `unknown`: a replica may have it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend("enum" = ["not-applied", "unknown"]))]
@@ -70,19 +82,32 @@ impl Problem {
 }
 
 impl fmt::Display for Problem {
-    /// Writes one line with all that a script may want to know.
+    /// Writes one line with the status, the title and the detail, followed in brackets by the invalid parameter, the
+    /// quorum and the outcome, where the problem has them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.status, self.title)?;
         if !self.detail.is_empty() {
             write!(f, ": {}", self.detail)?;
         }
-        let mut facts = Vec::from_iter(self.parameter.iter().map(|name| format!("parameter {name}")));
-        if let (Some(required), Some(acked)) = (self.required, self.acked) {
+
+        let mut facts = Vec::new();
+        if let Some(name) = &self.parameter {
+            facts.push(format!("parameter {name}"));
+        }
+        if let Some(required) = self.required
+            && let Some(acked) = self.acked
+        {
             let n = self.n.map(|n| format!(", n {n}")).unwrap_or_default();
             facts.push(format!("required {required}, acknowledged {acked}{n}"));
         }
-        facts.extend(self.outcome.iter().map(|outcome| format!("outcome: {outcome}")));
-        if facts.is_empty() { Ok(()) } else { write!(f, " ({})", facts.join("; ")) }
+        if let Some(outcome) = &self.outcome {
+            facts.push(format!("outcome: {outcome}"));
+        }
+
+        if !facts.is_empty() {
+            write!(f, " ({})", facts.join("; "))?;
+        }
+        Ok(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The regions in `GET /v1/cluster`.
+//! A region, as `GET /v1/cluster` lists it. The field `places` counts its replica slots.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,13 +9,17 @@ use serde::{Deserialize, Serialize};
 pub struct Region {
     /// The name.
     pub name: String,
+
     /// The number of replicas per key in this region, if the bucket's N covers all slots. With 0 it stores nothing.
     #[schemars(range(max = 9))]
     pub places: u8,
+
     /// The number of its members.
     pub members: usize,
+
     /// Those that are not down, as seen by the node that answers.
     pub up: usize,
+
     /// How long writes of other regions have waited for it, or how long it has been out of reach.
     pub lag_seconds: u64,
 }

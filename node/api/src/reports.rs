@@ -1,5 +1,8 @@
-//! What members tell the node that a client asks about all of them (docs/decisions/0044-the-console.md). These types are
-//! the wire format (postcard). A node's id is a `u128` here.
+//! The requests and responses with which one node collects the status of the other members.
+//!
+//! When a client asks about the whole cluster, as with `GET /v1/nodes`, the node sends a [`Question`] to each member
+//! and combines the responses. These types are encoded with postcard, so the order of their fields and variants is a
+//! wire format (`docs/internals/peers.md`). A node id is a `u128` here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Upper bounds of the classes of a latency histogram, in µs. A last class has no bound.
+/// Upper bounds of the classes of a latency histogram, in µs. One more class holds all greater latencies.
 pub const BOUNDS_US: [u64; 18] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     5_000_000, 10_000_000, 30_000_000, 60_000_000,
@@ -16,66 +19,89 @@ pub const BOUNDS_US: [u64; 18] = [
 /// Numbers of requests by their latency, in the classes of [`BOUNDS_US`].
 pub type Histogram = [u64; BOUNDS_US.len() + 1];
 
-/// A question to a member.
+/// A request to a member. Each variant names the type of its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// Asks how the member is. The answer is a [`NodeReport`].
+    /// Requests the member's [`NodeReport`].
     Report,
-    /// Asks what its disk holds of the key with this row key. The answer is an `Option<KeyCopy>`.
+
+    /// Requests the member's copy of the key with this row key. The response is an `Option<KeyCopy>`.
     Copy(Bytes),
-    /// Drains a member, or ends that. Every receiver notes it in its history. The answer is `true`.
+
+    /// Drains a member, or ends its drain. Every receiver records this in its event history. The response is `true`.
     Drain(Drain),
-    /// Asks what is wrong with the member. The answer is its [`WordedFindings`]. In cluster versions 7 to 10.
+
+    /// Requests the member's problems as [`WordedFindings`]. Used in cluster versions 7 to 10.
     Checks,
-    /// Asks for its requests of the last hour: the end of each step in seconds since 1970, with its [`RequestCounts`].
-    /// From cluster version 7 on.
+
+    /// Requests the member's client traffic of the last hour. The response is a list of time steps, each with its end
+    /// in seconds since 1970 and its [`RequestCounts`]. From cluster version 7 on.
     History,
-    /// Asks how far the other regions are behind the member. The answer is its [`Lags`]. Only in a cluster with regions.
+
+    /// Requests the [`Lags`] of the other regions behind the member. Only in a cluster with regions.
     Lags,
-    /// Asks which buckets have data on its disk. The answer is an `Option<Holdings>`. Only in a cluster with regions.
+
+    /// Asks which buckets have data on the member's disk. The response is an `Option<Holdings>`. Only in a cluster with
+    /// regions.
     Holdings,
-    /// Asks how it gets on without other regions. The answer is its [`Reach`]. Only in a cluster with regions.
+
+    /// Requests the member's [`Reach`]. Only in a cluster with regions.
     Reach,
-    /// Asks for its [`Vitals`] of the last hour, in the steps of [`Question::History`]. Releases up to 0.4.0 send an empty answer.
+
+    /// Requests the member's [`Vitals`] of the last hour, in the steps of [`Question::History`]. Releases up to 0.4.0
+    /// send an empty response.
     Vitals,
-    /// Asks for the name of its machine. The answer is an `Option<String>`. From cluster version 10 on.
+
+    /// Requests the name of the member's machine. The response is an `Option<String>`. From cluster version 10 on.
     Machine,
-    /// Asks for its busiest keys and tokens. The answer is a [`Hot`]. Releases up to 0.4.0 send an empty answer.
+
+    /// Requests the member's busiest keys and access tokens, as a [`Hot`]. Releases up to 0.4.0 send an empty response.
     Hot,
-    /// Asks which nodes wrote under these storage instances. The answer is a `BTreeMap<u64, String>` with the names that the
-    /// member knows. Releases up to 0.4.0 send an empty answer.
+
+    /// Asks which nodes wrote under these storage instances. The response is a `BTreeMap<u64, String>` with the node
+    /// names that the member knows. Releases up to 0.4.0 send an empty response.
     Writers(Vec<u64>),
-    /// Asks what is wrong with the member. The answer is a [`ProblemReport`]. From cluster version 11 on.
+
+    /// Requests the member's problems as a [`ProblemReport`]. From cluster version 11 on.
     Problems,
-    /// Drains the member for a few seconds, or ends such a drain. The answer tells how far it has handed over its data.
-    /// Releases up to 0.5.0 send an empty answer.
+
+    /// Drains the member for a few seconds (`true`), or ends such a drain (`false`). The response is the progress of
+    /// its handover. Releases up to 0.5.0 send an empty response.
     ProvisionalDrain(bool),
-    /// Asks which replicas lack writes, as far as the member knows. Releases up to 0.5.0 send an empty answer.
+
+    /// Asks which replicas lack writes, as far as the member knows. Releases up to 0.5.0 send an empty response.
     Backlogs,
-    /// Asks for its [`DiskSpace`]. Releases up to 0.5.0 send an empty answer.
+
+    /// Requests the member's [`DiskSpace`]. Releases up to 0.5.0 send an empty response.
     DiskSpace,
-    /// Like [`Question::Copy`], with the size of the largest row to send. The answer is an `Option<BoundedCopy>`.
+
+    /// Like [`Question::Copy`], with the size of the largest row to send. The response is an `Option<BoundedCopy>`.
     /// From cluster version 11 on.
     BoundedCopy(Bytes, usize),
 }
 
-/// How much data a member has, and how much a move may add.
+/// How much data a member has, and how much it can receive when partitions move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpace {
     /// The size of its data.
     pub data_bytes: u64,
-    /// The part of that which belongs to partitions that it is still copying.
+
+    /// The part of `data_bytes` that belongs to partitions that it is still receiving.
     pub arrived_bytes: u64,
-    /// The bytes that copies may add. Negative if the disk is beyond their limit, and `None` if its size is unknown.
+
+    /// The bytes that moving partitions may still add. Negative if the disk is already fuller than moves may make it,
+    /// and `None` if the disk's size is unknown.
     pub room_bytes: Option<i64>,
 }
 
-/// Estimated numbers of operations within the window of a [`NodeReport`].
+/// A member's busiest keys and access tokens, with their estimated numbers of operations within
+/// [`NodeReport::window`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hot {
-    /// By bucket and key.
+    /// The operations by bucket and key.
     pub keys: BTreeMap<(String, String), u64>,
-    /// By the name of the access token.
+
+    /// The operations by the name of the access token.
     pub tokens: BTreeMap<String, u64>,
 }
 
@@ -84,141 +110,177 @@ pub struct Hot {
 pub struct Vitals {
     /// The time that the other fields cover.
     pub window: Duration,
+
     /// CPU time of the process.
     pub cpu: Duration,
+
     /// The time for which the process did not run although it had work.
     pub stalled: Duration,
+
     /// Completed syncs of the commit log.
     pub syncs: u64,
-    /// Their total duration.
+
+    /// The total duration of those syncs.
     pub sync_time: Duration,
-    /// The age of the log's write or sync that was in progress at the end, or zero.
+
+    /// The age of the log's write or sync that was in progress at the end of the window, or zero.
     pub log_wait: Duration,
 }
 
 /// The buckets that have values on a member's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holdings {
-    /// Their names.
+    /// The names of the buckets.
     pub buckets: Vec<String>,
-    /// Whether there may be further ones.
+
+    /// Whether the list may be incomplete.
     pub has_more: bool,
 }
 
-/// How a member gets on without other regions.
+/// The regions that a member cannot reach, and the reads that it can serve without them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
-    /// The regions that do not answer it. Other members may reach them.
+    /// The regions that do not respond to this member. Other members may reach them.
     pub silent_regions: Vec<String>,
-    /// The untrusted partitions in which its reads count for small buckets, each with the greatest such N.
+
+    /// The partitions that wait for a refill, but in which the member's reads already count towards a quorum for
+    /// buckets with a low N. Each is listed with the greatest such N.
     pub partly_trusted: BTreeMap<u16, u8>,
 }
 
-/// For each region, by how many seconds it lags.
+/// For each other region, the number of seconds by which it is behind a member.
 pub type Lags = BTreeMap<String, u64>;
 
-/// What a member finds wrong with itself, as text.
+/// The results of a member's checks of itself, as text. [`ProblemReport`] replaces this from cluster version 11 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WordedFindings {
     /// Its problems.
     pub advice: Vec<crate::Advice>,
-    /// The partitions in which its reads do not count, sorted.
+
+    /// The partitions that wait for a refill, so that the member's reads do not count towards a quorum. Sorted.
     pub untrusted: Vec<u16>,
 }
 
-/// What a member finds wrong with itself, as values.
+/// The results of a member's checks of itself, in structured form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProblemReport {
     /// Its problems.
     pub problems: Vec<ReportedProblem>,
-    /// The partitions in which its reads do not count, sorted.
+
+    /// The partitions that wait for a refill, so that the member's reads do not count towards a quorum. Sorted.
     pub untrusted: Vec<u16>,
 }
 
-/// One problem of a member. A release that cannot decode the value uses the other fields instead.
+/// One problem of a member. A release that cannot decode `value` uses the other fields instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedProblem {
-    /// The problem in JSON, whose names let later releases add variants and fields.
+    /// The problem as JSON. Unlike postcard, JSON has names, so later releases can add variants and fields.
     pub value: String,
+
     /// The problem as text.
     pub advice: crate::Advice,
+
     /// Whether that text names something that not every client may know.
     pub is_restricted: bool,
+
     /// Whether the member can store nothing because of it.
     pub stores_nothing: bool,
+
     /// Whether the cluster is not healthy because of it.
     pub degrades: bool,
 }
 
-/// A member is drained, or takes clients again.
+/// The announcement that a member is drained, or accepts clients again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     /// The member.
     pub node: u128,
-    /// False if the member takes clients again.
+
+    /// False if the member accepts clients again.
     pub is_drained: bool,
+
     /// Who asked, for the event history.
     pub by: String,
 }
 
-/// Answered requests on single keys.
+/// The completed client requests on single keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestCounts {
     /// GET and HEAD.
     pub reads: Histogram,
+
     /// All other methods.
     pub writes: Histogram,
-    /// Those of both that were answered with 429, or with 500 or above.
+
+    /// The reads and writes whose status was 429, or 500 or above.
     pub errors: u64,
 }
 
-/// How a member is, and what it has done in the last seconds.
+/// The state of a member, and its activity in the last seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The time that `requests`, `buckets` and `cpu` cover.
     pub window: Duration,
+
     /// The requests of its clients.
     pub requests: RequestCounts,
+
     /// Estimated numbers of operations in its busiest buckets.
     pub buckets: BTreeMap<String, u64>,
+
     /// CPU time of its process.
     pub cpu: Duration,
+
     /// Resident memory of its process. `None` where the system does not say.
     pub memory_bytes: Option<u64>,
+
     /// Time since its process started.
     pub uptime: Duration,
+
     /// Whether it is drained.
     pub is_drained: bool,
+
     /// Hints that it has to deliver.
     pub hints: Backlog,
+
     /// Partitions that it has to refill.
     pub refill: Backlog,
+
     /// Nodes with which it is not known to be in sync, of all that share keys with it.
     pub repair: Backlog,
+
     /// Keys for which anti-entropy has brought it something new, since its start.
     pub keys_repaired: u64,
+
     /// Rows of deleted and expired objects that it has removed since its start.
     pub rows_reaped: u64,
-    /// Time since it last began to find out what can be removed.
+
+    /// Time since it began its latest round of reaping, in which the replicas agree on what can be removed.
     pub reaping_age: Duration,
-    /// How often it does that.
+
+    /// The time between two such rounds.
     pub reaping_interval: Duration,
-    /// What a running backup has asked of it.
+
+    /// Its part in a running backup.
     pub backup: Option<BackupShare>,
+
     /// What it knows of the other members.
     pub peers: Vec<PeerReport>,
-    /// Its answer to [`Question::Hot`].
+
+    /// Its response to [`Question::Hot`]. This is sent separately, and the requesting node fills it in.
     #[serde(skip)]
     pub hot: Hot,
 }
 
-/// Work that waits.
+/// The progress of some background work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// What is left.
+    /// The number of items that are left.
     pub left: u64,
-    /// What is left, and what is done.
+
+    /// The number of items that are left or done.
     pub total: u64,
+
     /// By how much `left` has fallen within the window of the report.
     pub fallen: u64,
 }
@@ -226,8 +288,9 @@ pub struct Backlog {
 /// The part of a running backup that went through one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupShare {
-    /// The number of partitions that it has begun.
+    /// The number of partitions that the backup has begun to read through this node.
     pub partitions: u16,
+
     /// Time since it began the first one.
     pub age: Duration,
 }
@@ -237,31 +300,37 @@ pub struct BackupShare {
 pub struct PeerReport {
     /// The other member.
     pub node: u128,
+
     /// Whether it seems to be alive.
     pub seen: Seen,
+
     /// The median of the last round trips of gossip to it, in µs. `None` before the first one.
     pub round_trip_us: Option<u32>,
 }
 
-/// What a member believes about another one.
+/// The liveness of another member, as this member sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seen {
     /// It answers.
     Up,
+
     /// It is suspect.
     Suspect,
+
     /// It is down.
     Down,
 }
 
-/// What a disk holds of a key.
+/// One member's copy of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCopy {
     /// The stored object, or the hints for the key if there is none.
     pub envelope: Option<Bytes>,
+
     /// The node that a hint is kept for. If there are several, the first.
     pub hint_for: Option<u128>,
-    /// The data cannot be read or may be incomplete, so it does not count as a vote.
+
+    /// Whether the data cannot be read or may be incomplete. Such a copy does not count towards a quorum.
     pub is_damaged: bool,
 }
 
@@ -273,15 +342,20 @@ impl KeyCopy {
 
     /// This copy, or only its size if that is above the limit.
     pub fn bounded(self, bytes_max: usize) -> BoundedCopy {
-        if self.row_bytes() > bytes_max { BoundedCopy::TooLarge(self.row_bytes()) } else { BoundedCopy::Whole(self) }
+        let row_bytes = self.row_bytes();
+        if row_bytes > bytes_max {
+            return BoundedCopy::TooLarge(row_bytes);
+        }
+        BoundedCopy::Whole(self)
     }
 }
 
-/// What a disk holds of a key, for a node that has only so much memory for it.
+/// One member's copy of a key, or only its size if it exceeds the requesting node's memory limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BoundedCopy {
     /// The copy is within the limit.
     Whole(KeyCopy),
+
     /// The size of a copy that is above the limit.
     TooLarge(usize),
 }

@@ -1,9 +1,12 @@
-//! References to the schemas that `/openapi.json` has no types for. A field names one with `#[schemars(with = "…")]`.
+//! Placeholder types for the schemas of `/openapi.json` that are not derived from a Rust type.
+//!
+//! A field selects one with `#[schemars(with = "…")]`, and its schema is then a `$ref` to the schema of that name.
 
 use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
+/// Defines a unit struct for each name, whose schema is a reference to `#/components/schemas/NAME`.
 macro_rules! references {
     ($($name:ident),+) => {$(
         #[doc = concat!("The schema `", stringify!($name), "`.")]

@@ -1,4 +1,7 @@
-//! Stored bytes within JSON.
+//! Writes stored values and header values, which can be any bytes, into JSON.
+//!
+//! A value appears in one of three fields: `value` if it is JSON, `text` if it is other UTF-8, and `base64` otherwise.
+//! [`ValueForm`] chooses the field.
 
 use std::borrow::Cow;
 
@@ -9,47 +12,56 @@ use serde_json::value::RawValue;
 
 use crate::push;
 
-/// A value as the member `value`, `text` or `base64` of an object. It serializes as the content of that member.
+/// [`ValueForm::exact`] lets escapes double the size of a text, and add this many bytes beyond that.
+const ESCAPE_SLACK_BYTES: usize = 7;
+
+/// A value as the field `value`, `text` or `base64` of a JSON object. It serializes as the content of that field.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(untagged)]
 pub enum ValueForm<'a> {
     /// JSON as it was written. Parsing it would change numbers that do not fit a double.
     Json(&'a RawValue),
+
     /// Other UTF-8.
     Text(&'a str),
+
     /// Any bytes.
     Base64(#[serde(serialize_with = "encode")] &'a [u8]),
 }
 
 impl<'a> ValueForm<'a> {
-    /// The form that is easiest to read. JSON loses the white space around it.
+    /// Chooses the form that is easiest to read. JSON loses the white space around it.
     pub fn readable(value: &'a [u8], content_type: &str) -> Self {
-        match str::from_utf8(value) {
-            Ok(text) if rondo_text::is_json(content_type) => {
-                serde_json::from_str(text).map_or(Self::Text(text), Self::Json)
-            }
-            Ok(text) => Self::Text(text),
-            Err(_) => Self::Base64(value),
+        let Ok(text) = str::from_utf8(value) else { return Self::Base64(value) };
+
+        if rondo_text::is_json(content_type)
+            && let Ok(json) = serde_json::from_str(text)
+        {
+            return Self::Json(json);
         }
+        Self::Text(text)
     }
 
-    /// A form from which a line of a batch stores the same bytes, and which has at most about twice their size.
+    /// Chooses a form that preserves every byte, so that a batch that contains it stores the same value again. The form
+    /// has at most about twice the size of the value.
     pub fn exact(value: &'a [u8], content_type: &str) -> Self {
-        let fits_a_line = value.trim_ascii().len() == value.len() && !value.contains(&b'\n') && !value.contains(&b'\r');
-        let added_by_escape = |byte| match byte {
-            b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 1,
-            ..b' ' => 5,
-            _ => 0,
-        };
-        match Self::readable(value, if fits_a_line { content_type } else { "" }) {
-            Self::Text(text) if text.bytes().map(added_by_escape).sum::<usize>() > text.len() + 7 => {
-                Self::Base64(value)
+        // The JSON form loses surrounding white space and line ends, so a value that has them is not treated as JSON.
+        let is_trimmed = value.trim_ascii().len() == value.len();
+        let fits_a_line = is_trimmed && !value.contains(&b'\n') && !value.contains(&b'\r');
+        let content_type = if fits_a_line { content_type } else { "" };
+        let form = Self::readable(value, content_type);
+
+        // A text that is full of control characters would grow up to sixfold.
+        if let Self::Text(text) = form {
+            let added_bytes: usize = text.bytes().map(bytes_added_by_escape).sum();
+            if added_bytes > text.len() + ESCAPE_SLACK_BYTES {
+                return Self::Base64(value);
             }
-            form => form,
         }
+        form
     }
 
-    /// The name of the member.
+    /// The name of the JSON field.
     pub fn name(self) -> &'static str {
         match self {
             Self::Json(_) => "value",
@@ -58,28 +70,52 @@ impl<'a> ValueForm<'a> {
         }
     }
 
-    /// Appends the member without line ends, so that it can stand in NDJSON. JSON has them only between its tokens.
+    /// Appends the field's name and content. The result has no line ends, so it can be part of a line of NDJSON.
     pub fn push(self, out: &mut Vec<u8>) {
-        let json = match self {
-            Self::Json(json) => json,
-            Self::Text(_) => return push(out, self.name(), &self),
-            Self::Base64(bytes) => return push_base64(out, bytes),
-        };
-        out.extend_from_slice(b"\"value\":");
-        json.get().split('\n').flat_map(|line| line.split('\r')).for_each(|part| out.extend(part.as_bytes()));
+        match self {
+            Self::Json(json) => push_json(out, json),
+            Self::Text(_) => push(out, self.name(), &self),
+            Self::Base64(bytes) => push_base64(out, bytes),
+        }
     }
 }
 
-/// Encodes in place. Base64 needs no escapes, so it need not be a string of its own first.
+/// By how many bytes a JSON string grows when this byte is escaped.
+fn bytes_added_by_escape(byte: u8) -> usize {
+    match byte {
+        // These have an escape of two characters, such as `\n`.
+        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 1,
+        // The other control characters take six, such as `\u0000`.
+        ..b' ' => 5,
+        _ => 0,
+    }
+}
+
+/// Appends the field `value` without its line ends. That keeps its meaning, because valid JSON has line ends only
+/// between its tokens.
+fn push_json(out: &mut Vec<u8>, json: &RawValue) {
+    out.extend_from_slice(b"\"value\":");
+
+    for line in json.get().split('\n') {
+        for part in line.split('\r') {
+            out.extend(part.as_bytes());
+        }
+    }
+}
+
+/// Appends the field `base64`. Base64 needs no escapes, so it is encoded directly into `out`, with no temporary string.
 fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\"base64\":\"");
 
     let start = out.len();
-    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    let encoded_bytes = bytes.len().div_ceil(3) * 4;
+    out.resize(start + encoded_bytes, 0);
     STANDARD.encode_slice(bytes, &mut out[start..]).expect("invariant: three bytes become four");
+
     out.push(b'"');
 }
 
+/// Serializes bytes as a string in Base64.
 fn encode<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&STANDARD.encode(bytes))
 }
@@ -96,11 +132,13 @@ pub enum HeaderText<'a> {
 impl<'a> HeaderText<'a> {
     /// Encodes the bytes only if they are not UTF-8.
     pub fn new(bytes: &'a [u8]) -> Self {
-        let encoded = |_| Self::Encoded { base64: STANDARD.encode(bytes) };
-        str::from_utf8(bytes).map_or_else(encoded, |text| Self::Text(text.into()))
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text.into()),
+            Err(_) => Self::Encoded { base64: STANDARD.encode(bytes) },
+        }
     }
 
-    /// Returns the bytes that it stands for.
+    /// Returns the bytes of the header value.
     pub fn decode(self) -> Result<Vec<u8>, base64::DecodeError> {
         match self {
             Self::Text(text) => Ok(text.into_owned().into()),

@@ -1,4 +1,8 @@
-//! `POST /v1/admin/backup/transactions`: how a backup learns whether a transaction has run.
+//! The messages of `POST /v1/admin/backup/transactions`, with which a backup finds out whether a transaction has run.
+//!
+//! Each member has a *mark*: a number that changes whenever the member stores an intent of a transaction that writes.
+//! A backup compares the marks from two points in time. If they are unchanged at enough members, no such transaction
+//! has run in between.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,26 +10,31 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks all members for their marks. The answer is an `Option<Marks>`, which is `None` while the cluster version has no
-/// transactions.
+/// Asks all members for their marks. The response is an `Option<Marks>`, which is `None` if the cluster version does
+/// not support transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarksRequest {
-    /// What each member does first.
+    /// The change of a hold that each member makes before it reads its mark.
     pub hold: Hold,
-    /// The members that count for [`Marks::meets_majorities`]. `None`: all that answer.
+
+    /// The members that count for [`Marks::meets_majorities`]. With `None`, all that respond count.
     pub among: Option<Vec<u128>>,
 }
 
-/// What becomes of the hold with a random id. While a member has a hold, it begins no transaction that writes.
-/// Only `rondo backup --hold-transactions` of release 0.4.0 asks for one.
+/// Starts, renews or ends a *hold*. While a member has a hold, it begins no transaction that writes. The number is the
+/// hold's random id.
+///
+/// Only `rondo backup --hold-transactions` of release 0.4.0 requests holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     /// Nothing changes.
     #[default]
     Unchanged,
-    /// It begins, or goes on, for the [`LIFETIME`](Self::LIFETIME).
+
+    /// Starts or renews the hold, which then lasts for [`LIFETIME`](Self::LIFETIME).
     Renew(u64),
-    /// It ends.
+
+    /// Ends the hold.
     End(u64),
 }
 
@@ -34,18 +43,24 @@ impl Hold {
     pub const LIFETIME: Duration = Duration::from_secs(10);
 }
 
-/// What the members have seen of transactions. The mark of a member changes whenever it stores an intent of one that writes.
+/// The marks of the members that have responded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
     /// The epoch of the topology.
     pub epoch: u64,
-    /// The members that have answered. One that has never stored such an intent has no mark.
+
+    /// The mark of each of these members, by node id. `None` if the member has never stored an intent of a transaction
+    /// that writes.
     pub of_members: BTreeMap<u128, Option<u64>>,
-    /// Whether all members have answered.
+
+    /// Whether all members have responded.
     pub is_complete: bool,
-    /// Whether every majority of the replicas of every register has one of them.
+
+    /// Whether every majority of the replicas of every linearizable key includes one of these members, so that no
+    /// transaction can write without changing one of these marks.
     pub meets_majorities: bool,
-    /// Whether none of them has such an intent now, or coordinates a transaction that writes.
+
+    /// Whether none of these members currently coordinates a transaction that writes, or stores an intent of one.
     pub is_quiet: bool,
 }
 
@@ -67,7 +82,7 @@ pub enum Transactions {
 }
 
 impl Transactions {
-    /// What the backup has, as the rest of a sentence that begins with it.
+    /// Describes the backup, in words that can follow "the backup".
     pub fn in_words(self) -> &'static str {
         match self {
             Self::Whole => "is consistent",
