@@ -1,79 +1,116 @@
-//! Scaling by one pod for each zone (docs/decisions/0063-one-cluster.md).
+//! Computes the steps by which an autoscaled StatefulSet grows and shrinks, so that all zones have equally many pods.
 //!
-//! With N = 3 in three zones, a fourth and a fifth pod take nothing from the busiest one. They do lower the average that a
-//! HorizontalPodAutoscaler looks at, and its policies can only limit a step. So the nodes complete its steps up, and take the
-//! steps down themselves, by its own measurements.
+//! With N = 3 in three zones, each zone stores all data. A fourth and a fifth pod therefore take no load from the pod
+//! that is still alone in its zone. They do lower the average that a HorizontalPodAutoscaler looks at, and its policies
+//! can limit a step but not enlarge it. So the nodes round its steps up to a multiple of the number of zones, and take
+//! the steps down themselves, based on the autoscaler's own measurements.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-/// What a HorizontalPodAutoscaler (`autoscaling/v2`) allows, and what it has measured.
+/// The limits and the measurements of a HorizontalPodAutoscaler (`autoscaling/v2`).
 #[derive(Clone, Copy, Debug)]
 pub struct Autoscaler {
     min_replicas: u32,
     max_replicas: u32,
+
     /// The number of pods with which every metric would meet its target.
     needed: f64,
+
     /// How long the load must be low before pods are removed.
     pub scale_down_after: Duration,
 }
 
-/// A new number of replicas.
+/// A new number of pods for the StatefulSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resize {
-    /// The last step has left some zones without a new pod.
+    /// Grow to this many pods, because the autoscaler's last step has left some zones without a new pod.
     Up(u32),
-    /// The present load would fit on this many pods.
+
+    /// Shrink to this many pods, which could carry the present load.
     Down(u32),
 }
 
 impl Autoscaler {
-    /// Returns `None` unless the object has a current value for each of its metrics.
+    /// Reads the JSON of a HorizontalPodAutoscaler. Returns `None` unless it has a current value for each of its
+    /// metrics.
     pub fn read(object: &Value) -> Option<Self> {
         let spec = &object["spec"];
         let status = &object["status"];
-        // An autoscaler that gets no metrics may keep its last values.
-        status["conditions"].as_array()?.iter().find(|it| it["type"] == "ScalingActive" && it["status"] == "True")?;
-        let metrics = spec["metrics"].as_array()?.iter().enumerate();
-        let usages: Option<Vec<f64>> =
-            metrics.map(|(at, metric)| usage(metric, &status["currentMetrics"][at])).collect();
-        let window = spec["behavior"]["scaleDown"]["stabilizationWindowSeconds"].as_u64()?;
+
+        // An autoscaler that gets no metrics may keep its last values, which are then outdated.
+        if !is_scaling_active(status) {
+            return None;
+        }
+
+        let needed = highest_usage(spec, status)? * status["currentReplicas"].as_f64()?;
+        let window_s = spec["behavior"]["scaleDown"]["stabilizationWindowSeconds"].as_u64()?;
         Some(Self {
             min_replicas: spec["minReplicas"].as_u64()?.try_into().ok()?,
             max_replicas: spec["maxReplicas"].as_u64()?.try_into().ok()?,
-            needed: usages?.into_iter().reduce(f64::max)? * status["currentReplicas"].as_f64()?,
-            scale_down_after: Duration::from_secs(window),
+            needed,
+            scale_down_after: Duration::from_secs(window_s),
         })
     }
 
-    /// The step from `replicas` to a multiple of `zones`, or to a limit of the autoscaler. At least `members_needed` pods remain.
+    /// Returns the step from `replicas` pods to a multiple of `zones`, or to a limit of the autoscaler. At least
+    /// `members_needed` pods remain. Returns `None` if the number of pods should stay as it is.
     pub fn resize(&self, replicas: u32, zones: u32, members_needed: u32) -> Option<Resize> {
-        let fewest = self.min_replicas.max(members_needed);
-        if replicas <= fewest {
+        // A set of the minimum size cannot shrink, and the autoscaler has taken no step up that needs rounding.
+        let pods_min = self.min_replicas.max(members_needed);
+        if replicas <= pods_min {
             return None;
         }
+
         let rounded_up = replicas.next_multiple_of(zones);
-        let lower = fewest.max(rounded_up - zones);
-        let upper = self.max_replicas.min(rounded_up);
-        if self.needed <= f64::from(lower) {
-            Some(Resize::Down(lower))
-        } else {
-            (upper > replicas).then_some(Resize::Up(upper))
+
+        // Shrink to the next lower multiple if the load fits on that many pods.
+        let smaller = pods_min.max(rounded_up - zones);
+        if self.needed <= f64::from(smaller) {
+            return Some(Resize::Down(smaller));
         }
+
+        // Otherwise, give a pod to each zone that has fewer than the others.
+        let larger = self.max_replicas.min(rounded_up);
+        if larger > replicas {
+            return Some(Resize::Up(larger));
+        }
+        None
     }
+}
+
+fn is_scaling_active(status: &Value) -> bool {
+    let Some(conditions) = status["conditions"].as_array() else { return false };
+    conditions.iter().any(|condition| condition["type"] == "ScalingActive" && condition["status"] == "True")
+}
+
+/// The highest [`usage`] of all metrics. `None` if there are no metrics, or if one has no current value.
+fn highest_usage(spec: &Value, status: &Value) -> Option<f64> {
+    let mut usages = Vec::new();
+    for (index, metric) in spec["metrics"].as_array()?.iter().enumerate() {
+        usages.push(usage(metric, &status["currentMetrics"][index])?);
+    }
+    usages.into_iter().reduce(f64::max)
 }
 
 /// The current value of a metric, divided by its target.
 fn usage(metric: &Value, measured: &Value) -> Option<f64> {
-    let (source, target) = metric.as_object()?.iter().find_map(|(source, it)| Some((source, it.get("target")?)))?;
+    // The target is in a field that is named after the metric's source, such as `pods` or `containerResource`.
+    let (source, target) = metric.as_object()?.iter().find_map(|(name, field)| Some((name, field.get("target")?)))?;
+
+    // A target has one of these fields, and the measurement has the same one.
     let field = ["averageUtilization", "averageValue", "value"].into_iter().find(|field| !target[field].is_null())?;
-    Some(quantity(&measured[source]["current"][field])? / quantity(&target[field])?)
+
+    let current_value = parse_quantity(&measured[source]["current"][field])?;
+    let target_value = parse_quantity(&target[field])?;
+    Some(current_value / target_value)
 }
 
-/// A number, or a Kubernetes quantity such as `1500m`.
-fn quantity(value: &Value) -> Option<f64> {
+/// Parses a number, or a Kubernetes quantity such as `1500m`.
+fn parse_quantity(value: &Value) -> Option<f64> {
     let Some(text) = value.as_str() else { return value.as_f64() };
+
     let number = text.trim_end_matches(char::is_alphabetic);
     let unit = match &text[number.len()..] {
         "m" => 1e-3,

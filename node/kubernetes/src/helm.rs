@@ -1,46 +1,83 @@
-//! What the chart's hook does before Helm changes a release (docs/decisions/0063-one-cluster.md).
+//! The steps that the chart's hook (`rondo helm-hook`) takes before Helm upgrades or rolls back a release.
+//!
+//! Kubernetes records in `metadata.managedFields` which program, or *field manager*, owns each field of an object. Helm
+//! and an autoscaler both set the number of pods, so the hook removes that ownership before Helm applies its manifest.
 
 use serde_json::{Value, json};
 
 use super::{ApiServer, Kind, KubernetesError};
 
-/// Prepares the objects with this name for a rollback, or for an upgrade that turns the autoscaler on or off. It can be repeated,
-/// and fails with the status 409 if the StatefulSet changes meanwhile.
+/// Prepares the release with this name for a rollback, or for an upgrade that turns the autoscaler on or off. It is
+/// safe to retry, and fails with the status 409 if the StatefulSet changes meanwhile.
 pub async fn prepare_release(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
-    // A rollback replaces the declarations before its job can see what to undo.
-    let declared = api.get(Kind::ConfigMap, &format!("{name}-apply")).await?.unwrap_or_default();
-    let undone = json!({"data": {"undone.json": declared["data"]["apply.json"].as_str().unwrap_or("{}")}});
-    api.ensure(Kind::ConfigMap, &format!("{name}-state"), &undone).await?;
+    save_declarations(api, name).await?;
+    disown_replicas(api, name).await
+}
+
+/// Copies the *declarations*, which are the file `apply.json` that the chart's job applies to the cluster. After a
+/// rollback, a job has to undo them, but by then Helm has replaced the original.
+async fn save_declarations(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
+    let config_map = api.get(Kind::ConfigMap, &format!("{name}-apply")).await?.unwrap_or_default();
+    let declarations = config_map["data"]["apply.json"].as_str().unwrap_or("{}");
+
+    let patch = json!({"data": {"undone.json": declarations}});
+    api.ensure(Kind::ConfigMap, &format!("{name}-state"), &patch).await
+}
+
+/// Leaves the fields `spec.replicas` and `spec.selector` of the StatefulSet without an owner.
+///
+/// Such a field keeps its value if Helm leaves it out, and takes Helm's value without a conflict otherwise. If Helm
+/// left out `replicas` while it owned the field, the set would shrink to one pod.
+///
+/// The selector guards against a skipped hook. The chart always leaves out both fields together. If Helm still owns
+/// them, the set would lose its selector, so Kubernetes refuses the change.
+async fn disown_replicas(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
     let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
     let Some(managers) = set["metadata"]["managedFields"].as_array() else { return Ok(()) };
-    let managers = Vec::from_iter(managers.iter().cloned().filter_map(without_replicas));
+    let managers: Vec<Value> = managers.iter().cloned().filter_map(without_replicas).collect();
+
+    // With `resourceVersion`, the patch fails if the set has changed since it was read.
     let metadata = json!({"managedFields": managers, "resourceVersion": set["metadata"]["resourceVersion"]});
     api.ensure(Kind::StatefulSet, name, &json!({"metadata": metadata})).await
 }
 
-/// Whether the pods of this StatefulSet use TLS among each other. `None` if they accept both kinds of peers, or there is no such set.
-pub async fn peer_tls(api: &ApiServer, name: &str) -> Result<Option<bool>, KubernetesError> {
-    let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
-    let containers = set["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
-    let variables = Vec::from_iter(containers.filter_map(|container| container["env"].as_array()).flatten());
-    let value = |name: &str| variables.iter().find(|variable| variable["name"] == name).map(|found| &found["value"]);
-    let is_optional = value("RONDO_PEER_TLS_OPTIONAL").is_some_and(|value| value == "true");
-    Ok((!variables.is_empty() && !is_optional).then(|| value("RONDO_TLS_CA_FILE").is_some()))
-}
-
-/// Takes `spec.replicas` and `spec.selector` from a field manager. `None` if it has nothing else.
-///
-/// Without an owner, a field keeps its value if Helm leaves it out, and takes Helm's value without a conflict. The chart leaves
-/// both out together. If this hook is skipped, Kubernetes then refuses a set without a selector, and does not stop all pods but one.
+/// Removes `spec.replicas` and `spec.selector` from the fields that a manager owns. Returns `None` if it owned only
+/// `spec.replicas`, so that the whole entry is removed.
 fn without_replicas(mut manager: Value) -> Option<Value> {
     if manager["fieldsV1"] == json!({"f:spec": {"f:replicas": {}}}) {
         return None;
     }
+
     if let Some(Value::Object(spec)) = manager.pointer_mut("/fieldsV1/f:spec") {
         spec.remove("f:replicas");
         spec.remove("f:selector");
     }
     Some(manager)
+}
+
+/// Whether the pods of this StatefulSet use TLS with each other. Returns `None` if they accept peers with and without
+/// TLS, or if there is no such set.
+pub async fn peer_tls(api: &ApiServer, name: &str) -> Result<Option<bool>, KubernetesError> {
+    let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
+    let variables = environment_variables(&set);
+    if variables.is_empty() {
+        return Ok(None);
+    }
+
+    let find = |name: &str| variables.iter().find(|variable| variable["name"] == name);
+    let is_optional = find("RONDO_PEER_TLS_OPTIONAL").is_some_and(|variable| variable["value"] == "true");
+    if is_optional {
+        return Ok(None);
+    }
+
+    let has_authority = find("RONDO_TLS_CA_FILE").is_some();
+    Ok(Some(has_authority))
+}
+
+/// The `env` entries of all containers in the pod template of a StatefulSet.
+fn environment_variables(set: &Value) -> Vec<&Value> {
+    let Some(containers) = set["spec"]["template"]["spec"]["containers"].as_array() else { return Vec::new() };
+    containers.iter().filter_map(|container| container["env"].as_array()).flatten().collect()
 }
 
 #[cfg(test)]

@@ -1,8 +1,15 @@
-//! What a node needs in a pod (`docs/guides/kubernetes.md`): a client of the [`ApiServer`], and the rule by which the members follow
-//! their StatefulSet ([`Scaling`]).
+//! The Kubernetes logic of a node that runs in a pod, and of the Helm chart's hook (`docs/guides/kubernetes.md`).
 //!
-//! SIGTERM is the same for a restart, an eviction, a deleted StatefulSet and a set with fewer replicas. Only in the last case
-//! will no pod use the volume again, so that the node has to give its data to the others. Every doubt is a reason to stay.
+//! Its main job is to keep the members of the cluster in step with their StatefulSet. A pod gets the same SIGTERM for a
+//! restart, an eviction, a deleted StatefulSet and a scale-down. Only after a scale-down will no pod use its volume
+//! again, so only then must the node give its data to the others and leave. In any doubt, it stays a member.
+//!
+//! Start with [`StatefulSet::scale_down`], which tells these cases apart, and then [`Scaling`], which decides what the
+//! node does. [`Pod`] is the pod of this process, and [`ApiServer`] is the client that makes all requests.
+//! [`Autoscaler`] keeps the zones even when a HorizontalPodAutoscaler sets the number of pods. The chart's hook calls
+//! [`prepare_release`] and [`resize_volumes`].
+//!
+//! In this crate, *replicas* usually has its Kubernetes meaning: the number of pods of a StatefulSet.
 
 mod api_server;
 mod autoscaler;

@@ -1,4 +1,6 @@
-//! The pod of this process.
+//! Identifies the pod of this process from its environment variables.
+//!
+//! A pod of a StatefulSet is named `SET-ORDINAL`, and has that name as its host name.
 
 use super::{ApiServer, Kind, KubernetesError, StatefulSet};
 
@@ -7,8 +9,10 @@ use super::{ApiServer, Kind, KubernetesError, StatefulSet};
 pub struct Pod {
     /// The name of the StatefulSet. The pod's name is this, a hyphen and the ordinal.
     pub set: String,
+
     /// The number of the pod in its set.
     pub ordinal: u32,
+
     /// The API server.
     pub api: ApiServer,
 }
@@ -19,29 +23,39 @@ impl Pod {
         Self::from_variables(|name| std::env::var(name).ok())
     }
 
-    /// Returns the pod that `HOSTNAME` and the variables of the [`ApiServer`] describe. Returns `None` if one is missing, and
-    /// if the host name does not end with an ordinal.
+    /// Returns the pod that `HOSTNAME` and the variables of the [`ApiServer`] describe. Returns `None` if a variable is
+    /// missing, or if the host name does not end with an ordinal.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let hostname = variable("HOSTNAME")?;
-        let (set, ordinal) = split_name(&hostname)?;
-        Some(Self { set: set.into(), ordinal, api: ApiServer::from_variables(variable)? })
+        let (set, ordinal) = split_pod_name(&hostname)?;
+        let api = ApiServer::from_variables(variable)?;
+        Some(Self { set: set.into(), ordinal, api })
     }
 
-    /// The ordinal of the pod with this name, if it is of the same set.
+    /// The ordinal of the pod with this name, if it belongs to the same set.
     pub fn ordinal_of(&self, name: &str) -> Option<u32> {
-        split_name(name).filter(|(set, _)| *set == self.set).map(|(_, ordinal)| ordinal)
+        let (set, ordinal) = split_pod_name(name)?;
+        if set == self.set { Some(ordinal) } else { None }
     }
 
-    /// Reads the pod's StatefulSet. The pod's owner reference has its name too, but reading that needs a right on pods.
+    /// Reads the pod's StatefulSet. A set that does not exist is returned as one that is being deleted.
+    ///
+    /// The set's name comes from the host name. The pod's owner reference has it too, but reading that would need
+    /// permission to read pods.
     pub async fn stateful_set(&self) -> Result<StatefulSet, KubernetesError> {
-        let found = self.api.get(Kind::StatefulSet, &self.set).await?;
-        Ok(found.map_or(Ok(StatefulSet::DELETED), serde_json::from_value)?)
+        match self.api.get(Kind::StatefulSet, &self.set).await? {
+            Some(object) => Ok(serde_json::from_value(object)?),
+            None => Ok(StatefulSet::DELETED),
+        }
     }
 }
 
-/// The set and the ordinal. With `setHostnameAsFQDN`, the pod's domain follows its name.
-fn split_name(name: &str) -> Option<(&str, u32)> {
-    let (set, ordinal) = name.split('.').next()?.rsplit_once('-')?;
+/// Splits the name of a pod into the name of its set and its ordinal.
+fn split_pod_name(name: &str) -> Option<(&str, u32)> {
+    // With `setHostnameAsFQDN`, the pod's domain follows its name.
+    let without_domain = name.split('.').next()?;
+
+    let (set, ordinal) = without_domain.rsplit_once('-')?;
     Some((set, ordinal.parse().ok()?))
 }
 

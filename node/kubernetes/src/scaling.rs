@@ -1,17 +1,20 @@
-//! The rule by which the members follow their StatefulSet (docs/decisions/0063-one-cluster.md).
+//! Decides which members leave the cluster when their StatefulSet is scaled down.
 //!
-//! A member is surplus if the set was scaled down below its pod. Surplus members leave, except for the lowest ones that are
-//! needed to keep N. The rule depends only on the present state, so all pods agree, in whatever order they were stopped.
+//! A member is *surplus* if the set no longer includes its pod. Surplus members leave, except for the lowest ones that
+//! are needed to keep N replicas of each key. The decision depends only on the present state of the set and the
+//! cluster, so all pods agree, in whatever order they were told to stop.
 
 use super::{ScaleDown, StatefulSet, StayReason};
 
-/// A member of the cluster that is not lost.
+/// A member of the cluster. Members that were given up as lost are not included.
 #[derive(Clone, Copy, Debug)]
 pub struct Member {
-    /// The ordinal of its pod. `None` if it is not of this set.
+    /// The ordinal of its pod. `None` if it does not belong to this set.
     pub ordinal: Option<u32>,
-    /// Whether it hands over its data.
+
+    /// Whether it is leaving the cluster.
     pub is_leaving: bool,
+
     /// Whether it is down.
     pub is_down: bool,
 }
@@ -19,10 +22,12 @@ pub struct Member {
 /// What the node of a pod that was told to stop does now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It gives its data to the others.
+    /// It gives its data to the others, and leaves the cluster.
     Leave,
-    /// It stays a member and goes on serving, because surplus members hand their data to it.
+
+    /// It stays a member and goes on serving, because surplus members are moving their data to it.
     Receive,
+
     /// It stays a member, and stops as soon as the cluster can spare it.
     Stop,
 }
@@ -32,55 +37,80 @@ pub enum Step {
 pub struct Scaling {
     /// The StatefulSet.
     pub set: StatefulSet,
+
     /// The members of this set's region.
     pub members: Vec<Member>,
-    /// The greatest N of all buckets, or the places of the region.
+
+    /// The fewest members that must remain: the greatest N of all buckets, or the number of the region's replica slots.
     pub members_needed: usize,
 }
 
 impl Scaling {
-    /// The next step of the pod with this ordinal.
+    /// The next step of the pod with this ordinal, which was told to stop.
     pub fn step(&self, ordinal: u32) -> Step {
         if self.may_leave(ordinal) {
             return Step::Leave;
         }
 
-        let is_handoff_due = self.pods().any(|(other, member)| self.may_leave(other) && !member.is_down);
-        if self.is_surplus(ordinal) && is_handoff_due {
+        // A surplus member that is needed to keep N must stay up, because the members that leave move their data to it.
+        let is_another_leaving = self.pods().any(|(other, member)| self.may_leave(other) && !member.is_down);
+        if self.is_surplus(ordinal) && is_another_leaving {
             return Step::Receive;
         }
+
         Step::Stop
     }
 
-    /// Whether an autoscaler may take one pod away: N remain, all members are there, and the last one has gone.
+    /// Whether an autoscaler may remove one pod.
     pub fn can_shrink(&self) -> bool {
-        let elsewhere = self.members.len() - self.pods().count();
-        let is_calm = self.members.iter().all(|member| !member.is_down && !member.is_leaving);
-        is_calm
-            && self.set.replicas() as usize + elsewhere > self.members_needed
-            && !self.pods().any(|(pod, _)| self.is_surplus(pod))
+        // The cluster is already short of a member.
+        if self.members.iter().any(|member| member.is_down || member.is_leaving) {
+            return false;
+        }
+
+        // Too few members would remain.
+        let members_outside_set = self.members.len() - self.pods().count();
+        if self.set.replicas() as usize + members_outside_set <= self.members_needed {
+            return false;
+        }
+
+        // A surplus member means that the previous scale-down is not complete.
+        let has_surplus_member = self.pods().any(|(ordinal, _)| self.is_surplus(ordinal));
+        !has_surplus_member
     }
 
-    /// Returns the problem and the remedy if members have data but no pod. Only a person knows whether their volumes exist.
+    /// Returns a problem and its remedy, as texts, if some members are *stranded*: they are down, and the set no longer
+    /// has pods for them. They are not removed automatically, because their volumes may hold the only copies of some
+    /// data, and only an operator knows whether those volumes still exist.
     pub fn stranded(&self, namespace: &str, set: &str) -> Option<(String, String)> {
-        let mut gone: Vec<u32> =
-            self.pods().filter(|(pod, member)| member.is_down && self.is_surplus(*pod)).map(|(pod, _)| pod).collect();
-        gone.sort_unstable();
-        let highest = *gone.last()?;
-        let names: Vec<String> = gone.iter().map(|pod| format!("{set}-{pod}")).collect();
+        let mut stranded = Vec::new();
+        for (ordinal, member) in self.pods() {
+            if member.is_down && self.is_surplus(ordinal) {
+                stranded.push(ordinal);
+            }
+        }
+        stranded.sort_unstable();
+        let highest = *stranded.last()?;
+
+        let names: Vec<String> = stranded.iter().map(|pod| format!("{set}-{pod}")).collect();
         let problem = format!(
             "the StatefulSet is scaled to {}, so these members have no pod: {}",
             self.set.replicas(),
             names.join(", ")
         );
-        let then = match self.may_leave(highest) {
-            true => "Once they are up, scale down again, and they will hand over their data".into(),
-            false => format!("Each key needs {} replicas", self.members_needed),
+
+        let replicas = self.set.replicas_to_include(highest);
+        let then = if self.may_leave(highest) {
+            "Once they are up, scale down again, and they will hand over their data".into()
+        } else {
+            format!("Each key needs {} replicas", self.members_needed)
         };
-        let replicas = self.set.replicas_with(highest);
-        Some((problem, format!("Run `kubectl scale -n {namespace} statefulset/{set} --replicas={replicas}`. {then}")))
+        let remedy = format!("Run `kubectl scale -n {namespace} statefulset/{set} --replicas={replicas}`. {then}");
+
+        Some((problem, remedy))
     }
 
+    /// The members that belong to this set, each with the ordinal of its pod.
     fn pods(&self) -> impl Iterator<Item = (u32, &Member)> {
         self.members.iter().filter_map(|member| Some((member.ordinal?, member)))
     }
@@ -88,14 +118,25 @@ impl Scaling {
     fn is_surplus(&self, ordinal: u32) -> bool {
         match self.set.scale_down(ordinal) {
             ScaleDown::Leave => true,
-            // A region without places needs no member, so its set can shrink to nothing. Any other is only switched off.
-            ScaleDown::Stay(reason) => reason == StayReason::NoReplicas && self.members_needed == 0,
+            // A set that is scaled to zero is normally only switched off. But a region without replica slots needs no
+            // member, so its set can shrink to nothing.
+            ScaleDown::Stay(StayReason::NoReplicas) => self.members_needed == 0,
+            ScaleDown::Stay(_) => false,
         }
     }
 
+    /// Whether the member with this ordinal is surplus, and enough members remain without it.
     fn may_leave(&self, ordinal: u32) -> bool {
-        let remains = |member: &&Member| member.ordinal.map_or(!member.is_leaving, |other| other < ordinal);
-        self.is_surplus(ordinal) && self.members.iter().filter(remains).count() >= self.members_needed
+        self.is_surplus(ordinal) && self.members_remaining_without(ordinal) >= self.members_needed
+    }
+
+    /// The number of members that remain if the pod with this ordinal and all higher ones leave.
+    fn members_remaining_without(&self, ordinal: u32) -> usize {
+        let remaining = self.members.iter().filter(|member| match member.ordinal {
+            Some(other) => other < ordinal,
+            None => !member.is_leaving,
+        });
+        remaining.count()
     }
 }
 

@@ -1,4 +1,7 @@
-//! What a StatefulSet says about one of its pods that has to stop.
+//! The fields of a StatefulSet that a node needs, and what they mean for a pod that was told to stop.
+//!
+//! [`StatefulSet::scale_down`] tells a scale-down, after which the pod will not return, from all other reasons to stop.
+//! Here, *replicas* is the number of pods of the set.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -8,6 +11,7 @@ use serde_json::Value;
 pub enum ScaleDown {
     /// The set was scaled down, and no longer includes the pod. The node should leave the cluster.
     Leave,
+
     /// The pod may return with its volume. The node should only drain.
     Stay(StayReason),
 }
@@ -17,16 +21,18 @@ pub enum ScaleDown {
 pub enum StayReason {
     /// The StatefulSet is being deleted, or does not exist any more. Its volumes may be used again by a new one.
     SetDeleted,
+
     /// The StatefulSet has no replicas: the whole cluster is switched off.
     NoReplicas,
+
     /// `spec.ordinals.start` is above the pod's ordinal. This is how a pod moves to another set, with its volume.
     BelowFirst,
+
     /// The set still includes the pod, which was evicted or deleted, or is being updated.
     Restart,
 }
 
-/// The fields of a StatefulSet (`apps/v1`) that matter here. The API server always sets `replicas`, so a document without
-/// it is an error and not a set without replicas.
+/// The fields of a StatefulSet (`apps/v1`) that matter here.
 #[derive(Clone, Debug, Deserialize)]
 pub struct StatefulSet {
     metadata: Metadata,
@@ -44,17 +50,22 @@ struct Metadata {
     managed_fields: Vec<Manager>,
 }
 
-/// Who has set some fields, and through what.
+/// An entry of `managedFields`, in which Kubernetes records the programs that have set fields of the object.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Manager {
+    /// The name of the program.
     manager: String,
+
+    /// The subresource through which it has set them, such as `scale` or `status`. Empty for the object itself.
     subresource: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Spec {
+    /// The number of pods that the set should have. This has no default: the API server always sets it, so a document
+    /// without it is an error and not a set that is scaled to zero.
     replicas: u32,
     #[serde(default)]
     ordinals: Ordinals,
@@ -65,9 +76,13 @@ struct Spec {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Status {
+    /// The revision of the pod template that a rollout moves the pods to.
     update_revision: Option<String>,
-    /// The pods that exist, and those of them that have the `update_revision`.
+
+    /// The number of pods that exist.
     replicas: u32,
+
+    /// The number of pods that have the `update_revision`.
     updated_replicas: u32,
 }
 
@@ -79,6 +94,7 @@ struct Ordinals {
 }
 
 impl StatefulSet {
+    /// Stands for a set that does not exist. It has a deletion timestamp, so it counts as being deleted.
     pub(super) const DELETED: Self = Self {
         metadata: Metadata { uid: None, deletion_timestamp: Some(String::new()), managed_fields: Vec::new() },
         spec: Spec { replicas: 0, ordinals: Ordinals { start: 0 }, update_strategy: Value::Null },
@@ -94,13 +110,24 @@ impl StatefulSet {
         self.spec.ordinals.start
     }
 
-    /// The revision that an unfinished rollout gives to this pod if it is recreated now.
+    /// The revision that an unfinished rollout gives to this pod if it is recreated now. `None` if there is no such
+    /// rollout, or if the pod would keep its old template.
     pub(super) fn revision_for(&self, ordinal: u32) -> Option<&str> {
-        // Without a partition, Kubernetes recreates a pod from the old template until the rollout reaches it.
+        // Unless the strategy has a `partition`, Kubernetes recreates a pod from the old template until the rollout
+        // reaches it.
         let partition = self.spec.update_strategy["rollingUpdate"]["partition"].as_u64()?;
-        let is_included = u64::from(ordinal) >= u64::from(self.first_ordinal()) + partition;
-        let is_unfinished = self.status.updated_replicas < self.status.replicas;
-        self.status.update_revision.as_deref().filter(|_| is_included && is_unfinished)
+
+        // The rollout leaves out the first `partition` pods.
+        if u64::from(ordinal) < u64::from(self.first_ordinal()) + partition {
+            return None;
+        }
+
+        // The rollout has finished.
+        if self.status.updated_replicas >= self.status.replicas {
+            return None;
+        }
+
+        self.status.update_revision.as_deref()
     }
 
     /// The number of pods that the set should have.
@@ -108,32 +135,46 @@ impl StatefulSet {
         self.spec.replicas
     }
 
-    /// Whether an autoscaler has set the number of replicas. It runs in the program that also writes the set's status, whose name
-    /// differs between distributions. The nodes set the number only on its behalf.
+    /// Whether an autoscaler has set the number of replicas, as opposed to a person or Helm.
     pub fn is_autoscaled(&self) -> bool {
-        let managers = &self.metadata.managed_fields;
-        let of = |subresource: &'static str| managers.iter().filter(move |by| by.subresource == subresource);
-        let is_controller = |name: &str| of("status").any(|controller| controller.manager == name);
-        of("scale").any(|scaler| scaler.manager == "rondo" || is_controller(&scaler.manager))
+        // The nodes, whose manager name is `rondo`, set the number only on behalf of an autoscaler.
+        self.managers_of("scale").any(|scaler| scaler == "rondo" || self.is_controller(scaler))
     }
 
-    /// The number of replicas with which the set includes this ordinal.
-    pub(super) fn replicas_with(&self, ordinal: u32) -> u32 {
-        ordinal.saturating_sub(self.spec.ordinals.start).saturating_add(1)
+    /// Whether this is the name of the Kubernetes controller manager, in which the autoscaler runs. The name differs
+    /// between distributions, but the same program also writes the set's status.
+    fn is_controller(&self, name: &str) -> bool {
+        self.managers_of("status").any(|manager| manager == name)
     }
 
-    /// Returns whether the pod with this ordinal will return.
+    /// The names of the programs that have set fields through this subresource.
+    fn managers_of(&self, subresource: &str) -> impl Iterator<Item = &str> {
+        let entries = self.metadata.managed_fields.iter();
+        entries.filter(move |entry| entry.subresource == subresource).map(|entry| entry.manager.as_str())
+    }
+
+    /// The smallest number of replicas with which the set includes this ordinal.
+    pub(super) fn replicas_to_include(&self, ordinal: u32) -> u32 {
+        ordinal.saturating_sub(self.first_ordinal()).saturating_add(1)
+    }
+
+    /// Decides whether the pod with this ordinal, which was told to stop, will return.
     pub fn scale_down(&self, ordinal: u32) -> ScaleDown {
-        let replicas = self.spec.replicas;
         if self.metadata.deletion_timestamp.is_some() {
             return ScaleDown::Stay(StayReason::SetDeleted);
         }
-        match ordinal.checked_sub(self.spec.ordinals.start) {
-            _ if replicas == 0 => ScaleDown::Stay(StayReason::NoReplicas),
-            None => ScaleDown::Stay(StayReason::BelowFirst),
-            Some(index) if index < replicas => ScaleDown::Stay(StayReason::Restart),
-            Some(_) => ScaleDown::Leave,
+        if self.spec.replicas == 0 {
+            return ScaleDown::Stay(StayReason::NoReplicas);
         }
+
+        let Some(index) = ordinal.checked_sub(self.first_ordinal()) else {
+            return ScaleDown::Stay(StayReason::BelowFirst);
+        };
+        if index < self.spec.replicas {
+            return ScaleDown::Stay(StayReason::Restart);
+        }
+
+        ScaleDown::Leave
     }
 }
 

@@ -1,4 +1,8 @@
-//! Changes the volume size of a StatefulSet, which Kubernetes treats as immutable.
+//! Changes the size of a StatefulSet's volumes while its pods keep running. The chart's hook calls this.
+//!
+//! Each pod has a PersistentVolumeClaim, which was made from the set's *claim template*. Kubernetes can expand a claim,
+//! but treats the template as immutable. So this file expands the claims, deletes the set without its pods, and creates
+//! it again with the new template.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,13 +13,24 @@ use super::{ApiServer, Kind, KubernetesError};
 
 /// The name of the claim template.
 const DATA: &str = "data";
-/// Where a claim, or its template, has its size.
-const SIZE: &str = "/spec/resources/requests/storage";
-/// A deleted set keeps its name until the garbage collector has orphaned its pods.
-const CREATE_ATTEMPTS_MAX: usize = 480;
-const PAUSE: Duration = Duration::from_millis(250);
 
-/// A Kubernetes quantity, such as `10Gi`.
+/// The JSON Pointer to the size in a claim or a claim template.
+const SIZE_POINTER: &str = "/spec/resources/requests/storage";
+
+/// How often to check whether a deleted set is gone. It keeps its name until the garbage collector has orphaned its
+/// pods.
+const DELETION_POLLS_MAX: usize = 480;
+
+/// The pause before each of those checks.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The decimal units of a quantity, from 1000⁻¹ upwards.
+const DECIMAL_UNITS: [&str; 8] = ["m", "", "k", "M", "G", "T", "P", "E"];
+
+/// The binary units of a quantity, from 1024⁰ upwards.
+const BINARY_UNITS: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+
+/// The size of a volume, as a Kubernetes quantity such as `10Gi`.
 #[derive(Clone, Debug)]
 pub struct VolumeSize {
     text: String,
@@ -27,50 +42,83 @@ impl FromStr for VolumeSize {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("{text:?} is not a size such as 10Gi");
+
         let number = text.trim_end_matches(char::is_alphabetic);
         let unit = &text[number.len()..];
-        let power = |units: &[&str]| units.iter().position(|known| *known == unit).map(|power| power as i32);
-        let decimal = power(&["m", "", "k", "M", "G", "T", "P", "E"]).map(|power| 1000_f64.powi(power - 1));
-        let binary = power(&["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]).map(|power| 1024_f64.powi(power));
-        let bytes = number.parse::<f64>().map_err(|_| invalid())? * decimal.or(binary).ok_or_else(invalid)?;
-        if bytes < 1.0 { Err(invalid()) } else { Ok(Self { text: text.into(), bytes: bytes.round() as u64 }) }
+
+        let number: f64 = number.parse().map_err(|_| invalid())?;
+        let bytes = number * bytes_per_unit(unit).ok_or_else(invalid)?;
+        if bytes < 1.0 {
+            return Err(invalid());
+        }
+
+        Ok(Self { text: text.into(), bytes: bytes.round() as u64 })
     }
 }
 
-/// Expands the smaller claims of a StatefulSet, and gives its template this size. The pods keep running.
+fn bytes_per_unit(unit: &str) -> Option<f64> {
+    if let Some(index) = DECIMAL_UNITS.iter().position(|known| *known == unit) {
+        return Some(1000_f64.powi(index as i32 - 1));
+    }
+
+    let index = BINARY_UNITS.iter().position(|known| *known == unit)?;
+    Some(1024_f64.powi(index as i32))
+}
+
+/// Gives the claim template of a StatefulSet this size, and expands the claims that are smaller. Does nothing if the
+/// template already has the size, or if there is no such set.
 pub async fn resize_volumes(api: &ApiServer, name: &str, size: &VolumeSize) -> Result<(), KubernetesError> {
     let Some(mut set) = api.get(Kind::StatefulSet, name).await? else { return Ok(()) };
     let replicas = set["spec"]["replicas"].as_u64().unwrap_or_default();
-    let mut templates = set["spec"]["volumeClaimTemplates"].as_array_mut().into_iter().flatten();
-    let stale = templates.find(|claim| claim["metadata"]["name"] == DATA && bytes_of(claim) != Some(size.bytes));
-    let Some(field) = stale.and_then(|claim| claim.pointer_mut(SIZE)) else { return Ok(()) };
-    *field = size.text.as_str().into();
-    // The claims come first, so that the set is untouched if their storage class refuses.
+
+    let Some(template_size) = outdated_template_size(&mut set, size) else { return Ok(()) };
+    *template_size = size.text.as_str().into();
+
+    // The claims come first, so that the set is untouched if their storage class refuses to expand them.
     expand_claims(api, name, replicas, size).await?;
-    recreate(api, name, &set).await
+    recreate_set(api, name, &set).await
 }
 
-fn bytes_of(claim: &Value) -> Option<u64> {
-    Some(claim.pointer(SIZE)?.as_str()?.parse::<VolumeSize>().ok()?.bytes)
+/// The field that holds the size in the set's claim template, unless it already has the wanted size.
+fn outdated_template_size<'a>(set: &'a mut Value, wanted: &VolumeSize) -> Option<&'a mut Value> {
+    let templates = set["spec"]["volumeClaimTemplates"].as_array_mut()?;
+    let template = templates
+        .iter_mut()
+        .find(|template| template["metadata"]["name"] == DATA && requested_bytes(template) != Some(wanted.bytes))?;
+    template.pointer_mut(SIZE_POINTER)
 }
 
-/// Includes the claims that a scale-down has left behind, because new pods would reuse them.
+/// The size of a claim or a claim template.
+fn requested_bytes(claim: &Value) -> Option<u64> {
+    let size: VolumeSize = claim.pointer(SIZE_POINTER)?.as_str()?.parse().ok()?;
+    Some(size.bytes)
+}
+
+/// Expands each claim of the set that is smaller than `size`.
 async fn expand_claims(api: &ApiServer, set: &str, replicas: u64, size: &VolumeSize) -> Result<(), KubernetesError> {
-    let larger = json!({"spec": {"resources": {"requests": {"storage": size.text}}}});
+    let patch = json!({"spec": {"resources": {"requests": {"storage": size.text}}}});
+
     for ordinal in 0..u64::from(u16::MAX) {
         let name = format!("{DATA}-{set}-{ordinal}");
-        match api.get(Kind::PersistentVolumeClaim, &name).await? {
-            Some(claim) if bytes_of(&claim) < Some(size.bytes) => {
-                api.ensure(Kind::PersistentVolumeClaim, &name, &larger).await.map_err(|error| refusal(&name, error))?;
+        let Some(claim) = api.get(Kind::PersistentVolumeClaim, &name).await? else {
+            // A scale-down leaves claims behind, which new pods would reuse. So the search continues beyond the
+            // present pods, up to the first claim that does not exist.
+            if ordinal >= replicas {
+                break;
             }
-            None if ordinal >= replicas => break,
-            _ => {}
+            continue;
+        };
+
+        if requested_bytes(&claim).is_none_or(|bytes| bytes < size.bytes) {
+            let result = api.ensure(Kind::PersistentVolumeClaim, &name, &patch).await;
+            result.map_err(|error| expansion_error(&name, error))?;
         }
     }
     Ok(())
 }
 
-fn refusal(claim: &str, error: KubernetesError) -> KubernetesError {
+/// Turns a refusal to expand a claim into [`KubernetesError::NotExpandable`]. Other errors stay as they are.
+fn expansion_error(claim: &str, error: KubernetesError) -> KubernetesError {
     match error {
         KubernetesError::Forbidden { message, .. } | KubernetesError::Status { status: 422, message } => {
             KubernetesError::NotExpandable { claim: claim.into(), message }
@@ -79,26 +127,39 @@ fn refusal(claim: &str, error: KubernetesError) -> KubernetesError {
     }
 }
 
-/// Helm could create the set itself, but its manifest lacks the replicas while an autoscaler chooses them.
-async fn recreate(api: &ApiServer, name: &str, set: &Value) -> Result<(), KubernetesError> {
+/// Deletes the set without its pods, and creates it again from `set`.
+///
+/// Helm could create the set itself, but its manifest lacks the number of pods while an autoscaler chooses it.
+async fn recreate_set(api: &ApiServer, name: &str, set: &Value) -> Result<(), KubernetesError> {
     let metadata = &set["metadata"];
-    let copy = json!({
+    let new_set = json!({
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
         "metadata": {"labels": metadata["labels"], "annotations": metadata["annotations"]},
         "spec": set["spec"],
     });
-    api.orphan(Kind::StatefulSet, name).await?;
-    for _ in 0..CREATE_ATTEMPTS_MAX {
-        tokio::time::sleep(PAUSE).await;
+
+    api.delete_keeping_dependents(Kind::StatefulSet, name).await?;
+    wait_until_deleted(api, name, &metadata["uid"]).await?;
+    api.create(Kind::StatefulSet, name, new_set).await?;
+
+    // The creator of an object owns all its fields, so Helm's server-side apply would fail with a conflict. Restore the
+    // previous owners.
+    let managers = json!({"metadata": {"managedFields": metadata["managedFields"]}});
+    api.ensure(Kind::StatefulSet, name, &managers).await
+}
+
+/// Waits until the set with this name and uid is gone.
+async fn wait_until_deleted(api: &ApiServer, name: &str, uid: &Value) -> Result<(), KubernetesError> {
+    for _ in 0..DELETION_POLLS_MAX {
+        tokio::time::sleep(DELETION_POLL_INTERVAL).await;
+
         let present = api.get(Kind::StatefulSet, name).await?;
-        if present.is_none_or(|present| present["metadata"]["uid"] != metadata["uid"]) {
-            api.create(Kind::StatefulSet, name, copy).await?;
-            // The creator owns every field, so Helm's server-side apply would conflict with it.
-            let managers = json!({"metadata": {"managedFields": metadata["managedFields"]}});
-            return api.ensure(Kind::StatefulSet, name, &managers).await;
+        if present.is_none_or(|present| present["metadata"]["uid"] != *uid) {
+            return Ok(());
         }
     }
+
     Err(KubernetesError::Status { status: 409, message: format!("the StatefulSet {name} is still being deleted") })
 }
 
