@@ -1,8 +1,11 @@
-//! The tasks, threads and randomness of a node: those of the system, or those of a simulation.
+//! Gives a node its tasks, threads and random numbers: those of the operating system, or those of the simulator.
 //!
-//! A simulation runs many nodes on one thread. To stop or kill one of them, it must know whose each task is. So `node/server`
-//! and `node/peers` start their tasks here. In a shipped binary, these functions only call tokio and the system
-//! ([`rondo_simulation`]).
+//! The simulator runs many nodes on one thread. To pause or kill one of them, it must know to which node each task
+//! belongs. So `node/server` and `node/peers` start their tasks through this crate. In a shipped binary, no simulation
+//! runs ([`rondo_simulation`]), and these functions only call tokio and the operating system.
+//!
+//! Start with [`spawn`] and [`Thread`]. [`simulated`] has the traits that the simulator implements, and [`workers`] has
+//! the state of each worker thread.
 
 pub mod simulated;
 pub mod workers;
@@ -17,7 +20,8 @@ use tokio::task::JoinHandle;
 
 use simulated::{DiskWork, host};
 
-/// Marks a future as a task of this node, before it goes to a `JoinSet` or to another runtime.
+/// Marks a future as a task of this node. Use this for a future that is not started with [`spawn`], but on a `JoinSet`
+/// or on another runtime.
 pub fn task<F: Future<Output: Send> + Send + 'static>(work: F) -> impl Future<Output = F::Output> + Send + 'static {
     match host() {
         None => Either::Left(work),
@@ -30,56 +34,77 @@ pub fn spawn<F: Future<Output: Send> + Send + 'static>(work: F) -> JoinHandle<F:
     tokio::spawn(task(work))
 }
 
-/// Runs work that waits for the disk. It must not wait for the engine's writer or for a timer: a simulation has one thread.
+/// Runs work that blocks on the disk.
+///
+/// The work must not wait for the storage engine's writer or for a timer. A simulation has only one thread, so such a
+/// wait would never end.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match host() {
         None => tokio::task::spawn_blocking(work),
-        Some(_) => spawn(simulated::blocking(Box::new(work))),
+        Some(_) => spawn(simulated::run_blocking(Box::new(work))),
     }
 }
 
-/// Lets the time pass that the write of a file takes in a simulation.
+/// In a simulation, waits for as long as the simulated disk takes to write a file. Otherwise returns at once.
 pub async fn before_file() {
-    simulated::wait_for(DiskWork::File).await;
+    simulated::wait_for_disk(DiskWork::File).await;
 }
 
-/// A thread with a runtime of its own, which has timers, and sockets only on request.
-pub struct Thread(Option<Runtime>);
+/// A thread with a tokio runtime of its own. In a simulation, it is only a task on the simulator's runtime.
+pub struct Thread {
+    /// `None` in a simulation.
+    runtime: Option<Runtime>,
+}
 
 impl Thread {
-    /// Creates the runtime.
+    /// Creates a runtime that has timers, but no sockets. [`run`](Self::run) starts the thread.
     pub fn new() -> io::Result<Self> {
-        let runtime = || Builder::new_current_thread().enable_time().build();
-        host().is_none().then(runtime).transpose().map(Self)
+        if host().is_some() {
+            return Ok(Self { runtime: None });
+        }
+
+        let runtime = Builder::new_current_thread().enable_time().build()?;
+        Ok(Self { runtime: Some(runtime) })
     }
 
     /// Like [`new`](Self::new), for work that connects to other nodes.
     pub fn with_sockets() -> io::Result<Self> {
-        let runtime = || Builder::new_current_thread().enable_all().build();
-        host().is_none().then(runtime).transpose().map(Self)
+        if host().is_some() {
+            return Ok(Self { runtime: None });
+        }
+
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        Ok(Self { runtime: Some(runtime) })
     }
 
-    /// The runtime, for further [tasks](task).
+    /// A handle with which further [tasks](task) can be started on this thread.
     pub fn handle(&self) -> Handle {
-        self.0.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
+        match &self.runtime {
+            Some(runtime) => runtime.handle().clone(),
+            None => Handle::current(),
+        }
     }
 
-    /// Starts the thread. It ends with the work.
+    /// Starts the thread. It is detached, and ends when the work is complete.
     pub fn run(self, name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-        match self.0 {
-            Some(runtime) => drop(std::thread::Builder::new().name(name.into()).spawn(move || runtime.block_on(work))?),
-            None => drop(spawn(work)),
+        if let Some(runtime) = self.runtime {
+            std::thread::Builder::new().name(name.into()).spawn(move || runtime.block_on(work))?;
+        } else {
+            spawn(work);
         }
         Ok(())
     }
 }
 
-/// Returns 64 random bits.
+/// Returns 64 random bits. In a simulation, they are determined by its seed.
 pub fn random() -> u64 {
     simulation::random().unwrap_or_else(|| getrandom::u64().expect("invariant: the system has a source of randomness"))
 }
 
-/// The highest cluster version that this node offers. In a simulation, some nodes stand for the previous release.
+/// The highest cluster version that this node offers. In a simulation, some nodes act as the previous release.
 pub fn highest_version() -> ClusterVersion {
-    host().map_or(ClusterVersion::HIGHEST, |host| host.highest_version())
+    match host() {
+        None => ClusterVersion::HIGHEST,
+        Some(host) => host.highest_version(),
+    }
 }

@@ -1,4 +1,7 @@
-//! What a simulation provides in place of the system.
+//! The traits through which the simulator replaces the operating system.
+//!
+//! Each simulated process has a [`Host`]. All of them share one thread, so the simulator selects the current host with
+//! [`on`] whenever it runs code of a process. That code finds its host with [`host`].
 
 use std::cell::RefCell;
 use std::io;
@@ -16,7 +19,7 @@ pub trait Host: Send + Sync {
     /// Runs a task for as long as the process lives.
     fn run(&self, task: BoxFuture<'static, ()>);
 
-    /// Draws the time that the disk takes.
+    /// Chooses at random how long the disk takes for this work.
     fn disk_time(&self, work: DiskWork) -> Duration;
 
     /// The wall clock, in µs since 1970.
@@ -46,66 +49,77 @@ pub trait Link: Send + Sync {
 /// Called now and then while the bytes of a request or of its response cross a slow link.
 pub type OnProgress = Arc<dyn Fn() + Send + Sync>;
 
-/// What a thread waits for.
+/// A kind of disk access, for which the simulator chooses a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskWork {
     /// A call of the store.
     Store,
+
     /// The write of a small file.
     File,
 }
 
 thread_local! {
+    /// The host of the simulated process whose code is running.
     static CURRENT: RefCell<Option<Arc<dyn Host>>> = const { RefCell::new(None) };
 }
 
-/// Runs code as a part of the process on this host. The host counts only during a [`simulation`].
+/// Runs `code` with this host as the current one. That has an effect only while a [`simulation`] is running.
 pub fn on<T>(host: Arc<dyn Host>, code: impl FnOnce() -> T) -> T {
-    let outer = CURRENT.replace(Some(host));
+    let previous = CURRENT.replace(Some(host));
     let result = code();
-    CURRENT.set(outer);
+    CURRENT.set(previous);
     result
 }
 
 /// The host of the code that is running. `None` outside of a simulation.
 #[inline]
 pub fn host() -> Option<Arc<dyn Host>> {
-    let current = || CURRENT.with_borrow(Clone::clone).expect("invariant: every task begins through `rondo_host`");
-    simulation::is_running().then(current)
+    if !simulation::is_running() {
+        return None;
+    }
+
+    let host = CURRENT.with_borrow(Clone::clone).expect("invariant: every task begins through `rondo_host`");
+    Some(host)
 }
 
-/// Lets the host run the work. The returned future has its result, and cancels it when it is dropped.
+/// Runs the work as a task of the host. The returned future yields its result. Dropping that future cancels the work.
 pub(crate) fn adopt<T: Send + 'static>(
     host: &dyn Host,
     work: BoxFuture<'static, T>,
 ) -> impl Future<Output = T> + use<T> {
-    let (mut sender, result) = oneshot::channel();
+    let (mut sender, receiver) = oneshot::channel();
+
     host.run(Box::pin(async move {
         tokio::select! {
             biased;
+            // The returned future was dropped.
             () = sender.closed() => {}
             result = work => drop(sender.send(result)),
         }
     }));
+
     async {
-        match result.await {
+        match receiver.await {
             Ok(result) => result,
-            // The process has ended, and with it the task that waited.
+            // The simulated process has ended. The waiting task belongs to the same process, so it must not continue.
             Err(_) => std::future::pending().await,
         }
     }
 }
 
-/// A thread can be late before its work and after it.
-pub(crate) async fn blocking<T>(work: Box<dyn FnOnce() -> T + Send>) -> T {
-    wait_for(DiskWork::Store).await;
+/// Simulates work on a blocking thread, which can be delayed both before the work and after it.
+pub(crate) async fn run_blocking<T>(work: Box<dyn FnOnce() -> T + Send>) -> T {
+    wait_for_disk(DiskWork::Store).await;
     let result = work();
-    wait_for(DiskWork::Store).await;
+    wait_for_disk(DiskWork::Store).await;
     result
 }
 
-pub(crate) async fn wait_for(work: DiskWork) {
-    if let Some(time) = host().map(|host| host.disk_time(work)).filter(|time| !time.is_zero()) {
-        tokio::time::sleep(time).await;
+/// Waits for as long as the simulated disk takes for this work. Outside of a simulation, returns at once.
+pub(crate) async fn wait_for_disk(work: DiskWork) {
+    let Some(delay) = host().map(|host| host.disk_time(work)) else { return };
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
     }
 }

@@ -1,7 +1,8 @@
-//! What a connection needs to move from one worker thread to another. The binary decides when it does
-//! (`docs/decisions/0001-a-request-is-a-machine.md`).
+//! The state of each worker thread, and a socket that can move between workers.
 //!
-//! A request that is in flight during a move keeps the state and the timers of its first worker. That is slower, but correct.
+//! A *worker* is a thread with its own runtime that serves connections. The binary moves connections from one worker to
+//! another as the load changes. A request that is in flight during a move keeps the state and the timers of its first
+//! worker. That is slower, but correct.
 
 use std::cell::Cell;
 use std::io;
@@ -13,7 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 thread_local! {
+    /// The index of the worker that this thread is.
     static INDEX: Cell<usize> = const { Cell::new(0) };
+
+    /// The greatest share that was passed to [`note_strain`] since the last [`take_strain`].
     static STRAIN: Cell<f64> = const { Cell::new(0.0) };
 }
 
@@ -27,12 +31,14 @@ pub fn current() -> usize {
     INDEX.get()
 }
 
-/// Notes how near this worker is to a limit other than its core, of which more workers would have more. At the limit, the share is 1.
+/// Records *strain*: the share that this worker uses of a per-worker resource other than CPU time, such as the room in
+/// its batches to peers. A share of 1 is the limit. The binary counts strain as load, because more workers would have
+/// more of the resource.
 pub fn note_strain(share: f64) {
     STRAIN.set(STRAIN.get().max(share));
 }
 
-/// The greatest strain of this worker since the last call.
+/// Returns the greatest [strain](note_strain) of this worker since the last call, and resets it.
 pub fn take_strain() -> f64 {
     STRAIN.take()
 }
@@ -48,7 +54,8 @@ impl<T> PerWorker<T> {
 
     /// Sets the value of this worker. Panics if it has one.
     pub fn set(&self, value: T) {
-        assert!(self.0[current()].set(value).is_ok(), "a worker starts once");
+        let was_unset = self.0[current()].set(value).is_ok();
+        assert!(was_unset, "a worker starts once");
     }
 
     /// The value of this worker.
@@ -57,26 +64,34 @@ impl<T> PerWorker<T> {
     }
 }
 
-/// A socket that follows its task to another worker. Otherwise each of its events would wake both threads.
+/// A socket that follows its task to another worker.
+///
+/// A plain socket stays registered with the first worker's runtime, so each of its events would wake both threads.
 pub struct MovingStream {
     /// `None` if a move has failed, which closes the socket.
     stream: Option<TcpStream>,
-    /// The worker whose runtime waits for the socket.
+
+    /// The worker with whose runtime the socket is registered.
     worker: usize,
 }
 
 impl MovingStream {
-    /// Takes a socket of this worker's runtime.
+    /// Wraps a socket that is registered with this worker's runtime.
     pub fn new(stream: TcpStream) -> Self {
         Self { stream: Some(stream), worker: current() }
     }
 
-    /// The socket, in this worker's runtime.
+    /// Returns the socket. If the task has moved, the socket is first registered with this worker's runtime.
     pub fn here(&mut self) -> io::Result<&mut TcpStream> {
         if self.worker != current() {
             self.worker = current();
-            self.stream = self.stream.take().map(|stream| TcpStream::from_std(stream.into_std()?)).transpose()?;
+
+            if let Some(stream) = self.stream.take() {
+                let unregistered = stream.into_std()?;
+                self.stream = Some(TcpStream::from_std(unregistered)?);
+            }
         }
+
         self.stream.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 }

@@ -1,4 +1,7 @@
-//! The registry of this process's metrics. `/metrics` shows them.
+//! The registry of this process's metrics, and their rendering as the text of `/metrics`.
+//!
+//! Start with [`Metrics`]. It stores no values: other crates register closures or collectors, which it calls at each
+//! scrape. A collector writes its metrics with [`total`], [`gauge`] and [`gauges`].
 
 mod process;
 
@@ -13,7 +16,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use process::Process;
+use process::ProcessCollector;
 pub use process::{cpu_time, resident_bytes};
 
 /// A text format for metrics. Prometheus asks for the first one. Older tools, and people with curl, get the second.
@@ -21,6 +24,7 @@ pub use process::{cpu_time, resident_bytes};
 pub enum Format {
     /// OpenMetrics 1.0.
     OpenMetrics,
+
     /// The text format of Prometheus, version 0.0.4.
     Prometheus,
 }
@@ -33,33 +37,45 @@ impl Format {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
         }
     }
+}
 
-    /// Converts OpenMetrics to this format. The formats differ only in comments.
-    fn converted(self, text: String) -> String {
-        if self == Self::OpenMetrics {
-            return text;
+/// Converts OpenMetrics to the text format of Prometheus.
+///
+/// The formats differ only in their comment lines. Prometheus has no `# EOF` and no `# UNIT`, and its `# HELP` and
+/// `# TYPE` lines name a counter with the suffix `_total`.
+fn to_prometheus_format(text: &str) -> String {
+    let counters: HashSet<&str> =
+        text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
+
+    let mut converted = String::with_capacity(text.len());
+    for line in text.lines() {
+        if line == "# EOF" || line.starts_with("# UNIT ") {
+            continue;
         }
-        let counters: HashSet<&str> =
-            text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
-        let mut converted = String::with_capacity(text.len());
-        for line in text.lines().filter(|line| *line != "# EOF" && !line.starts_with("# UNIT ")) {
-            let mut words = line.splitn(4, ' ');
-            match (words.next(), words.next(), words.next(), words.next()) {
-                (Some("#"), Some(kind), Some(name), Some(rest)) if counters.contains(name) => {
-                    converted.extend(["# ", kind, " ", name, "_total ", rest]);
-                }
-                _ => converted.push_str(line),
-            }
-            converted.push('\n');
+
+        // A comment line has the form `# KEYWORD NAME REST`.
+        let mut words = line.splitn(4, ' ');
+        if words.next() == Some("#")
+            && let Some(keyword) = words.next()
+            && let Some(name) = words.next()
+            && let Some(rest) = words.next()
+            && counters.contains(name)
+        {
+            converted.extend(["# ", keyword, " ", name, "_total ", rest]);
+        } else {
+            converted.push_str(line);
         }
-        converted
+        converted.push('\n');
     }
+    converted
 }
 
 /// All metrics of this process.
 pub struct Metrics {
+    /// The registered metrics, whose names begin with `rondo_`.
     registry: Mutex<Registry>,
-    /// Metrics whose names do not begin with `rondo_`.
+
+    /// The standard metrics of a process, whose names have no such prefix.
     process: Registry,
 }
 
@@ -73,7 +89,8 @@ impl Metrics {
     /// Creates a registry with the metrics of the process.
     pub fn new() -> Self {
         let mut process = Registry::default();
-        process.register_collector(Box::new(Process::starting()));
+        process.register_collector(Box::new(ProcessCollector::new()));
+
         Self { registry: Mutex::new(Registry::with_prefix("rondo")), process }
     }
 
@@ -103,27 +120,36 @@ impl Metrics {
         self.register(GaugeReader { name, help, unit, read });
     }
 
-    /// All metrics as text. `snapshot` adds those that are made for this answer only, also with the
-    /// prefix `rondo_`.
+    /// Renders all metrics as text. `snapshot` adds metrics to this response only. They also get the prefix `rondo_`.
     pub fn render(&self, snapshot: impl Collector, format: Format) -> String {
+        let mut snapshot_registry = Registry::with_prefix("rondo");
+        snapshot_registry.register_collector(Box::new(snapshot));
+
         let mut text = String::new();
-        let mut of_snapshot = Registry::with_prefix("rondo");
-        of_snapshot.register_collector(Box::new(snapshot));
-        let written = text::encode_registry(&mut text, &of_snapshot)
-            .and_then(|()| text::encode_registry(&mut text, &self.registry.lock()))
-            .and_then(|()| text::encode_registry(&mut text, &self.process))
-            .and_then(|()| text::encode_eof(&mut text));
-        written.expect("writing to a string cannot fail");
-        format.converted(text)
+        self.write_open_metrics(&mut text, &snapshot_registry).expect("writing to a string cannot fail");
+
+        match format {
+            Format::OpenMetrics => text,
+            Format::Prometheus => to_prometheus_format(&text),
+        }
+    }
+
+    fn write_open_metrics(&self, out: &mut String, snapshot_registry: &Registry) -> fmt::Result {
+        text::encode_registry(out, snapshot_registry)?;
+        text::encode_registry(out, &self.registry.lock())?;
+        text::encode_registry(out, &self.process)?;
+        text::encode_eof(out)
     }
 }
 
+/// A counter whose value comes from a closure.
 struct CounterReader<F> {
     name: &'static str,
     help: &'static str,
     read: F,
 }
 
+/// A gauge whose value comes from a closure.
 struct GaugeReader<F> {
     name: &'static str,
     help: &'static str,
@@ -155,7 +181,7 @@ impl<F: Fn() -> f64 + Send + Sync + 'static> Collector for GaugeReader<F> {
     }
 }
 
-/// A snapshot without metrics.
+/// A collector without metrics, for a caller of [`Metrics::render`] that has none to add.
 #[derive(Debug)]
 pub struct Nothing;
 
@@ -167,10 +193,11 @@ impl Collector for Nothing {
 
 /// Writes a counter.
 pub fn total(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
-    ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)
+    let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+    ConstCounter::new(value).encode(metric)
 }
 
-/// Writes a gauge with one value for each label.
+/// Writes a gauge with one value for each set of labels.
 pub fn gauges<'a, L: EncodeLabelSet + 'a>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
@@ -179,7 +206,11 @@ pub fn gauges<'a, L: EncodeLabelSet + 'a>(
     values: impl IntoIterator<Item = (L, f64)>,
 ) -> fmt::Result {
     let mut family = encoder.encode_descriptor(name, help, unit, MetricType::Gauge)?;
-    values.into_iter().try_for_each(|(label, value)| ConstGauge::new(value).encode(family.encode_family(&label)?))
+    for (labels, value) in values {
+        let metric = family.encode_family(&labels)?;
+        ConstGauge::new(value).encode(metric)?;
+    }
+    Ok(())
 }
 
 /// Writes a gauge.
@@ -190,7 +221,8 @@ pub fn gauge(
     unit: Option<&Unit>,
     value: f64,
 ) -> fmt::Result {
-    ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, unit, MetricType::Gauge)?)
+    let metric = encoder.encode_descriptor(name, help, unit, MetricType::Gauge)?;
+    ConstGauge::new(value).encode(metric)
 }
 
 #[cfg(test)]

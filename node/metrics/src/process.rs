@@ -5,20 +5,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 use rondo_platform::open_descriptors;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Reads the values from the system at each scrape. Memory and file descriptors are left out if it does not say.
+use crate::gauge;
+
+/// Reads the values from the operating system at each scrape. Memory and file descriptors are left out if the system
+/// does not report them.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct ProcessCollector {
     started: SystemTime,
 }
 
-impl Process {
+impl ProcessCollector {
     /// Takes the current time as the start of the process.
-    pub(crate) fn starting() -> Self {
+    pub(crate) fn new() -> Self {
         Self { started: SystemTime::now() }
     }
 }
@@ -28,28 +30,28 @@ pub fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// Resident memory of this process. `None` if the system does not say.
+/// Resident memory of this process. `None` if the system does not report it.
 pub fn resident_bytes() -> Option<u64> {
     rondo_platform::resident().map(|resident| resident.total)
 }
 
-impl Collector for Process {
+impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        let cpu = ConstCounter::new(cpu_time().as_secs_f64());
         let seconds = Some(&Unit::Seconds);
-        let help = "CPU time, user and system";
-        cpu.encode(encoder.encode_descriptor("process_cpu", help, seconds, cpu.metric_type())?)?;
-        let started = self.started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        let resident = resident_bytes().map(|bytes| bytes as f64);
-        let descriptors = open_descriptors().map(|count| count as f64);
-        for (name, help, unit, value) in [
-            ("process_start_time", "Start time as Unix time", seconds, Some(started)),
-            ("process_resident_memory", "Resident memory", Some(&Unit::Bytes), resident),
-            ("process_open_fds", "Open file descriptors", None, descriptors),
-        ] {
-            let Some(value) = value else { continue };
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, unit, gauge.metric_type())?)?;
+
+        let cpu = ConstCounter::new(cpu_time().as_secs_f64());
+        let metric =
+            encoder.encode_descriptor("process_cpu", "CPU time, user and system", seconds, cpu.metric_type())?;
+        cpu.encode(metric)?;
+
+        let started_s = self.started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        gauge(&mut encoder, "process_start_time", "Start time as Unix time", seconds, started_s)?;
+
+        if let Some(bytes) = resident_bytes() {
+            gauge(&mut encoder, "process_resident_memory", "Resident memory", Some(&Unit::Bytes), bytes as f64)?;
+        }
+        if let Some(count) = open_descriptors() {
+            gauge(&mut encoder, "process_open_fds", "Open file descriptors", None, count as f64)?;
         }
         Ok(())
     }

@@ -1,4 +1,8 @@
-//! One connection through the relay.
+//! Forwards one connection through the relay.
+//!
+//! The first bytes tell which server has opened the connection, and so whether it crosses regions. After that, each
+//! direction passes through a queue of chunks. A chunk leaves the queue half a round trip after it was read, or later
+//! if a *cut* (a simulated network partition) separates the two ends.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,53 +15,86 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use crate::Links;
-use crate::site::{Side, Site};
+use crate::Network;
+use crate::site::{Cut, Site};
 
-/// A hello has the id of its node within this many bytes.
-const HELLO_BYTES_MAX: usize = 2 << 10;
+/// A node sends its id within this many bytes from the start of a connection.
+const FIRST_BYTES_MAX: usize = 2 << 10;
+
+/// Maximum size of one chunk.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of chunks that are on their way in one direction.
+
+/// Maximum number of chunks in the queue of one direction.
 const CHUNKS_MAX: usize = 256;
 
-/// Carries a connection to its node, until it ends.
-pub(crate) async fn carry(mut client: TcpStream, to: Site, links: Arc<Links>) -> io::Result<()> {
+/// Forwards a connection to the server at `to`, until it ends.
+pub(crate) async fn serve(mut client: TcpStream, to: Site, network: Arc<Network>) -> io::Result<()> {
     client.set_nodelay(true)?;
-    let hello = read_hello(&mut client, &to).await?;
-    let from = links.sites.lock().iter().find(|site| site.has_sent(&hello)).cloned();
-    Route { from, to, links }.carry(client, &hello).await
+
+    let first_bytes = read_first_bytes(&mut client, &to).await?;
+    let from = network.sites.lock().iter().find(|site| site.has_sent(&first_bytes)).cloned();
+
+    let route = Route { from, to, network };
+    route.forward(client, &first_bytes).await
 }
 
-/// Reads up to the id of the connecting node, unless the connection begins with something else than a POST.
-async fn read_hello(client: &mut TcpStream, to: &Site) -> io::Result<Vec<u8>> {
-    let mut hello = Vec::with_capacity(HELLO_BYTES_MAX);
-    let is_partial = |hello: &[u8]| hello.len() < HELLO_BYTES_MAX && to.awaits_sender(hello);
-    while client.read_buf(&mut hello).await? > 0 && is_partial(&hello) {}
-    Ok(hello)
+/// Reads until the sender of the connection can be identified, or until it is clear that it cannot.
+async fn read_first_bytes(client: &mut TcpStream, to: &Site) -> io::Result<Vec<u8>> {
+    let mut first_bytes = Vec::with_capacity(FIRST_BYTES_MAX);
+    loop {
+        let is_closed = client.read_buf(&mut first_bytes).await? == 0;
+        if is_closed || first_bytes.len() >= FIRST_BYTES_MAX || !to.awaits_sender(&first_bytes) {
+            return Ok(first_bytes);
+        }
+    }
 }
 
 async fn connect(to: &Site) -> io::Result<TcpStream> {
-    let server = TcpStream::connect(to.address().ok_or(io::ErrorKind::ConnectionRefused)?).await?;
-    server.set_nodelay(true).map(|()| server)
+    let address = to.address().ok_or(io::ErrorKind::ConnectionRefused)?;
+    let server = TcpStream::connect(address).await?;
+    server.set_nodelay(true)?;
+    Ok(server)
 }
 
 /// The two ends of a connection.
 struct Route {
-    /// The connecting node. If it is not known, it counts as far away, and every cut affects the connection.
+    /// The server that has opened the connection. If it is unknown, it counts as being in another region, and every cut
+    /// affects the connection.
     from: Option<Site>,
+
     to: Site,
-    links: Arc<Links>,
+    network: Arc<Network>,
+}
+
+/// The bytes of one read, on their way to the other end.
+struct Chunk {
+    /// The earliest time at which they may be written.
+    due: Instant,
+
+    /// The bytes. They are empty in the last chunk, so that the end of the stream is delayed too.
+    bytes: Vec<u8>,
 }
 
 impl Route {
-    async fn carry(&self, mut client: TcpStream, hello: &[u8]) -> io::Result<()> {
+    /// Connects to the server, and forwards both directions. `first_bytes` were already read from the client.
+    async fn forward(&self, mut client: TcpStream, first_bytes: &[u8]) -> io::Result<()> {
+        // The TCP handshake takes one round trip.
         wait_until(Instant::now() + self.round_trip()).await;
-        if self.is_cut(&self.links.cuts.borrow()) {
-            return copy(&mut client, &mut sink()).await.map(drop);
+
+        // A connection that is opened during a cut never reaches the server. The client gets no response, and no error.
+        if self.is_cut(&self.network.cuts.borrow()) {
+            copy(&mut client, &mut sink()).await?;
+            return Ok(());
         }
+
         let mut server = connect(&self.to).await?;
-        let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
-        tokio::try_join!(self.delay(hello.chain(from_client), to_server), self.delay(from_server, to_client)).map(drop)
+        let (from_client, to_client) = client.split();
+        let (from_server, to_server) = server.split();
+
+        let requests = self.forward_one_direction(first_bytes.chain(from_client), to_server);
+        let responses = self.forward_one_direction(from_server, to_client);
+        tokio::try_join!(requests, responses)?;
+        Ok(())
     }
 
     fn crosses_regions(&self) -> bool {
@@ -65,40 +102,59 @@ impl Route {
     }
 
     fn round_trip(&self) -> Duration {
-        if self.crosses_regions() { self.links.round_trip } else { Duration::ZERO }
+        if self.crosses_regions() { self.network.round_trip } else { Duration::ZERO }
     }
 
-    fn is_cut(&self, cuts: &BTreeSet<Side>) -> bool {
-        cuts.iter().any(|side| self.from.as_ref().is_none_or(|from| from.is_on(side) != self.to.is_on(side)))
+    /// Whether one of the cuts separates the two ends.
+    fn is_cut(&self, cuts: &BTreeSet<Cut>) -> bool {
+        let Some(from) = &self.from else { return !cuts.is_empty() };
+        cuts.iter().any(|cut| from.is_named_by(cut) != self.to.is_named_by(cut))
     }
 
-    /// Passes on one direction, half a round trip later. An empty chunk is its end.
-    async fn delay(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let (departures, mut arrivals) = mpsc::channel(CHUNKS_MAX);
-        let reading = async move {
-            let mut buffer = vec![0; CHUNK_BYTES_MAX];
-            loop {
-                let length = from.read(&mut buffer).await.unwrap_or(0);
-                let due = Instant::now() + self.round_trip() / 2;
-                if departures.send((due, buffer[..length].to_vec())).await.is_err() || length == 0 {
-                    return Ok(());
-                }
+    /// Copies `from` to `to` with a delay. Reading continues while earlier chunks wait, so the delays do not add up.
+    async fn forward_one_direction(
+        &self,
+        from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let (sender, mut receiver) = mpsc::channel(CHUNKS_MAX);
+        tokio::try_join!(self.read_chunks(from, sender), self.write_chunks(&mut receiver, &mut to))?;
+        Ok(())
+    }
+
+    async fn read_chunks(&self, mut from: impl AsyncRead + Unpin, queue: mpsc::Sender<Chunk>) -> io::Result<()> {
+        let mut buffer = vec![0; CHUNK_BYTES_MAX];
+        loop {
+            // An error counts as the end of the stream, so that the chunks in the queue are still delivered.
+            let length = from.read(&mut buffer).await.unwrap_or(0);
+            let due = Instant::now() + self.round_trip() / 2;
+
+            let is_queued = queue.send(Chunk { due, bytes: buffer[..length].to_vec() }).await.is_ok();
+            if !is_queued || length == 0 {
+                return Ok(());
             }
-        };
-        let writing = async {
-            let mut cuts = self.links.cuts.subscribe();
-            let crosses_regions = self.crosses_regions();
-            while let Some((due, chunk)) = arrivals.recv().await {
-                wait_until(due).await;
-                cuts.wait_for(|cuts| !self.is_cut(cuts)).await.map_err(io::Error::other)?;
-                if crosses_regions {
-                    self.links.bytes.fetch_add(chunk.len() as u64, Relaxed);
-                }
-                to.write_all(&chunk).await?;
+        }
+    }
+
+    async fn write_chunks(
+        &self,
+        queue: &mut mpsc::Receiver<Chunk>,
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let mut cuts = self.network.cuts.subscribe();
+        let crosses_regions = self.crosses_regions();
+
+        while let Some(chunk) = queue.recv().await {
+            wait_until(chunk.due).await;
+            cuts.wait_for(|cuts| !self.is_cut(cuts)).await.map_err(io::Error::other)?;
+
+            if crosses_regions {
+                self.network.bytes_between_regions.fetch_add(chunk.bytes.len() as u64, Relaxed);
             }
-            to.shutdown().await
-        };
-        tokio::try_join!(reading, writing).map(drop)
+            to.write_all(&chunk.bytes).await?;
+        }
+
+        to.shutdown().await
     }
 }
 

@@ -1,4 +1,7 @@
-//! What the relay knows of a node. It reads the data directory for each connection, so nodes can restart or begin anew.
+//! Describes one server behind the relay: its region, its address, and how to recognise the connections that it opens.
+//!
+//! The id and the address of a node are read from its data directory for each connection. So a node can restart on
+//! another port, or with a new id, without the relay being told.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,10 +10,16 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-/// The names of the regions and nodes on one side of a cut. All others are on the other side.
-pub(crate) type Side = BTreeSet<String>;
+/// The bytes with which a *hello*, the first message of the peer handshake, begins (`docs/internals/peers.md`).
+const HELLO_MAGIC: &[u8] = b"RNDP";
 
-/// The place of one server.
+/// Where a hello has the id of the connecting node, counted from the start of [`HELLO_MAGIC`].
+const NODE_ID_OFFSET: usize = 8;
+
+/// A network partition, given as the names of the regions and nodes on one side. All others are on the other side.
+pub(crate) type Cut = BTreeSet<String>;
+
+/// A server and its region.
 #[derive(Clone, Debug)]
 pub(crate) struct Site {
     pub(crate) region: String,
@@ -19,46 +28,52 @@ pub(crate) struct Site {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Server {
-    /// Whichever node runs in this data directory.
+    /// Whichever Rondo node runs in this data directory.
     Node(PathBuf),
+
     /// A server of another system. The first packet of each connection that it opens contains `mark`.
     Other { address: SocketAddr, mark: String },
 }
 
 impl Site {
-    /// Whether `side` names this server's region, or its data directory.
-    pub(crate) fn is_on(&self, side: &Side) -> bool {
-        let name = match &self.server {
-            Server::Node(directory) => directory.file_name().and_then(|name| name.to_str()),
-            Server::Other { .. } => None,
-        };
-        side.contains(&self.region) || name.is_some_and(|name| side.contains(name))
+    /// Whether the cut names this server's region, or its data directory.
+    pub(crate) fn is_named_by(&self, cut: &Cut) -> bool {
+        if cut.contains(&self.region) {
+            return true;
+        }
+
+        let Server::Node(directory) = &self.server else { return false };
+        let node_name = directory.file_name().and_then(|name| name.to_str());
+        node_name.is_some_and(|name| cut.contains(name))
     }
 
-    /// Whether this server has opened the connection that begins with `hello`.
-    pub(crate) fn has_sent(&self, hello: &[u8]) -> bool {
+    /// Whether this server has opened the connection that begins with these bytes.
+    pub(crate) fn has_sent(&self, first_bytes: &[u8]) -> bool {
         match &self.server {
-            Server::Node(directory) => sender(hello).is_some_and(|id| {
-                fs::read_to_string(directory.join("node.json")).is_ok_and(|text| text.contains(&format!("{id:032x}")))
-            }),
-            Server::Other { mark, .. } => String::from_utf8_lossy(hello).contains(mark),
+            Server::Node(directory) => {
+                let Some(id) = sender_id(first_bytes) else { return false };
+                let Ok(identity) = fs::read_to_string(directory.join("node.json")) else { return false };
+                identity.contains(&format!("{id:032x}"))
+            }
+            Server::Other { mark, .. } => String::from_utf8_lossy(first_bytes).contains(mark),
         }
     }
 
-    /// Whether a connection to this server has yet to name its sender. A node does so in the body of a POST.
-    pub(crate) fn awaits_sender(&self, hello: &[u8]) -> bool {
+    /// Whether more bytes are needed to identify the sender of a connection to this server.
+    pub(crate) fn awaits_sender(&self, first_bytes: &[u8]) -> bool {
         match self.server {
-            Server::Node(_) => hello.starts_with(b"P") && sender(hello).is_none(),
+            // A node sends its hello as the body of a POST. Anything else, such as TLS, will not show a node id.
+            Server::Node(_) => first_bytes.starts_with(b"P") && sender_id(first_bytes).is_none(),
             Server::Other { .. } => false,
         }
     }
 
-    /// The server's own peer port. `None` before the first start of a node.
+    /// The address at which the server itself listens for peers. `None` before the first start of a node.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         match &self.server {
             Server::Node(directory) => {
-                let addresses: Value =
-                    serde_json::from_slice(&fs::read(directory.join("addresses.json")).ok()?).ok()?;
+                let json = fs::read(directory.join("addresses.json")).ok()?;
+                let addresses: Value = serde_json::from_slice(&json).ok()?;
                 addresses["peer_addr"].as_str()?.parse().ok()
             }
             Server::Other { address, .. } => Some(*address),
@@ -66,8 +81,9 @@ impl Site {
     }
 }
 
-/// See docs/internals/peers.md, "Handshake".
-fn sender(hello: &[u8]) -> Option<u128> {
-    let body = hello.windows(4).position(|bytes| bytes == b"RNDP")?;
-    hello.get(body + 8..)?.first_chunk().copied().map(u128::from_le_bytes)
+/// The id of the connecting node, if these bytes contain a hello up to the end of that id.
+fn sender_id(first_bytes: &[u8]) -> Option<u128> {
+    let hello_start = first_bytes.windows(HELLO_MAGIC.len()).position(|bytes| bytes == HELLO_MAGIC)?;
+    let id = first_bytes.get(hello_start + NODE_ID_OFFSET..)?.first_chunk()?;
+    Some(u128::from_le_bytes(*id))
 }

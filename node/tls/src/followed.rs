@@ -1,4 +1,7 @@
-//! Values that are read from files, and read again when the files change.
+//! A value that is read from files, and reloaded when they change, such as a certificate with its key.
+//!
+//! The files are polled. They are reloaded only after they have stayed the same for two polls in a row, because an
+//! update may write them in several steps.
 
 use std::fmt::{self, Display};
 use std::fs;
@@ -10,28 +13,43 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-/// How often the files are looked at.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the files are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The inode, the size, and the time of the last change of a file or its rights. `None` if it is not there.
-type FileVersion = Option<(u64, u64, i64, i64)>;
-
-/// A value that was read from files. While the new files cannot be used, the previous value stays.
+/// A value that was read from files. If changed files cannot be used, the previous value stays.
 pub struct Followed<T> {
-    /// Names the value in the log.
+    /// The name of the value in the log.
     what: &'static str,
+
     files: Vec<PathBuf>,
+
+    /// Reads the files, and returns the value or an error message.
     read: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
+
     current: ArcSwap<T>,
-    looks: Mutex<Looks>,
+    seen: Mutex<SeenVersions>,
 }
 
-/// What the files looked like.
-struct Looks {
-    /// At the last look.
-    last: Vec<FileVersion>,
-    /// When they were last read, with or without success.
-    read: Vec<FileVersion>,
+/// The version of each file at two points in time. A file that does not exist has `None`.
+struct SeenVersions {
+    /// The versions at the last poll.
+    last_polled: Vec<Option<FileVersion>>,
+
+    /// The versions when the files were last read, with or without success.
+    last_read: Vec<Option<FileVersion>>,
+}
+
+/// The metadata by which a change of a file is detected.
+#[derive(Clone, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    bytes: u64,
+
+    /// The time of the last change of the file's content or permissions (`ctime`), in seconds since 1970.
+    changed_s: i64,
+
+    /// The nanoseconds of that time.
+    changed_ns: i64,
 }
 
 impl<T: Send + Sync + 'static> Followed<T> {
@@ -41,13 +59,22 @@ impl<T: Send + Sync + 'static> Followed<T> {
         files: [&Path; N],
         read: impl Fn([&Path; N]) -> Result<T, E> + Send + Sync + 'static,
     ) -> Result<Arc<Self>, E> {
-        let owned = files.map(Path::to_path_buf);
-        // First, so that a change during the reading is noticed.
-        let seen = versions(&owned);
-        let looks = Mutex::new(Looks { last: seen.clone(), read: seen });
-        let (current, files) = (ArcSwap::from_pointee(read(files)?), owned.to_vec());
-        let read = Box::new(move || read(owned.each_ref().map(PathBuf::as_path)).map_err(|error| error.to_string()));
-        Ok(Arc::new(Self { what, files, read, current, looks }))
+        let paths = files.map(Path::to_path_buf);
+
+        // The versions are taken before the files are read, so that a change during the read is noticed later.
+        let versions = file_versions(&paths);
+        let seen = SeenVersions { last_polled: versions.clone(), last_read: versions };
+        let value = read(files)?;
+
+        let files = paths.to_vec();
+        let read_again = move || read(paths.each_ref().map(PathBuf::as_path)).map_err(|error| error.to_string());
+        Ok(Arc::new(Self {
+            what,
+            files,
+            read: Box::new(read_again),
+            current: ArcSwap::from_pointee(value),
+            seen: Mutex::new(seen),
+        }))
     }
 
     /// The value that was read last.
@@ -55,29 +82,38 @@ impl<T: Send + Sync + 'static> Followed<T> {
         self.current.load_full()
     }
 
-    /// Looks at the files every second, for as long as the process lives. Calls `on_change` after each new value.
+    /// Polls the files every second, and never returns. Calls `on_change` after each new value.
     pub async fn follow(self: Arc<Self>, on_change: impl Fn()) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            if self.look() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+
+            if self.poll_files() {
                 on_change();
-                // Only now, because an operator takes the next step of a rotation at this line.
+
+                // This is logged after `on_change`, because operators wait for the line before they take the next step
+                // of a rotation.
                 tracing::info!(file = %self.files[0].display(), "new {}", self.what);
             }
         }
     }
 
-    /// Looks at the files once. Returns true if there is a new value.
-    fn look(&self) -> bool {
-        let found = versions(&self.files);
-        let mut looks = self.looks.lock();
-        // Files that have changed since the last look may be incomplete, or not fit together yet.
-        let are_complete = looks.last == found;
-        looks.last.clone_from(&found);
-        if !are_complete || looks.read == found {
+    /// Polls the files once, and reloads them if needed. Returns true if there is a new value.
+    fn poll_files(&self) -> bool {
+        let versions = file_versions(&self.files);
+        let mut seen = self.seen.lock();
+
+        // Files that have changed since the last poll may be incomplete, or may not match each other yet.
+        if seen.last_polled != versions {
+            seen.last_polled = versions;
             return false;
         }
-        looks.read = found;
+
+        // These versions have already been read. If that failed, it is not tried again until they change.
+        if seen.last_read == versions {
+            return false;
+        }
+
+        seen.last_read = versions;
         match (self.read)() {
             Ok(value) => {
                 self.current.store(Arc::new(value));
@@ -98,12 +134,18 @@ impl<T> fmt::Debug for Followed<T> {
     }
 }
 
-fn versions(files: &[PathBuf]) -> Vec<FileVersion> {
-    let version = |file: &PathBuf| {
-        let found = fs::metadata(file).ok()?;
-        Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
-    };
-    files.iter().map(version).collect()
+fn file_versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
+    files.iter().map(|file| file_version(file)).collect()
+}
+
+fn file_version(file: &Path) -> Option<FileVersion> {
+    let metadata = fs::metadata(file).ok()?;
+    Some(FileVersion {
+        inode: metadata.ino(),
+        bytes: metadata.len(),
+        changed_s: metadata.ctime(),
+        changed_ns: metadata.ctime_nsec(),
+    })
 }
 
 #[cfg(test)]
@@ -119,11 +161,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "1").unwrap();
         let followed = Followed::load("number", [file.path()], |[file]| number(file)).unwrap();
-        assert!(!followed.look());
+        assert!(!followed.poll_files());
         fs::write(file.path(), "20").unwrap();
-        assert_eq!((followed.look(), *followed.current()), (false, 1), "the file may be incomplete");
-        assert_eq!((followed.look(), *followed.current()), (true, 20));
-        assert!(!followed.look(), "it is not read twice");
+        assert_eq!((followed.poll_files(), *followed.current()), (false, 1), "the file may be incomplete");
+        assert_eq!((followed.poll_files(), *followed.current()), (true, 20));
+        assert!(!followed.poll_files(), "it is not read twice");
     }
 
     #[test]
@@ -132,8 +174,8 @@ mod tests {
         fs::write(file.path(), "1").unwrap();
         let followed = Followed::load("number", [file.path()], |[file]| number(file)).unwrap();
         fs::write(file.path(), "none").unwrap();
-        assert_eq!((followed.look(), followed.look(), *followed.current()), (false, false, 1));
+        assert_eq!((followed.poll_files(), followed.poll_files(), *followed.current()), (false, false, 1));
         fs::write(file.path(), "333").unwrap();
-        assert_eq!((followed.look(), followed.look(), *followed.current()), (false, true, 333));
+        assert_eq!((followed.poll_files(), followed.poll_files(), *followed.current()), (false, true, 333));
     }
 }

@@ -1,5 +1,8 @@
-//! The certificates of a node, for clients ([`for_clients`]) and for other nodes ([`for_peers`]). They are read again
-//! when their files change ([`Followed`]). Open connections keep the one with which they began.
+//! Reads a node's certificates and keys, and builds the rustls configurations for its ports.
+//!
+//! Start with [`for_clients`] for the client port, or [`for_peers`] for connections between nodes. Both return a
+//! [`Followed`] value, which is reloaded when its files change. Open connections keep the certificate with which they
+//! began. [`read_authority`] loads a certificate authority, with which `rondo cert` signs certificates.
 
 mod authority;
 mod fields;
@@ -17,11 +20,14 @@ pub use authority::read_authority;
 pub use followed::Followed;
 pub use peers::{PeerCertificates, for_peers};
 
-/// The name of HTTP/2, which a client can choose when it begins TLS (ALPN).
+/// The name of HTTP/2 in ALPN, the TLS extension in which a client offers its protocols.
 pub const HTTP2: &[u8] = b"h2";
+
+/// The name of HTTP/1.1 in ALPN.
 const HTTP1: &[u8] = b"http/1.1";
+
 /// The first byte of a TLS connection: a handshake record.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// A certificate, key or authority that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +43,7 @@ impl TlsError {
     }
 }
 
-/// The certificate of the client port, with its key.
+/// The TLS configuration of the client port, which is reloaded when its certificate or key changes.
 pub type TlsIdentity = Followed<ClientPort>;
 
 /// What a node needs for TLS with clients.
@@ -45,16 +51,20 @@ pub type TlsIdentity = Followed<ClientPort>;
 pub struct ClientPort {
     /// For connections that may use HTTP/2.
     pub server: Arc<ServerConfig>,
+
     /// For connections that use HTTP/1.1.
     http1: Arc<ServerConfig>,
+
     /// When the certificate chain expires, in seconds since 1970.
     pub expires_s: i64,
 }
 
 impl ClientPort {
-    /// The settings for a client that offers these protocols in ALPN. It gets the first one that the node speaks.
+    /// Returns the configuration for a client that offers these protocols in ALPN. The client gets the first protocol
+    /// in its own list that the node speaks.
     ///
-    /// Node.js lists HTTP/1.1 first, and needs it: with HTTP/2, its `fetch` never leaves the connection to a frozen node.
+    /// Node.js lists HTTP/1.1 first, and needs it: with HTTP/2, its `fetch` never gives up the connection to a frozen
+    /// node.
     /// Browsers list HTTP/2 first, and need it: with HTTP/1.1, six watches would take all their connections.
     pub fn for_offer<'a>(&self, mut protocols: impl Iterator<Item = &'a [u8]>) -> Arc<ServerConfig> {
         match protocols.find(|protocol| [HTTP1, HTTP2].contains(protocol)) {
@@ -66,26 +76,34 @@ impl ClientPort {
 
 /// Reads the certificate chain and the key of the client port, both in PEM format.
 pub fn for_clients(certificate: &Path, key: &Path) -> Result<Arc<TlsIdentity>, TlsError> {
-    Followed::load("TLS certificate", [certificate, key], |[certificate, key]| client_port(certificate, key))
+    Followed::load("TLS certificate", [certificate, key], |[certificate, key]| read_client_port(certificate, key))
 }
 
-fn client_port(certificate: &Path, key: &Path) -> Result<ClientPort, TlsError> {
-    let (chain, fields) = pem::own_chain(certificate)?;
-    let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| TlsError::new(certificate, error))?.with_no_client_auth();
-    let config = builder.with_single_cert(chain, pem::key(key)?);
-    let mut config = config.map_err(|error| pem::unfit(certificate, error))?;
+fn read_client_port(certificate_file: &Path, key_file: &Path) -> Result<ClientPort, TlsError> {
+    let chain = pem::read_own_chain(certificate_file)?;
+    let builder = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| TlsError::new(certificate_file, error))?
+        .with_no_client_auth();
 
+    let key = pem::read_key(key_file)?;
+    let mut config = builder
+        .with_single_cert(chain.certificates, key)
+        .map_err(|error| pem::key_pair_error(certificate_file, error))?;
+
+    // rustls chooses the protocol by the server's order of preference, so a client that prefers HTTP/1.1 needs a
+    // configuration of its own.
     let mut http1 = config.clone();
     http1.alpn_protocols = vec![HTTP1.to_vec()];
     config.alpn_protocols = vec![HTTP2.to_vec(), HTTP1.to_vec()];
 
-    Ok(ClientPort { server: Arc::new(config), http1: Arc::new(http1), expires_s: fields::end_of(&fields) })
+    let expires_s = fields::chain_expiry(&chain.fields);
+    Ok(ClientPort { server: Arc::new(config), http1: Arc::new(http1), expires_s })
 }
 
 /// Whether the first byte of a connection can begin a TLS handshake.
 pub fn is_handshake(first: u8) -> bool {
-    first == HANDSHAKE
+    first == HANDSHAKE_RECORD
 }
 
 #[allow(deprecated, reason = "the provider `ring` lacks post-quantum algorithms, but has far less C code to compile")]

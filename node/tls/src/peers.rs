@@ -1,5 +1,8 @@
-//! Certificates for connections between nodes. Each side presents one that the other one's authority has signed. The
-//! names in them are not checked, because pods and addresses change. The peer protocol checks which node it is.
+//! Builds the configurations for mutual TLS between nodes.
+//!
+//! Each side presents a certificate, which an authority that the other side trusts must have signed. The names in the
+//! certificates are not checked, because pods and addresses change. Instead, the handshake of the peer protocol checks
+//! which node is at the other end.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,10 +20,11 @@ use tokio_rustls::rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
 
-use crate::fields::{Fields, end_of, end_of_issuers};
+use crate::fields::{CertificateFields, chain_expiry, latest_issuer_expiry};
 use crate::{Followed, TlsError, pem, provider};
 
-/// Both ends are of this release or a later one. In TLS 1.2, keying material may be the same on two connections.
+/// Nodes use only TLS 1.3. The peer handshake binds its proofs to keying material that is exported from the connection,
+/// and in TLS 1.2 that may be the same on two connections. Both ends are Rondo nodes, so neither needs TLS 1.2.
 const VERSIONS: [&SupportedProtocolVersion; 1] = [&TLS13];
 
 /// What a node needs for TLS with other nodes.
@@ -28,11 +32,14 @@ const VERSIONS: [&SupportedProtocolVersion; 1] = [&TLS13];
 pub struct PeerCertificates {
     /// For connections that it accepts.
     pub server: Arc<ServerConfig>,
+
     /// For connections that it opens.
     pub client: Arc<ClientConfig>,
+
     /// When the certificate chain expires, in seconds since 1970.
     pub expires_s: i64,
-    /// The same for its authority.
+
+    /// When the trusted authority that has signed the chain expires, in seconds since 1970.
     pub authority_expires_s: i64,
 }
 
@@ -46,86 +53,132 @@ pub fn for_peers(
 }
 
 impl PeerCertificates {
-    fn read([certificate, key, authorities]: [&Path; 3]) -> Result<Self, TlsError> {
-        let (provider, roots) = (provider(), Arc::new(pem::authorities(authorities)?));
-        let ((chain, fields), key) = (pem::own_chain(certificate)?, pem::key(key)?);
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let clients = clients.map_err(|error| TlsError::new(authorities, error))?;
-        let servers = Arc::new(AnyName { roots, algorithms: provider.signature_verification_algorithms });
-        // Nodes with the same authorities would refuse this one otherwise, one after the other.
-        let (own, others, now) = (&chain[0], &chain[1..], UnixTime::now());
-        let accepted = servers.verify(own, others, now).and_then(|()| clients.verify_client_cert(own, others, now));
-        accepted.map_err(|error| {
-            // rustls has several variants for this, which list algorithms as bytes.
-            let error = match error.to_string() {
-                text if text.contains("UnsupportedSignatureAlgorithm") => {
-                    format!("its signature algorithm is not supported: {}", pem::SUPPORTED)
-                }
-                text => text,
-            };
-            TlsError::new(certificate, format!("not valid for the CA in {}: {error}", authorities.display()))
-        })?;
-        let unfit = |error| pem::unfit(certificate, error);
-        let trusted = Fields::of(authorities, &pem::chain(authorities)?).unwrap_or_default();
+    fn read([certificate_file, key_file, authorities_file]: [&Path; 3]) -> Result<Self, TlsError> {
+        let provider = provider();
+        let roots = Arc::new(pem::read_authorities(authorities_file)?);
+        let chain = pem::read_own_chain(certificate_file)?;
+        let key = pem::read_key(key_file)?;
+
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+            .build()
+            .map_err(|error| TlsError::new(authorities_file, error))?;
+        let server_verifier =
+            Arc::new(AnyNameVerifier { roots, algorithms: provider.signature_verification_algorithms });
+
+        // Other nodes with the same authorities would refuse an invalid chain one after the other, so check it here.
+        if let Err(error) = verify_own_chain(&chain.certificates, &server_verifier, &*client_verifier) {
+            let error = describe_verification_error(&error);
+            let why = format!("not valid for the CA in {}: {error}", authorities_file.display());
+            return Err(TlsError::new(certificate_file, why));
+        }
+
+        // The fields of the authorities are only needed for the expiry date, so it is no error if they do not parse.
+        let authorities = pem::read_certificates(authorities_file)?;
+        let authorities = CertificateFields::parse_all(authorities_file, &authorities).unwrap_or_default();
+
+        let server = server_config(&provider, client_verifier, &chain.certificates, key.clone_key())
+            .map_err(|error| pem::key_pair_error(certificate_file, error))?;
+        let client = client_config(&provider, server_verifier, &chain.certificates, key)
+            .map_err(|error| pem::key_pair_error(certificate_file, error))?;
+
         Ok(Self {
-            expires_s: end_of(&fields),
-            authority_expires_s: end_of_issuers(&fields, &trusted).unwrap_or(i64::MAX),
-            server: Arc::new(server(&provider, clients, &chain, key.clone_key()).map_err(unfit)?),
-            client: Arc::new(client(&provider, servers, &chain, key).map_err(unfit)?),
+            server: Arc::new(server),
+            client: Arc::new(client),
+            expires_s: chain_expiry(&chain.fields),
+            authority_expires_s: latest_issuer_expiry(&chain.fields, &authorities).unwrap_or(i64::MAX),
         })
     }
 }
 
-fn server(
+/// Verifies this node's chain as its peers will, for both roles: as the server and as the client of a connection.
+fn verify_own_chain(
+    chain: &[CertificateDer<'_>],
+    server_verifier: &AnyNameVerifier,
+    client_verifier: &dyn ClientCertVerifier,
+) -> Result<(), Error> {
+    let leaf = &chain[0];
+    let intermediates = &chain[1..];
+    let now = UnixTime::now();
+
+    server_verifier.verify(leaf, intermediates, now)?;
+    client_verifier.verify_client_cert(leaf, intermediates, now)?;
+    Ok(())
+}
+
+fn describe_verification_error(error: &Error) -> String {
+    let text = error.to_string();
+
+    // rustls has several variants for an unsupported algorithm, and their messages list algorithms as raw bytes.
+    if text.contains("UnsupportedSignatureAlgorithm") {
+        return format!("its signature algorithm is not supported: {}", pem::SUPPORTED);
+    }
+    text
+}
+
+/// The configuration for connections that this node accepts.
+fn server_config(
     provider: &Arc<CryptoProvider>,
-    clients: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
     chain: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
 ) -> Result<ServerConfig, Error> {
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&VERSIONS)?;
-    let mut config = builder.with_client_cert_verifier(clients).with_single_cert(chain.to_vec(), key)?;
-    // Every connection presents a certificate that is valid today. A resumed one would not.
+    let mut config = ServerConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&VERSIONS)?
+        .with_client_cert_verifier(client_verifier)
+        .with_single_cert(chain.to_vec(), key)?;
+
+    // Every connection must present a certificate that is still valid. A resumed session would skip that check.
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
-fn client(
+/// The configuration for connections that this node opens.
+fn client_config(
     provider: &Arc<CryptoProvider>,
-    servers: Arc<AnyName>,
+    server_verifier: Arc<AnyNameVerifier>,
     chain: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&VERSIONS)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(servers);
-    let mut config = builder.with_client_auth_cert(chain.to_vec(), key)?;
+    let mut config = ClientConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&VERSIONS)?
+        .dangerous()
+        .with_custom_certificate_verifier(server_verifier)
+        .with_client_auth_cert(chain.to_vec(), key)?;
+
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-/// Accepts a certificate that an authority has signed, whatever its names are.
+/// Accepts a server certificate that a trusted authority has signed, whatever names it has.
 #[derive(Debug)]
-struct AnyName {
+struct AnyNameVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl AnyName {
-    fn verify(&self, own: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
-        let own = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&own, &self.roots, others, now, self.algorithms.all)
+impl AnyNameVerifier {
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, self.algorithms.all)
     }
 }
 
-impl ServerCertVerifier for AnyName {
+impl ServerCertVerifier for AnyNameVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(own, others, now).map(|()| ServerCertVerified::assertion())
+        self.verify(leaf, intermediates, now)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

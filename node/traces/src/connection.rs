@@ -1,4 +1,7 @@
-//! The connection to the collector. The library reads most `OTEL_*` variables, and this file reads the others.
+//! Configures the HTTP connection to the trace collector.
+//!
+//! The OpenTelemetry library reads most `OTEL_*` environment variables itself. This file reads those that decide
+//! whether traces are exported at all, and those for the HTTP client: its timeout and its certificates.
 
 use std::error::Error;
 use std::time::Duration;
@@ -7,52 +10,80 @@ use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttp
 use reqwest::blocking::Client;
 use reqwest::{Certificate, Identity};
 
-const PATH: &str = "/v1/traces";
-/// The default of OpenTelemetry.
-const TIMEOUT_MS: u64 = 10_000;
+/// The URL path at which a collector accepts traces.
+const TRACES_PATH: &str = "/v1/traces";
 
-/// An empty variable counts as not set.
+/// The default timeout of an export, as OpenTelemetry specifies it.
+const DEFAULT_TIMEOUT_MS: u64 = 10_000;
+
+/// Reads an environment variable. An empty variable counts as not set.
 pub(crate) fn variable(name: &str) -> Option<String> {
-    Some(std::env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
+    let value = std::env::var(name).ok()?;
+    let value = value.trim();
+    if value.is_empty() { None } else { Some(value.to_owned()) }
 }
 
-fn option(name: &str) -> Option<String> {
+/// Reads an option of the exporter. The variable for traces takes precedence over the one for all kinds of telemetry.
+fn exporter_option(name: &str) -> Option<String> {
     variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}")).or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
-fn is(value: Option<String>, word: &str) -> bool {
+fn is_set_to(value: Option<String>, word: &str) -> bool {
     value.is_some_and(|value| value.eq_ignore_ascii_case(word))
 }
 
-/// `None` if no collector is named, or traces are turned off.
-pub(crate) fn open(endpoint: Option<&str>) -> Result<Option<SpanExporter>, Box<dyn Error>> {
-    if is(variable("OTEL_SDK_DISABLED"), "true") || is(variable("OTEL_TRACES_EXPORTER"), "none") {
+/// Builds an exporter for the collector at `endpoint`, or else for the one that the environment names. Returns `None`
+/// if no collector is named, or if traces are turned off.
+pub(crate) fn build_exporter(endpoint: Option<&str>) -> Result<Option<SpanExporter>, Box<dyn Error>> {
+    if is_set_to(variable("OTEL_SDK_DISABLED"), "true") || is_set_to(variable("OTEL_TRACES_EXPORTER"), "none") {
         return Ok(None);
     }
-    let builder = SpanExporter::builder().with_http().with_protocol(Protocol::HttpBinary);
-    let builder = match endpoint {
-        Some(base) => builder.with_endpoint([base.trim_end_matches('/').trim_end_matches(PATH), PATH].concat()),
-        None if option("ENDPOINT").is_none() => return Ok(None),
-        None if is(option("PROTOCOL"), "grpc") => {
+
+    let mut builder = SpanExporter::builder().with_http().with_protocol(Protocol::HttpBinary);
+    if let Some(endpoint) = endpoint {
+        // The endpoint may be given with or without the path.
+        let base = endpoint.trim_end_matches('/').trim_end_matches(TRACES_PATH);
+        builder = builder.with_endpoint([base, TRACES_PATH].concat());
+    } else {
+        // The library takes the endpoint from the environment, so this only checks that there is a usable one.
+        if exporter_option("ENDPOINT").is_none() {
+            return Ok(None);
+        }
+        if is_set_to(exporter_option("PROTOCOL"), "grpc") {
             return Err("OTEL_EXPORTER_OTLP_PROTOCOL is grpc, but Rondo speaks http/protobuf (port 4318)".into());
         }
-        None => builder,
-    };
-    Ok(Some(builder.with_http_client(client()?).build()?))
+    }
+
+    let exporter = builder.with_http_client(http_client()?).build()?;
+    Ok(Some(exporter))
 }
 
 #[allow(deprecated, reason = "as in `rondo-tls`: `ring` has far less C code to compile")]
-fn client() -> Result<Client, Box<dyn Error>> {
-    // An error means that there is one already.
+fn http_client() -> Result<Client, Box<dyn Error>> {
+    // An error only means that the process already has a default crypto provider.
     drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
-    let read = |file: String| rondo_text::read_pem(file.as_ref()).map_err(|error| format!("{file}: {error}"));
-    let timeout_ms = option("TIMEOUT").and_then(|text| text.parse().ok()).filter(|ms| *ms > 0);
-    let mut client = Client::builder().timeout(Duration::from_millis(timeout_ms.unwrap_or(TIMEOUT_MS)));
-    if let Some(file) = option("CERTIFICATE") {
-        client = client.tls_certs_only(Certificate::from_pem_bundle(read(file)?.as_bytes())?);
+
+    let timeout_ms = exporter_option("TIMEOUT").and_then(|text| text.parse().ok()).filter(|ms| *ms > 0);
+    let timeout = Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
+    let mut builder = Client::builder().timeout(timeout);
+
+    if let Some(authorities_file) = exporter_option("CERTIFICATE") {
+        let authorities = read_pem(&authorities_file)?;
+        builder = builder.tls_certs_only(Certificate::from_pem_bundle(authorities.as_bytes())?);
     }
-    if let Some((certificate, key)) = option("CLIENT_CERTIFICATE").zip(option("CLIENT_KEY")) {
-        client = client.identity(Identity::from_pem([read(certificate)?, read(key)?].join("\n").as_bytes())?);
+
+    if let Some(certificate_file) = exporter_option("CLIENT_CERTIFICATE")
+        && let Some(key_file) = exporter_option("CLIENT_KEY")
+    {
+        let certificate = read_pem(&certificate_file)?;
+        let key = read_pem(&key_file)?;
+        let identity = Identity::from_pem([certificate, key].join("\n").as_bytes())?;
+        builder = builder.identity(identity);
     }
-    Ok(client.build()?)
+
+    Ok(builder.build()?)
+}
+
+fn read_pem(file: &str) -> Result<String, String> {
+    rondo_text::read_pem(file.as_ref()).map_err(|error| format!("{file}: {error}"))
 }

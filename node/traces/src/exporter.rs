@@ -1,4 +1,4 @@
-//! Exports spans, and notes when that fails.
+//! Wraps the OpenTelemetry exporter to record its failures, which the node reports in a health check and a metric.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -10,59 +10,75 @@ use parking_lot::Mutex;
 
 use crate::connection;
 
-/// Without a further export, a failure counts for this long.
-const FAILURE_LASTS: Duration = Duration::from_secs(600);
+/// How long a failed export is reported if no further export follows it.
+const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(600);
 
-static STATE: Mutex<State> = Mutex::new(State::Working);
-static LOST_TOTAL: AtomicU64 = AtomicU64::new(0);
+static STATE: Mutex<ExportState> = Mutex::new(ExportState::Working);
 
-enum State {
+static LOST_SPANS: AtomicU64 = AtomicU64::new(0);
+
+enum ExportState {
+    /// The last export has succeeded, or there was none yet.
     Working,
+
+    /// The last export has failed at this time.
     Failed(Instant),
-    /// The variables allow no export.
-    Unusable,
+
+    /// The configuration is invalid, so nothing can be exported.
+    Misconfigured,
 }
 
-/// Whether the last export has failed, or none is possible.
+/// Whether the last export has failed recently, or the configuration allows no export.
 pub fn is_failing() -> bool {
     match *STATE.lock() {
-        State::Working => false,
-        State::Failed(at) => at.elapsed() < FAILURE_LASTS,
-        State::Unusable => true,
+        ExportState::Working => false,
+        ExportState::Failed(at) => at.elapsed() < FAILURE_REPORTED_FOR,
+        ExportState::Misconfigured => true,
     }
 }
 
 /// The number of spans in failed exports.
 pub fn lost_total() -> u64 {
-    LOST_TOTAL.load(Ordering::Relaxed)
+    LOST_SPANS.load(Ordering::Relaxed)
 }
 
+/// An OTLP exporter that records the result of each export.
 #[derive(Debug)]
 pub(crate) struct Exporter(opentelemetry_otlp::SpanExporter);
 
 impl Exporter {
-    /// Unusable variables do not stop the node, because a platform may set them for all of its programs.
+    /// Returns `None` if there is no collector, or if the configuration is invalid.
     pub(crate) fn new(endpoint: Option<&str>) -> Option<Self> {
-        let opened = connection::open(endpoint).inspect_err(|error| {
-            tracing::warn!(%error, "no traces can be exported");
-            *STATE.lock() = State::Unusable;
-        });
-        opened.ok().flatten().map(Self)
+        match connection::build_exporter(endpoint) {
+            Ok(exporter) => exporter.map(Self),
+            // This does not stop the node, because a platform may set the `OTEL_*` variables for all of its programs.
+            Err(error) => {
+                tracing::warn!(%error, "no traces can be exported");
+                *STATE.lock() = ExportState::Misconfigured;
+                None
+            }
+        }
     }
 }
 
 impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let spans = batch.len() as u64;
-        let exported = self.0.export(batch).await;
-        if let Err(error) = &exported {
-            LOST_TOTAL.fetch_add(spans, Ordering::Relaxed);
-            if !is_failing() {
-                tracing::warn!(%error, "the export of traces fails");
+        let span_count = batch.len() as u64;
+        let result = self.0.export(batch).await;
+
+        match &result {
+            Ok(()) => *STATE.lock() = ExportState::Working,
+            Err(error) => {
+                LOST_SPANS.fetch_add(span_count, Ordering::Relaxed);
+
+                // Only the first of a series of failures is logged.
+                if !is_failing() {
+                    tracing::warn!(%error, "the export of traces fails");
+                }
+                *STATE.lock() = ExportState::Failed(Instant::now());
             }
         }
-        *STATE.lock() = if exported.is_ok() { State::Working } else { State::Failed(Instant::now()) };
-        exported
+        result
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
