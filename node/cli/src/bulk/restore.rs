@@ -1,30 +1,45 @@
-//! `rondo restore`: reads a backup or old disks, and plans what to do with each bucket. Only then it writes.
+//! `rondo restore`: writes keys back into a cluster, from a backup or from the disks of removed members.
+//!
+//! 1. `selection.rs` opens the backup or the disks, and selects the keys that the flags ask for.
+//! 2. `plan.rs` decides what to do with each bucket, without changing anything. A dry run ends here.
+//! 3. The buckets get their properties. Limits that would hinder the restore may be *lifted* (`properties.rs`).
+//! 4. `write.rs` writes the keys, with the same batch requests as any client.
+//! 5. The limits are put back, and the access tokens are restored.
+//! 6. `report.rs` prints the result.
+//!
+//! A *plain* restore overwrites every key. With `--missing`, `--undo-from` or `--disks`, a restore is *conditional*: it
+//! reads each key first, and `policy.rs` decides whether to write it.
 
 mod batch;
 mod compare;
 mod conditional;
+mod current;
 mod diff;
 mod earlier;
+mod exit;
+mod open;
 mod plan;
+mod planner;
 mod policy;
-mod present;
 mod properties;
 mod report;
 mod selection;
 mod tokens;
 mod transactions;
 mod unsaved;
+mod warnings;
 mod write;
 
 use std::time::Instant;
 
 use rondo_api::backup::Finding;
-use rondo_backup::Damage;
 use rondo_client::Endpoint;
 
-use self::plan::{BucketPlan, Plan};
+use self::plan::Plan;
+use self::report::RestoreResult;
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
+use crate::bulk::backup::report_finding;
 use crate::bulk::nodes::Nodes;
 use crate::catalogue::bucket::accept_loss;
 use crate::catalogue::buckets::Buckets;
@@ -32,86 +47,139 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    let (began, mut nodes) = (Instant::now(), Nodes::new(&args.target.endpoint, &args.write)?);
-    if args.undo_from.zip(args.undo_until).is_some_and(|(from, until)| from >= until) {
+    let began = Instant::now();
+    let mut nodes = Nodes::new(&args.target.endpoint, &args.write)?;
+
+    if let (Some(from), Some(until)) = (args.undo_from, args.undo_until)
+        && from >= until
+    {
         return Err(Failure::Usage("--undo-from must be before --undo-until".into()));
     }
+
     let selection = Selection::open(args).await?;
-    // This fails before the backup is read if no node is reachable.
-    let listed = Buckets::read(&args.target.endpoint).await?;
+
+    // If no node is reachable, this fails before the whole backup has been read.
+    let cluster_buckets = Buckets::read(&args.target.endpoint).await?;
+
+    // A bucket that has lost keys accepts only requests that are marked as part of a restore.
     nodes.client = nodes.client.restoring();
-    let mut plan = Plan::make(args, &selection, listed, &nodes).await?;
-    report::warnings(&plan).for_each(|warning| say(&warning));
-    plan.transactions = transactions::announce(args, &selection, &plan).await;
-    plan.unsaved = unsaved::count(args, &selection, &plan, &nodes).await?;
+
+    let mut plan = Plan::make(args, &selection, cluster_buckets, &nodes).await?;
+    warnings::about_plan(&plan);
+    plan.transactions = transactions::predict_consistency(args, &selection, &plan).await;
+    plan.unsaved_keys = unsaved::count(args, &selection, &plan, &nodes).await?;
+
     if args.dry_run {
-        compare::overwrites(&plan).for_each(|warning| say(&warning));
-        return report::planned(args, &plan);
+        warnings::about_overwrites(&plan);
+        return report::dry_run(args, &plan);
     }
-    prepare_buckets(&mut plan, &nodes).await;
-    // Only now are the limits lifted that would slow down the reads.
-    compare::announce_overwrites(&selection, &mut plan, &nodes).await;
-    let written = write::all(&selection, &plan, &nodes).await;
-    let mut problems = finish_buckets(&plan, &nodes, &args.target.endpoint).await;
-    let written = written.map_err(|failure| {
-        problems.iter().for_each(|problem| say(problem));
-        Failure::Failed(format!("{}\nthe restore is incomplete; run it again", failure.message()))
-    })?;
-    // A backup lacks the last numbers of the counters, so only the operator can say that clients may come back.
-    let may_reopen = selection.has_whole_buckets() && (args.overwrite_registers || !args.disks.is_empty());
-    if may_reopen && written.is_complete() && plan.damage == Damage::default() {
-        problems.extend(reopen_buckets(&mut plan, &args.target.endpoint).await);
-    }
-    let tokens = plan.tokens.restore(&nodes, &mut problems).await;
-    if plan.is_succession {
-        super::backup::report(&args.target.endpoint, Finding::Restored).await;
-    }
-    report::done(
-        args,
-        &plan,
-        report::Done { written, tokens, problems, retries: nodes.retries(), took: began.elapsed() },
-    )
+
+    execute(args, &selection, &mut plan, &nodes, began).await
 }
 
-/// Gives the buckets the properties with which their keys are written. A bucket that refuses them is left out.
+/// Carries out the plan, and prints the result.
+async fn execute(
+    args: &RestoreArgs,
+    selection: &Selection,
+    plan: &mut Plan,
+    nodes: &Nodes<'_>,
+    began: Instant,
+) -> Result<(), Failure> {
+    let endpoints = &args.target.endpoint;
+    prepare_buckets(plan, nodes).await;
+
+    // This reads every key, so it comes after the rate limits have been lifted.
+    compare::count_overwrites(selection, plan, nodes).await;
+    warnings::about_overwrites(plan);
+
+    // The limits are put back even if the writes have failed.
+    let written = write::write_keys(selection, plan, nodes).await;
+    let mut problems = put_back_limits(plan, nodes, endpoints).await;
+    let written = match written {
+        Ok(written) => written,
+        Err(failure) => {
+            for problem in &problems {
+                say(problem);
+            }
+            return Err(Failure::Failed(format!("{}\nthe restore is incomplete; run it again", failure.message())));
+        }
+    };
+
+    // A backup lacks the latest values of counters. So clients may return to a bucket that has lost keys only if the
+    // operator has accepted that, or if the keys come from the disks.
+    let may_reopen = args.overwrite_registers || !args.disks.is_empty();
+    let has_all_keys = selection.has_whole_buckets() && written.is_complete() && !plan.has_damage();
+    if may_reopen && has_all_keys {
+        problems.extend(reopen_lost_buckets(plan, endpoints).await);
+    }
+
+    let tokens = plan.tokens.restore(nodes, &mut problems).await;
+    if plan.replaces_other_cluster {
+        report_finding(endpoints, Finding::Restored).await;
+    }
+
+    let result = RestoreResult { written, tokens, problems, retries: nodes.retries(), took: began.elapsed() };
+    report::result(args, plan, result)
+}
+
+/// Gives the buckets the properties with which their keys are written. A bucket that rejects them is left out.
 async fn prepare_buckets(plan: &mut Plan, nodes: &Nodes<'_>) {
-    for bucket in plan.buckets.values_mut().filter(|bucket| bucket.conflict.is_none()) {
+    for bucket in plan.buckets.values_mut() {
+        if bucket.conflict.is_some() {
+            continue;
+        }
+
         let properties = &mut bucket.properties;
         match properties::change(nodes, &bucket.name, &properties.before, &properties.during).await {
             Ok(()) => {}
-            // A token without the scope `admin` can still restore within the limits.
-            Err(Failure::Failed(_)) if properties.before == properties.after => properties.keep(),
+
+            // The change would only have lifted limits. A token without the scope `admin` cannot do that, but can still
+            // restore within them.
+            Err(Failure::Failed(_)) if properties.before == properties.after => properties.keep_unchanged(),
+
             Err(failure) => bucket.failure = Some(format!("its properties cannot be set: {}", failure.message())),
         }
     }
 }
 
-/// Puts back the limits that were lifted. Returns what has failed.
-async fn finish_buckets(plan: &Plan, nodes: &Nodes<'_>, endpoints: &[Endpoint]) -> Vec<String> {
+/// Puts back the limits that were lifted. Returns a message for each bucket in which that has failed.
+async fn put_back_limits(plan: &Plan, nodes: &Nodes<'_>, endpoints: &[Endpoint]) -> Vec<String> {
     let mut problems = Vec::new();
-    let is_lifted =
-        |bucket: &&BucketPlan| bucket.obstacle().is_none() && bucket.properties.during != bucket.properties.after;
-    for bucket in plan.buckets.values().filter(is_lifted) {
-        let (name, properties) = (&bucket.name, &bucket.properties);
-        // If the current limits cannot be read, the saved ones are better than none.
-        let current = properties::current(endpoints, name).await;
-        let after = current.map_or_else(|_| properties.after.clone(), |current| properties.at_the_end(&current));
-        if let Err(failure) = properties::change(nodes, name, &properties.during, &after).await {
+
+    for bucket in plan.included_buckets() {
+        let name = &bucket.name;
+        let properties = &bucket.properties;
+        if properties.during == properties.after {
+            continue;
+        }
+
+        let final_properties = match properties::read_current(endpoints, name).await {
+            Ok(current) => properties.at_the_end(&current),
+            // An operator's changes during the restore are unknown, but the planned limits are better than none.
+            Err(_) => properties.after.clone(),
+        };
+
+        if let Err(failure) = properties::change(nodes, name, &properties.during, &final_properties).await {
             problems.push(format!(
                 "the limits of bucket {name} are not set until you run the restore again: {}",
                 failure.message()
             ));
         }
     }
+
     problems
 }
 
-/// Lets the lost buckets that have got keys take requests again. Returns what has failed.
-async fn reopen_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<String> {
+/// Lets clients use the buckets again that had lost keys and were restored. Returns a message for each failure.
+async fn reopen_lost_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<String> {
     let mut problems = Vec::new();
-    let is_restored =
-        |bucket: &&mut BucketPlan| bucket.is_lost && bucket.obstacle().is_none() && bucket.content.keys > 0;
-    for bucket in plan.buckets.values_mut().filter(is_restored) {
+
+    for bucket in plan.buckets.values_mut() {
+        let was_restored = bucket.is_included() && bucket.saved.keys > 0;
+        if !bucket.is_lost || !was_restored {
+            continue;
+        }
+
         match accept_loss::send(endpoints, &bucket.name).await {
             Ok(_) => {
                 bucket.is_lost = false;
@@ -120,5 +188,6 @@ async fn reopen_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<String> 
             Err(failure) => problems.push(format!("bucket {} was not reopened: {}", bucket.name, failure.message())),
         }
     }
+
     problems
 }

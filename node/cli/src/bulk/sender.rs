@@ -1,9 +1,11 @@
-//! Writes the items of a load or a restore in batches.
+//! Writes the items of a load or a restore in batches, several batches at a time.
 //!
-//! The hash of its key assigns each item to a lane, and a lane has one batch in flight. So the writes of a key keep their order,
-//! and go to the same node: with W=1, another one might not know the previous write, and make a sibling.
+//! The hash of its key assigns each item to a *lane*, which prefers one node and has one batch in flight. So the writes
+//! of a key keep their order, and go to the same node. With W=1, another node might not have seen the key's previous
+//! write, and would store the next one as its sibling.
 //!
-//! A lane never waits for a batch to fill. It sends what has arrived during its last request, so a slow pipe delays nothing.
+//! A lane never waits for a batch to fill. It sends what has arrived during its last request, so input from a slow pipe
+//! is written without delay.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
+use http::StatusCode;
 use rondo_client::{BatchLine, Client, Entry, Error};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -20,26 +23,48 @@ use super::nodes::Nodes;
 use crate::terminal::failure::Failure;
 
 const BATCH_ITEMS_MAX: usize = 500;
-/// A larger item goes alone. This leaves room for escapes within the 1 MiB that nginx accepts by default.
+
+/// Maximum size of a batch's keys and values. A larger item is sent alone. The limit leaves room for JSON escapes
+/// within the 1 MiB that nginx accepts by default.
 pub(super) const BATCH_BYTES_MAX: u64 = 256 << 10;
-/// The factor by which a lane's limit grows after a batch without retries, and shrinks after one with retries.
-const GROWTH: usize = 16;
-/// Maximum size of the items that are queued or in flight, at any concurrency.
+
+/// The factor by which a lane's batch size grows after a batch without retries, and shrinks after one with retries.
+const BATCH_GROWTH_FACTOR: usize = 16;
+
+/// Maximum size of the items that are queued or in flight, in all lanes together.
 const PENDING_BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of these items. It keeps a batch short even on a slow cluster, which must still remember it at a retry.
+
+/// Maximum number of those items. It limits how long a batch takes on a slow cluster, because the nodes recognise a
+/// retry only for a limited time.
 const PENDING_ITEMS_MAX: u64 = 4_096;
 
-/// Takes the items to write. Dropping it ends the input.
+/// Every item counts as at least this large, so that the limit on pending bytes also enforces [`PENDING_ITEMS_MAX`].
+const ITEM_BYTES_MIN: u64 = PENDING_BYTES_MAX / PENDING_ITEMS_MAX;
+
+/// Accepts the items to write. Dropping it ends the input.
 pub(super) struct Queue<T> {
-    lanes: Vec<UnboundedSender<Pending<T>>>,
-    room: Arc<Semaphore>,
+    lanes: Vec<UnboundedSender<PendingItem<T>>>,
+
+    /// Has a permit for each byte that may still be queued.
+    capacity: Arc<Semaphore>,
 }
 
-struct Pending<T> {
+/// An item that is queued or in flight.
+struct PendingItem<T> {
     item: T,
     key_hash: u64,
     bytes: u64,
-    room: OwnedSemaphorePermit,
+
+    /// The item's share of the queue's capacity, which is held until the item has been written.
+    permit: OwnedSemaphorePermit,
+}
+
+/// The items that a lane has taken from its queue.
+struct Batch<T> {
+    items: Vec<PendingItem<T>>,
+
+    /// An item that did not fit. It starts the next batch.
+    left_over: Option<PendingItem<T>>,
 }
 
 /// Sends the requests for one batch at a time.
@@ -47,94 +72,133 @@ pub(super) struct Lane {
     pub(super) client: Client,
 }
 
-/// Calls `write` for batches of the items that `feed` queues. No batch has a key twice.
+/// Calls `write` for batches of the items that `feed` queues. No batch contains a key twice.
 ///
-/// A write that fails ends all others. If `feed` fails, the items that it has queued are still written.
+/// A write that fails cancels all others. If `feed` fails, the items that it has queued are still written.
 pub(super) async fn in_batches<T, R>(
     nodes: &Nodes<'_>,
     feed: impl AsyncFnOnce(Queue<T>) -> Result<R, Failure>,
     write: impl AsyncFn(&Lane, Vec<T>) -> Result<(), Failure>,
 ) -> Result<R, Failure> {
-    let mut queue = Queue { lanes: Vec::new(), room: Semaphore::new(PENDING_BYTES_MAX as usize).into() };
-    let running = FuturesUnordered::new();
+    let capacity = Arc::new(Semaphore::new(PENDING_BYTES_MAX as usize));
+    let mut queue = Queue { lanes: Vec::new(), capacity };
+
+    let running_lanes = FuturesUnordered::new();
     for number in 0..usize::from(nodes.options.concurrency) {
         let (sender, receiver) = unbounded_channel();
         queue.lanes.push(sender);
-        running.push(Lane { client: nodes.client.via(number) }.run(receiver, &write));
+
+        let lane = Lane { client: nodes.client.via(number) };
+        running_lanes.push(lane.run(receiver, &write));
     }
-    let (fed, ()) = tokio::try_join!(async { Ok(feed(queue).await) }, running.try_collect())?;
-    fed
+
+    // The extra `Ok` hides a failure of `feed` from `try_join!`, which would cancel the lanes.
+    let feeding = async { Ok(feed(queue).await) };
+    let (feed_result, ()) = tokio::try_join!(feeding, running_lanes.try_collect())?;
+    feed_result
 }
 
 impl<T> Queue<T> {
-    /// Waits for room, and queues an item whose values have this size. Returns false once a write has failed.
+    /// Waits for capacity, and queues an item whose values have this size. Returns false once a write has failed.
     pub(super) async fn push(&self, key: &str, value_bytes: u64, item: T) -> bool {
-        let (key_hash, bytes) = (xxh3_64(key.as_bytes()), key.len() as u64 + value_bytes);
-        let share = bytes.clamp(PENDING_BYTES_MAX / PENDING_ITEMS_MAX, PENDING_BYTES_MAX);
-        let Ok(room) = self.room.clone().acquire_many_owned(share as u32).await else { return false };
-        let lane = &self.lanes[(key_hash % self.lanes.len() as u64) as usize];
-        lane.send(Pending { item, key_hash, bytes, room }).is_ok()
+        let key_hash = xxh3_64(key.as_bytes());
+        let bytes = key.len() as u64 + value_bytes;
+
+        // An item that is larger than the whole queue waits until the queue is empty.
+        let share = bytes.clamp(ITEM_BYTES_MIN, PENDING_BYTES_MAX);
+        let Ok(permit) = self.capacity.clone().acquire_many_owned(share as u32).await else { return false };
+
+        let lane_index = (key_hash % self.lanes.len() as u64) as usize;
+        self.lanes[lane_index].send(PendingItem { item, key_hash, bytes, permit }).is_ok()
     }
 }
 
 impl Lane {
-    /// Returns the result of each line, after its retries. Fails if no node answers.
+    /// Sends lines to `POST /v1/batch`, and returns the result of each after its retries. Fails if no node responds.
     pub(super) async fn send(&self, lines: &[Bytes]) -> Result<Vec<Result<Entry, Error>>, Error> {
-        match self.client.batch(lines.iter().cloned().map(BatchLine::raw)).await {
+        let response = self.client.batch(lines.iter().cloned().map(BatchLine::raw)).await;
+
+        match response {
+            // A single line that is too large fails by itself, and does not stop the others.
             Err(error) if is_too_large(&error) && lines.len() == 1 => Ok(vec![Err(error)]),
-            // A proxy or a small node may still take each line by itself.
+
+            // A proxy or a node with a low limit may still accept each half.
             Err(error) if is_too_large(&error) && !error.maybe_applied() => {
-                let (first, second) = lines.split_at(lines.len() / 2);
-                let mut results = Box::pin(self.send(first)).await?;
-                results.extend(Box::pin(self.send(second)).await?);
+                let (first_half, second_half) = lines.split_at(lines.len() / 2);
+                let mut results = Box::pin(self.send(first_half)).await?;
+                results.extend(Box::pin(self.send(second_half)).await?);
                 Ok(results)
             }
+
             results => results,
         }
     }
 
-    /// Begins with a single item, and returns to that while requests are retried. Under a rate limit or an overload, a large
-    /// batch would be sent again and again for the few lines that pass.
+    /// Writes batches until the input ends.
+    ///
+    /// The batch size starts at one item, and falls back to that while requests are retried. Under a rate limit or an
+    /// overload, a large batch would be sent again and again, with only a few lines succeeding each time.
     async fn run<T>(
         self,
-        mut queued: UnboundedReceiver<Pending<T>>,
+        mut queued: UnboundedReceiver<PendingItem<T>>,
         write: &impl AsyncFn(&Self, Vec<T>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (mut items_max, mut next) = (1, queued.recv().await);
+        let mut items_max = 1;
+        let mut next = queued.recv().await;
+
         while let Some(first) = next {
-            let (batch, left_over) = fill(first, &mut queued, items_max);
-            let (items, room): (Vec<_>, Vec<_>) = batch.into_iter().map(|pending| (pending.item, pending.room)).unzip();
-            let retries = self.client.retries();
+            let batch = Batch::fill(first, &mut queued, items_max);
+            let (items, permits): (Vec<_>, Vec<_>) =
+                batch.items.into_iter().map(|pending| (pending.item, pending.permit)).unzip();
+
+            let retries_before = self.client.retries();
             write(&self, items).await?;
-            drop(room);
-            let was_smooth = self.client.retries() == retries;
-            items_max = if was_smooth { items_max * GROWTH } else { items_max / GROWTH }.clamp(1, BATCH_ITEMS_MAX);
-            next = if left_over.is_some() { left_over } else { queued.recv().await };
+            drop(permits);
+
+            if self.client.retries() == retries_before {
+                items_max *= BATCH_GROWTH_FACTOR;
+            } else {
+                items_max /= BATCH_GROWTH_FACTOR;
+            }
+            items_max = items_max.clamp(1, BATCH_ITEMS_MAX);
+
+            next = match batch.left_over {
+                Some(item) => Some(item),
+                None => queued.recv().await,
+            };
         }
+
         Ok(())
     }
 }
 
-/// Adds queued items to the first one. Also returns the item that did not fit.
-fn fill<T>(
-    first: Pending<T>,
-    queued: &mut UnboundedReceiver<Pending<T>>,
-    items_max: usize,
-) -> (Vec<Pending<T>>, Option<Pending<T>>) {
-    let (mut keys, mut bytes) = (HashSet::from([first.key_hash]), first.bytes);
-    let mut batch = vec![first];
-    while let Ok(pending) = queued.try_recv() {
-        bytes += pending.bytes;
-        if batch.len() == items_max || bytes > BATCH_BYTES_MAX || !keys.insert(pending.key_hash) {
-            return (batch, Some(pending));
+impl<T> Batch<T> {
+    /// Starts a batch with `first`, and adds items that are already queued until it is full or a key repeats.
+    fn fill(first: PendingItem<T>, queued: &mut UnboundedReceiver<PendingItem<T>>, items_max: usize) -> Self {
+        let mut key_hashes = HashSet::from([first.key_hash]);
+        let mut bytes = first.bytes;
+        let mut items = vec![first];
+
+        while let Ok(pending) = queued.try_recv() {
+            bytes += pending.bytes;
+            if items.len() == items_max || bytes > BATCH_BYTES_MAX {
+                return Self { items, left_over: Some(pending) };
+            }
+
+            let is_new_key = key_hashes.insert(pending.key_hash);
+            if !is_new_key {
+                return Self { items, left_over: Some(pending) };
+            }
+
+            items.push(pending);
         }
-        batch.push(pending);
+
+        Self { items, left_over: None }
     }
-    (batch, None)
 }
 
 fn is_too_large(error: &Error) -> bool {
-    error.problem().is_some_and(|problem| problem.status == 413)
+    error.problem().is_some_and(|problem| problem.status == StatusCode::PAYLOAD_TOO_LARGE)
 }
 
 #[cfg(test)]

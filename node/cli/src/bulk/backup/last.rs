@@ -1,4 +1,7 @@
-//! The last complete backup, which the cluster notes and `rondo status` shows.
+//! Tells the cluster about its backups, and reads the last one back for `rondo status`.
+//!
+//! The nodes have no access to the backups. So the commands report each complete backup to them, and each *finding*: a
+//! problem such as an inconsistent backup, or a location that belongs to another cluster.
 
 use jiff::Timestamp;
 use rondo_api::backup::{BackupFinding, Finding, FinishedBackup};
@@ -15,16 +18,17 @@ use crate::terminal::output::bytes;
 
 const PATH: &str = "/v1/admin/backup";
 
-/// What the cluster knows of its backups.
+/// The last complete backup that was reported to the cluster, if there is one.
 #[derive(Debug, serde::Serialize)]
 #[serde(transparent)]
 pub(crate) struct LastBackup(Option<FinishedBackup>);
 
 impl LastBackup {
-    /// Asks a node. `None` if it cannot say, as one of an earlier release.
+    /// Asks a node. Returns `None` if the request fails, as it does with an earlier release.
     pub(crate) async fn read(endpoints: &[Endpoint]) -> Option<Self> {
-        let answer = fetch(endpoints, PATH).await.ok()?;
-        Some(Self(answer.json::<rondo_api::backup::LastBackup>().ok()?.last))
+        let response = fetch(endpoints, PATH).await.ok()?;
+        let body: rondo_api::backup::LastBackup = response.json().ok()?;
+        Some(Self(body.last))
     }
 
     /// A line for `rondo status`.
@@ -32,24 +36,35 @@ impl LastBackup {
         let Some(FinishedBackup { target, started, keys, bytes: size, .. }) = &self.0 else {
             return "there is no backup yet: rondo backup DIR".into();
         };
-        let ago = started.parse().map_or_else(|_| format!("of {started}"), |time| format!("{} ago", age(time, now)));
+
+        let ago = match started.parse() {
+            Ok(time) => format!("{} ago", age(time, now)),
+            Err(_) => format!("of {started}"),
+        };
+        let keys = counted(keys, "key", "keys");
         let place = if target.is_empty() { String::new() } else { format!(" in {target}") };
-        format!("last backup {ago}: {keys} ({}){place}", bytes(*size), keys = counted(keys, "key", "keys"))
+
+        format!("last backup {ago}: {keys} ({}){place}", bytes(*size))
     }
 }
 
-/// Tells the cluster of a complete backup.
-pub(super) async fn note(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
-    call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?.successful()?;
+/// Reports a complete backup to the cluster.
+pub(super) async fn report_backup(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
+    let request = admin("backup", &json!(manifest.note(target)));
+    call(endpoints, request, PATIENCE).await?.successful()?;
+
     if manifest.may_split_transactions() {
-        report(endpoints, Finding::Inconsistent).await;
+        report_finding(endpoints, Finding::Inconsistent).await;
     }
     Ok(())
 }
 
-/// Lets `rondo status` show a finding. The command has printed it too, so it may fail, as it does with an earlier release.
-pub(crate) async fn report(endpoints: &[Endpoint], finding: Finding) {
-    drop(call(endpoints, admin("backup/finding", &json!(BackupFinding { finding })), PATIENCE).await);
+/// Reports a finding to the cluster, so that `rondo status` shows it.
+pub(crate) async fn report_finding(endpoints: &[Endpoint], finding: Finding) {
+    let request = admin("backup/finding", &json!(BackupFinding { finding }));
+
+    // Earlier releases reject the request. A failure does no harm, because the command prints the finding too.
+    drop(call(endpoints, request, PATIENCE).await);
 }
 
 #[cfg(test)]

@@ -1,72 +1,140 @@
-//! `rondo backup ls`: the backups in a folder.
+//! `rondo backup ls`: lists the backups in a folder, and checks each for damage.
 
 use jiff::Timestamp;
 use rondo_backup::{BackupName, Catalogue, Depth, Manifest, State, Verifier};
 use serde_json::{Value, json};
 
 use super::arguments::LsArgs;
-use super::{open, verifier};
+use super::{open_folder, verifier_with_progress};
 use crate::terminal::age::age;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, table};
 
-/// A backup, and what its check has found.
-struct Listed<'a> {
+/// A backup, and the result of its check.
+struct CheckedBackup<'a> {
     name: &'a BackupName,
+
+    /// `None` if the backup is interrupted or unreadable.
     manifest: Option<&'a Manifest>,
-    state: &'static str,
+
+    health: Health,
+
+    /// Why the backup is damaged or unreadable.
     error: Option<String>,
 }
 
+#[derive(Clone, Copy)]
+enum Health {
+    /// All files match their checksums.
+    Intact,
+
+    /// All files exist and have the right size. They were not read.
+    Complete,
+
+    Damaged,
+
+    /// The manifest has not been written.
+    Interrupted,
+
+    /// The manifest cannot be read.
+    Unreadable,
+}
+
 pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {
-    let (target, catalogue) = open(&args.folder).await?;
-    let listed = check(&catalogue, verifier(target), args.check.depth()).await?;
+    let (target, catalogue) = open_folder(&args.folder).await?;
+    let backups = check_all(&catalogue, verifier_with_progress(target), args.check.depth()).await?;
+
     match args.output {
         Output::Table => {
-            let rows: Vec<_> = listed.iter().map(Listed::row).collect();
+            let rows: Vec<_> = backups.iter().map(CheckedBackup::row).collect();
             print(&table(&["name", "age", "keys", "size", "builds on", "state"], &rows))
         }
-        Output::Json => print_json(&listed.iter().map(Listed::json).collect()),
+        Output::Json => print_json(&backups.iter().map(CheckedBackup::json).collect()),
     }
 }
 
-async fn check(catalogue: &Catalogue, mut verifier: Verifier, depth: Depth) -> Result<Vec<Listed<'_>>, Failure> {
-    let (mut listed, intact) = (Vec::new(), if depth == Depth::Content { "whole" } else { "complete" });
+async fn check_all(
+    catalogue: &Catalogue,
+    mut verifier: Verifier,
+    depth: Depth,
+) -> Result<Vec<CheckedBackup<'_>>, Failure> {
+    let mut backups = Vec::new();
+
     for (name, state) in catalogue.backups() {
-        let (manifest, state, error) = match state {
+        let backup = match state {
             State::Complete(manifest) => {
                 let error = verifier.damage(catalogue, name, depth).await?.pop();
-                (Some(&**manifest), if error.is_some() { "damaged" } else { intact }, error)
+                let health = match error {
+                    Some(_) => Health::Damaged,
+                    None if depth == Depth::Content => Health::Intact,
+                    None => Health::Complete,
+                };
+                CheckedBackup { name, manifest: Some(manifest), health, error }
             }
-            State::Interrupted(_) => (None, "interrupted", None),
-            State::Unreadable(error) => (None, "unreadable", Some(error.to_string())),
+            State::Interrupted(_) => CheckedBackup { name, manifest: None, health: Health::Interrupted, error: None },
+            State::Unreadable(error) => {
+                CheckedBackup { name, manifest: None, health: Health::Unreadable, error: Some(error.to_string()) }
+            }
         };
-        listed.push(Listed { name, manifest, state, error });
+        backups.push(backup);
     }
-    Ok(listed)
+
+    Ok(backups)
 }
 
-impl Listed<'_> {
+impl Health {
+    fn json_word(self) -> &'static str {
+        match self {
+            Self::Intact => "whole",
+            Self::Complete => "complete",
+            Self::Damaged => "damaged",
+            Self::Interrupted => "interrupted",
+            Self::Unreadable => "unreadable",
+        }
+    }
+
+    fn table_word(self) -> &'static str {
+        match self {
+            // Programs rely on "whole" in the JSON, but people would take it for a statement about transactions.
+            Self::Intact => "intact",
+            other => other.json_word(),
+        }
+    }
+}
+
+impl CheckedBackup<'_> {
     fn row(&self) -> Vec<String> {
-        let [keys, size, builds_on] = [
-            self.manifest.map(|manifest| manifest.live().keys.to_string()),
-            self.manifest.map(|manifest| bytes(manifest.stored_bytes())),
-            self.manifest.and_then(|manifest| Some(manifest.builds_on.as_ref()?.to_string())),
-        ]
-        .map(|cell| cell.unwrap_or_else(|| "-".into()));
-        let lacks = self.manifest.and_then(|manifest| manifest.gaps.in_words()).map(|what| format!("lacks {what}"));
-        // Programs rely on the word in the JSON. People would take it for a statement about transactions.
-        let word = if self.state == "whole" { "intact" } else { self.state };
-        let mut state = self.error.clone().or(lacks).unwrap_or_else(|| word.into());
+        let keys = self.manifest.map(|manifest| manifest.live().keys.to_string());
+        let size = self.manifest.map(|manifest| bytes(manifest.stored_bytes()));
+        let builds_on = self.manifest.and_then(|manifest| manifest.builds_on.as_ref()).map(ToString::to_string);
+
+        let mut state = self.health_text();
         if let Some(transactions) = self.manifest.and_then(|manifest| manifest.transactions) {
             state = format!("{state}, {}", transactions.in_words().trim_start_matches("is "));
         }
-        vec![self.name.to_string(), age(self.name.started(), Timestamp::now()), keys, size, builds_on, state]
+
+        let age = age(self.name.started(), Timestamp::now());
+        let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".into());
+        vec![self.name.to_string(), age, or_dash(keys), or_dash(size), or_dash(builds_on), state]
+    }
+
+    /// The backup's most serious problem, or else its health in one word.
+    fn health_text(&self) -> String {
+        if let Some(error) = &self.error {
+            return error.clone();
+        }
+
+        // A gap is data that the cluster could not provide when the backup was made.
+        if let Some(what) = self.manifest.and_then(|manifest| manifest.gaps.in_words()) {
+            return format!("lacks {what}");
+        }
+
+        self.health.table_word().into()
     }
 
     fn json(&self) -> Value {
-        let mut shown = self.manifest.map_or(Value::Null, |manifest| {
-            json!({
+        let mut fields = match self.manifest {
+            Some(manifest) => json!({
                 "keys": manifest.live().keys,
                 "bytes": manifest.live().bytes,
                 "stored_bytes": manifest.stored_bytes(),
@@ -76,12 +144,16 @@ impl Listed<'_> {
                 "encrypted_to": manifest.encrypted_to,
                 "lacks": manifest.gaps.in_words(),
                 "transactions": manifest.transactions,
-            })
-        });
-        (shown["name"], shown["state"]) = (json!(self.name), json!(self.state));
+            }),
+            None => json!({}),
+        };
+
+        fields["name"] = json!(self.name);
+        fields["state"] = json!(self.health.json_word());
         if let Some(error) = &self.error {
-            shown["error"] = json!(error);
+            fields["error"] = json!(error);
         }
-        shown
+
+        fields
     }
 }

@@ -1,4 +1,15 @@
-//! The cluster as the source of a backup, over HTTP.
+//! Reads the data for a backup from the cluster, over HTTP.
+//!
+//! The crate `rondo-backup` decides what to read, and calls the [`Source`] that is implemented here. It asks for:
+//!
+//! - *pages*: the rows of a partition, a part at a time, from one replica;
+//! - *surveys*: for each of some partitions, a replica that has caught up with the others;
+//! - *marks*: a number for each member that changes whenever the member stores an intent of a transaction;
+//! - a *snapshot* of the linearizable buckets;
+//! - *definitions*: the bucket properties and the access tokens.
+//!
+//! Pages are at `/v1/admin/backup/{partition}`. So a release that lacks one of the other endpoints takes its name for a
+//! partition number, and responds with 400 or 405 instead of 404.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -12,6 +23,7 @@ use rondo_api::backup::{
 };
 use rondo_backup::Source;
 use rondo_client::{Answer, Attempts, Client, Endpoint, Error, Request};
+use serde::de::DeserializeOwned;
 
 use crate::catalogue::buckets::Buckets;
 use crate::connection::client::{call, for_streams};
@@ -19,127 +31,199 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
 
-/// How long a node may be silent before a page from a new source. Earlier releases say nothing while they fetch rows, for up to 120 s.
-const FIRST_PATIENCE: Duration = Duration::from_secs(130);
-/// The same for a further page, for which those releases take up to 30 s.
-const PATIENCE: Duration = Duration::from_secs(40);
-/// Time limit for the marks or a snapshot, which take a node up to 4 s. Another node must be asked before a snapshot expires.
-const MARKS_PATIENCE: Duration = Duration::from_secs(5);
-/// How long to look for a node that continues.
+/// How long a node may be silent while a replica catches up, for a survey or for its first page of a partition. Earlier
+/// releases send nothing during that time, for up to 120 s.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(130);
+
+/// How long a node may be silent otherwise. Earlier releases take up to 30 s for a further page.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Timeout for the marks or a snapshot, which take a node up to 4 s. It is short so that the request can be retried on
+/// another node before the snapshot expires.
+const MARKS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a request is retried.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
-pub(super) struct Nodes<'a> {
+/// The endpoint that is tried first for everything but pages.
+const FIRST_ENDPOINT: usize = 0;
+
+/// The cluster, as the source of a backup.
+pub(super) struct ClusterSource<'a> {
     endpoints: &'a [Endpoint],
     client: Client,
-    shown: Mutex<(LiveCount, Progress)>,
+    progress: Mutex<CopyProgress>,
+
+    /// A problem with the backup's location, which `rondo status` should show once the backup has ended.
     finding: Cell<Option<Finding>>,
 }
 
-impl<'a> Nodes<'a> {
-    /// `keys`: about how many the cluster has.
-    pub(super) fn new(endpoints: &'a [Endpoint], keys: u64) -> Result<Self, Failure> {
-        let shown = Mutex::new((LiveCount::default(), Progress::new(Some(keys), "keys")));
-        Ok(Self { endpoints, client: for_streams(endpoints)?.retrying_for(RETRY_FOR), shown, finding: Cell::default() })
+struct CopyProgress {
+    copied: LiveCount,
+    bar: Progress,
+}
+
+/// One attempt to send a request.
+struct Attempt {
+    body: Vec<u8>,
+    timeout: Duration,
+}
+
+impl<'a> ClusterSource<'a> {
+    /// `expected_keys` is the total for the progress bar.
+    pub(super) fn new(endpoints: &'a [Endpoint], expected_keys: u64) -> Result<Self, Failure> {
+        let progress = CopyProgress { copied: LiveCount::default(), bar: Progress::new(Some(expected_keys), "keys") };
+        let client = for_streams(endpoints)?.retrying_for(RETRY_FOR);
+
+        Ok(Self { endpoints, client, progress: Mutex::new(progress), finding: Cell::default() })
     }
 
-    /// Ends the display of the progress.
+    /// Removes the progress bar, and returns the finding to report to the cluster.
     pub(super) fn into_finding(self) -> Option<Finding> {
         self.finding.get()
     }
 
-    /// Sends a request until a node answers. `next` returns the body and the time limit of each attempt.
-    async fn ask(
+    /// Retries a request until a node responds, starting at the endpoint with this number.
+    async fn post(
         &self,
-        reader: usize,
+        endpoint: usize,
         path: &str,
-        mut next: impl FnMut() -> (Vec<u8>, Duration),
+        mut next_attempt: impl FnMut() -> Attempt,
     ) -> Result<Answer, Failure> {
-        let request = Request::new(Method::POST, format!("/v1/admin/backup/{path}")).only_reading();
-        let request = request.header("Content-Type", PAGE_TYPE).header("Prefer", Late::PREFERENCE);
-        let mut attempts = Attempts::new(&self.client.via(reader), &request);
+        let request = Request::new(Method::POST, format!("/v1/admin/backup/{path}"))
+            .only_reading()
+            .header("Content-Type", PAGE_TYPE)
+            .header("Prefer", Late::PREFERENCE);
+
+        let mut attempts = Attempts::new(&self.client.via(endpoint), &request);
         loop {
-            let (body, patience) = next();
-            attempts.set_attempt_timeout(patience);
-            match attempts.attempt(&request.clone().body(body)).await.and_then(as_if_prompt) {
-                Ok(answer) => return Ok(answer),
-                Err(error) => attempts.failed(error).await.map_err(incomplete)?,
+            let Attempt { body, timeout } = next_attempt();
+            attempts.set_attempt_timeout(timeout);
+
+            let response = attempts.attempt(&request.clone().body(body)).await;
+            match response.and_then(unwrap_late_response) {
+                Ok(response) => return Ok(response),
+                Err(error) => attempts.failed(error).await.map_err(failure_after_retries)?,
             }
         }
     }
 }
 
-/// Turns a late response into the one that a quicker node would have sent.
-fn as_if_prompt(answer: Answer) -> Result<Answer, Error> {
-    if answer.status != StatusCode::ACCEPTED {
-        return Ok(answer);
+/// Turns a late response into the response that a quicker node would have sent.
+///
+/// A node that needs long responds with 202, sends filler bytes to show that it is still working, and ends the body
+/// with the result or the error.
+fn unwrap_late_response(response: Answer) -> Result<Answer, Error> {
+    if response.status != StatusCode::ACCEPTED {
+        return Ok(response);
     }
 
-    let problem = match Late::read(&answer.body) {
+    let problem = match Late::read(&response.body) {
         Some(Late::Done(body)) => {
-            return Ok(Answer { status: StatusCode::OK, body: answer.body.slice_ref(body), ..answer });
+            return Ok(Answer { status: StatusCode::OK, body: response.body.slice_ref(body), ..response });
         }
-        Some(Late::Failed(problem)) => answer.body.slice_ref(problem),
+        Some(Late::Failed(problem)) => response.body.slice_ref(problem),
         None => Bytes::new(),
     };
 
-    // A request that is wrong fails at once. So this failure may pass, and another node is asked.
-    Err(Answer { status: StatusCode::SERVICE_UNAVAILABLE, body: problem, ..answer }.error())
+    // An invalid request fails at once. So a late failure may be transient, and is retried on another node.
+    Err(Answer { status: StatusCode::SERVICE_UNAVAILABLE, body: problem, ..response }.error())
 }
 
-/// The bucket properties and the tokens of a cluster.
+/// Reads the bucket properties and the access tokens of a cluster.
 pub(crate) async fn definitions(endpoints: &[Endpoint]) -> Result<Definitions, Failure> {
-    let answer = call(endpoints, Request::get("/v1/admin/backup/definitions"), PATIENCE).await?;
-    // Release 0.1.0 takes this for the path of a partition.
-    if answer.status == StatusCode::METHOD_NOT_ALLOWED {
-        return Ok(Definitions { buckets: Buckets::read(endpoints).await?.own_properties(), ..Definitions::default() });
+    let response = call(endpoints, Request::get("/v1/admin/backup/definitions"), REQUEST_TIMEOUT).await?;
+
+    // Release 0.1.0 lacks this endpoint. Its bucket properties come from the list of buckets.
+    if response.status == StatusCode::METHOD_NOT_ALLOWED {
+        let buckets = Buckets::read(endpoints).await?.own_properties();
+        return Ok(Definitions { buckets, ..Definitions::default() });
     }
-    Ok(answer.successful()?.json()?)
+
+    Ok(response.successful()?.json()?)
 }
 
 /// Whether a member of the cluster has seen a transaction.
 pub(crate) async fn has_seen_transactions(endpoints: &[Endpoint]) -> Result<bool, Failure> {
-    let request = Request::new(Method::POST, "/v1/admin/backup/transactions").only_reading();
-    let request = request.header("Content-Type", PAGE_TYPE).body(encode(&MarksRequest::default()));
-    Ok(marks_in(call(endpoints, request, PATIENCE).await?)?.is_some_and(|marks| marks.has_any()))
+    let request = Request::new(Method::POST, "/v1/admin/backup/transactions")
+        .only_reading()
+        .header("Content-Type", PAGE_TYPE)
+        .body(encode(&MarksRequest::default()));
+
+    let response = call(endpoints, request, REQUEST_TIMEOUT).await?;
+    let marks = decode_marks(response)?;
+    Ok(marks.is_some_and(|marks| marks.has_any()))
 }
 
-fn marks_in(answer: Answer) -> Result<Option<Marks>, Failure> {
-    // Releases without transactions take the path for that of a partition.
-    if answer.status == StatusCode::BAD_REQUEST {
+fn decode_marks(response: Answer) -> Result<Option<Marks>, Failure> {
+    // Releases without transactions lack this endpoint.
+    if response.status == StatusCode::BAD_REQUEST {
         return Ok(None);
     }
-    Ok(decode(&answer.successful()?.body).ok_or(rondo_backup::Error::UnknownPage)?)
+
+    decode_body(response)
 }
 
-fn incomplete(error: Error) -> Failure {
-    let again = "the backup is incomplete; run the same command again to resume it";
-    if error.may_pass() { Failure::Unavailable(format!("{error}\n{again}")) } else { error.into() }
+/// Decodes the binary body of a successful response.
+fn decode_body<T: DeserializeOwned>(response: Answer) -> Result<T, Failure> {
+    let body = response.successful()?.body;
+    let decoded = decode(&body).ok_or(rondo_backup::Error::UnknownPage)?;
+    Ok(decoded)
 }
 
-impl Source for Nodes<'_> {
+/// Converts the error with which the client has stopped retrying.
+fn failure_after_retries(error: Error) -> Failure {
+    let is_transient = error.may_pass();
+    if is_transient {
+        let advice = "the backup is incomplete; run the same command again to resume it";
+        return Failure::Unavailable(format!("{error}\n{advice}"));
+    }
+
+    error.into()
+}
+
+impl Source for ClusterSource<'_> {
     type Error = Failure;
 
-    async fn page(&self, reader: usize, partition: u16, mut wanted: PageRequest) -> Result<Bytes, Failure> {
-        let next = || (wanted.encode(), if wanted.source.take().is_none() { FIRST_PATIENCE } else { PATIENCE });
-        Ok(self.ask(reader, &partition.to_string(), next).await?.successful()?.body)
+    async fn page(&self, reader: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, Failure> {
+        let next_attempt = || {
+            let body = request.encode();
+
+            // Only the first attempt names the replica that sent the previous page. A retry may use another replica,
+            // which first has to catch up.
+            let previous_replica = request.source.take();
+            let timeout = if previous_replica.is_some() { REQUEST_TIMEOUT } else { CATCH_UP_TIMEOUT };
+
+            Attempt { body, timeout }
+        };
+
+        // Partitions that are read at the same time have different readers, and so spread over the endpoints.
+        let response = self.post(reader, &partition.to_string(), next_attempt).await?;
+        Ok(response.successful()?.body)
     }
 
-    async fn survey(&self, wanted: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Failure> {
-        let answer = self.ask(0, "survey", || (encode(&wanted), FIRST_PATIENCE)).await?;
-        Ok(decode(&answer.successful()?.body).ok_or(rondo_backup::Error::UnknownPage)?)
+    async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Failure> {
+        let attempt = || Attempt { body: encode(&request), timeout: CATCH_UP_TIMEOUT };
+        let response = self.post(FIRST_ENDPOINT, "survey", attempt).await?;
+        decode_body(response)
     }
 
-    async fn marks(&self, wanted: MarksRequest) -> Result<Option<Marks>, Failure> {
-        marks_in(self.ask(0, "transactions", || (encode(&wanted), MARKS_PATIENCE)).await?)
+    async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, Failure> {
+        let attempt = || Attempt { body: encode(&request), timeout: MARKS_TIMEOUT };
+        let response = self.post(FIRST_ENDPOINT, "transactions", attempt).await?;
+        decode_marks(response)
     }
 
-    async fn snapshot(&self, wanted: SnapshotRequest) -> Result<SnapshotAnswer, Failure> {
-        let answer = self.ask(0, "snapshot", || (encode(&wanted), MARKS_PATIENCE)).await?;
-        // Earlier releases take the path for that of a partition.
-        if answer.status == StatusCode::BAD_REQUEST {
+    async fn snapshot(&self, request: SnapshotRequest) -> Result<SnapshotAnswer, Failure> {
+        let attempt = || Attempt { body: encode(&request), timeout: MARKS_TIMEOUT };
+        let response = self.post(FIRST_ENDPOINT, "snapshot", attempt).await?;
+
+        // Releases without snapshots lack this endpoint.
+        if response.status == StatusCode::BAD_REQUEST {
             return Ok(SnapshotAnswer::Unsupported);
         }
-        Ok(decode(&answer.successful()?.body).ok_or(rondo_backup::Error::UnknownPage)?)
+
+        decode_body(response)
     }
 
     fn found(&self, finding: Finding) {
@@ -155,9 +239,9 @@ impl Source for Nodes<'_> {
     }
 
     fn copied(&self, more: LiveCount) {
-        let (live, progress) = &mut *self.shown.lock();
-        live.add(more);
-        progress.set(live.keys, Some(live.bytes));
+        let CopyProgress { copied, bar } = &mut *self.progress.lock();
+        copied.add(more);
+        bar.set(copied.keys, Some(copied.bytes));
     }
 }
 
@@ -166,7 +250,7 @@ mod tests {
     use super::*;
 
     fn late(body: &'static [u8]) -> Result<Answer, Error> {
-        as_if_prompt(Answer { status: StatusCode::ACCEPTED, headers: Default::default(), body: body.into() })
+        unwrap_late_response(Answer { status: StatusCode::ACCEPTED, headers: Default::default(), body: body.into() })
     }
 
     #[test]

@@ -1,54 +1,115 @@
-//! `rondo backup verify`: reads every file of a backup and compares it with its checksum.
+//! `rondo backup verify`: reads every file of the backups in a folder, and compares it with its checksum.
+//!
+//! A backup is *intact* if all checksums match. It is *consistent* if it contains each transaction in full or not at
+//! all. Only damage makes the command fail; an inconsistent backup gets a warning.
 
 use std::collections::BTreeSet;
 
-use rondo_backup::{Depth, State};
+use rondo_backup::{BackupName, Catalogue, Depth, Manifest, State, Verifier};
 use rondo_text::{agreeing, counted};
 use serde_json::json;
 
 use super::arguments::VerifyArgs;
-use super::{check_name, none_complete, open, verifier};
+use super::{check_name, no_complete_backup, open_folder, verifier_with_progress};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json, say};
 
+/// The result of verifying some backups.
+#[derive(Default)]
+struct Verification<'a> {
+    intact: Vec<&'a BackupName>,
+    inconsistent: Vec<&'a BackupName>,
+
+    /// A message for each damaged file. It is a set, because incremental backups share files.
+    damage: BTreeSet<String>,
+
+    /// The number of files that were checked.
+    files: u64,
+}
+
 pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
-    let (target, catalogue) = open(&args.folder).await?;
-    args.name.iter().try_for_each(|name| check_name(&catalogue, &args.folder, name))?;
-    let (mut verifier, mut intact, mut damage) = (verifier(target), Vec::new(), BTreeSet::new());
-    let mut inconsistent = Vec::new();
-    for (name, state) in catalogue.backups() {
-        match state {
-            _ if args.name.as_ref().is_some_and(|wanted| wanted != name) => {}
-            State::Interrupted(_) => say(&format!("{name} was not checked: it is still running, or was interrupted")),
-            State::Complete(_) | State::Unreadable(_) => {
-                let found = verifier.damage(&catalogue, name, Depth::Content).await?;
-                if let State::Complete(manifest) = state {
-                    manifest.warning().iter().for_each(|warning| say(&format!("warning: {warning}")));
-                    let is_split = manifest.may_split_transactions();
-                    inconsistent.extend(is_split.then_some(name));
-                    manifest.of_transactions().iter().filter(|_| is_split).for_each(|sentence| say(sentence));
-                }
-                intact.extend(found.is_empty().then_some(name));
-                damage.extend(found);
-            }
-        }
+    let (target, catalogue) = open_folder(&args.folder).await?;
+    if let Some(name) = &args.name {
+        check_name(&catalogue, &args.folder, name)?;
     }
-    let files = verifier.files();
-    drop(verifier);
+
+    let verifier = verifier_with_progress(target);
+    let Verification { intact, inconsistent, damage, files } = verify(&catalogue, verifier, args.name.as_ref()).await?;
+
     if !damage.is_empty() {
+        let messages = Vec::from_iter(damage).join("\n");
         let last = intact.last().map(|name| format!("; the last intact one is {name}")).unwrap_or_default();
-        return Err(Failure::Failed(format!("{}\nmake a new backup{last}", Vec::from_iter(damage).join("\n"))));
+        return Err(Failure::Failed(format!("{messages}\nmake a new backup{last}")));
     }
+
+    if intact.is_empty() {
+        return Err(no_complete_backup(&args.folder));
+    }
+
     match args.output {
-        _ if intact.is_empty() => Err(none_complete(&args.folder)),
         Output::Table => {
-            let (backups, files) = (counted(intact.len(), "backup", "backups"), counted(files, "file", "files"));
+            let backups = counted(intact.len(), "backup", "backups");
+            let files = counted(files, "file", "files");
             let but = match inconsistent.len() {
                 0 => String::new(),
                 count => format!(", but {count} {} not consistent", agreeing(count, "is", "are")),
             };
+
             print(&format!("{backups} with {files} {} intact{but}", agreeing(intact.len(), "is", "are")))
         }
         Output::Json => print_json(&json!({"backups": intact, "files": files, "inconsistent": inconsistent})),
+    }
+}
+
+/// Verifies the backup named `only`, or else all backups. It consumes the verifier, which removes its progress bar.
+async fn verify<'a>(
+    catalogue: &'a Catalogue,
+    mut verifier: Verifier,
+    only: Option<&BackupName>,
+) -> Result<Verification<'a>, Failure> {
+    let mut verification = Verification::default();
+
+    for (name, state) in catalogue.backups() {
+        if only.is_some_and(|only| only != name) {
+            continue;
+        }
+
+        let manifest = match state {
+            State::Complete(manifest) => Some(manifest),
+            State::Unreadable(_) => None,
+            State::Interrupted(_) => {
+                say(&format!("{name} was not checked: it is still running, or was interrupted"));
+                continue;
+            }
+        };
+
+        let damage = verifier.damage(catalogue, name, Depth::Content).await?;
+        if damage.is_empty() {
+            verification.intact.push(name);
+        }
+        verification.damage.extend(damage);
+
+        if let Some(manifest) = manifest {
+            print_warnings(manifest);
+            if manifest.may_split_transactions() {
+                verification.inconsistent.push(name);
+            }
+        }
+    }
+
+    verification.files = verifier.files();
+    Ok(verification)
+}
+
+/// Warns if the backup lacks data that the cluster could not provide, or is not consistent.
+fn print_warnings(manifest: &Manifest) {
+    if let Some(warning) = manifest.warning() {
+        say(&format!("warning: {warning}"));
+    }
+
+    if manifest.may_split_transactions()
+        && let Some(sentence) = manifest.of_transactions()
+    {
+        say(&sentence);
     }
 }

@@ -1,98 +1,137 @@
-//! Writes versions with `POST /v1/batch`.
+//! Encodes saved versions as lines of `POST /v1/batch`, sends them, and interprets their results.
 
 use bytes::Bytes;
+use http::StatusCode;
 use rondo_api::{Problem, push};
 use rondo_client::{Entry, Error, Version};
 use rondo_lines::{Spelling, push_version};
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 
-use super::plan::{BucketPlan, Writing};
-use super::policy::Fate;
-use crate::bulk::nodes::given_up;
+use super::plan::{BucketPlan, WriteMode};
+use super::policy::Decision;
+use crate::bulk::nodes::failure_after_retries;
 use crate::bulk::sender::Lane;
 use crate::terminal::failure::Failure;
 
-/// What became of a line.
+/// The result of restoring a version or a whole key. The strings are the node's error messages.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
-    /// With the ETag and the context of the write.
+    /// The write has succeeded, with this ETag and context.
     Stored(Version),
+
+    /// The value has expired, and was not stored.
     Expired,
-    /// Its condition does not hold, because a client was faster.
-    Overtaken(String),
-    /// The nodes will never take it.
+
+    /// The write's condition does not hold, because a client has written the key first.
+    ConditionFailed(String),
+
+    /// The nodes have rejected the write, and a retry would not help.
     Refused(String),
-    /// They have not taken it so far.
+
+    /// The write has failed with a transient error until the client stopped retrying.
     Unavailable(String),
-    /// The key is left as it is in the cluster.
-    Spared(Fate),
+
+    /// A conditional restore has decided to leave the key as it is in the cluster.
+    Skipped(Decision),
 }
 
-/// What a line replaces.
+/// Which of the key's current versions a write replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Replacing<'a> {
     Everything,
-    /// What this context covers.
+
+    /// The versions that this context covers.
     Context(&'a str),
-    /// What this context covers, and only if the key has this ETag. Without one, the key must have no value.
-    Unchanged {
+
+    /// The versions that this context covers, on the condition that the key has this ETag. Without an ETag, the
+    /// condition is that the key has no value.
+    IfUnchanged {
         context: &'a str,
         etag: Option<&'a str>,
     },
 }
 
-/// The line that writes a version.
+/// Encodes the line that writes one version of a key.
 pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing: Replacing<'_>) -> Bytes {
     let mut out = vec![b'{'];
-    let mut field = |name, value: &str| {
-        push(&mut out, name, &value);
-        out.push(b',');
-    };
-    field("op", "put");
-    field("bucket", &bucket.name);
-    field("key", key);
-    let context = match replacing {
-        Replacing::Everything => None,
-        Replacing::Context(context) => Some(context),
-        Replacing::Unchanged { context, etag } => {
+    push_field(&mut out, "op", "put");
+    push_field(&mut out, "bucket", &bucket.name);
+    push_field(&mut out, "key", key);
+
+    match replacing {
+        Replacing::Everything => {}
+        Replacing::Context(context) => push_field(&mut out, "context", context),
+        Replacing::IfUnchanged { context, etag } => {
             match etag {
-                Some(etag) => field("if_match", etag),
-                None => field("if_none_match", "*"),
+                Some(etag) => push_field(&mut out, "if_match", etag),
+                None => push_field(&mut out, "if_none_match", "*"),
             }
-            Some(context)
+            push_field(&mut out, "context", context);
         }
-    };
-    context.into_iter().for_each(|context| field("context", context));
-    match bucket.writing {
-        Writing::Eventual(w) => {
-            field("w", &w.to_string());
-            // The bucket's own R may be more than this cluster has nodes.
-            field("r", "quorum");
-        }
-        Writing::NewRegisters => field("if_none_match", "*"),
-        Writing::OverRegisters | Writing::Needless => {}
     }
-    // Without `siblings`, a write into such a bucket would be a sibling of what is there.
-    let is_list = context.is_none() && bucket.properties.during.blind_put == BlindPut::Sibling;
-    out.extend_from_slice(if is_list { b"\"siblings\":[{" } else { b"" });
-    push_version(&mut out, version, Spelling::Exact);
-    out.extend_from_slice(if is_list { b"}]}\n" } else { b"}\n" });
+
+    match bucket.write_mode {
+        WriteMode::Eventual(w) => {
+            push_field(&mut out, "w", &w.to_string());
+
+            // The bucket's own R may exceed the number of nodes in this cluster.
+            push_field(&mut out, "r", "quorum");
+        }
+        WriteMode::CreateRegisters => push_field(&mut out, "if_none_match", "*"),
+        WriteMode::OverwriteRegisters | WriteMode::NothingToWrite => {}
+    }
+
+    // In such a bucket, a write without a context would become a sibling of the current versions. A line with a list
+    // of `siblings` replaces them.
+    let is_blind = matches!(replacing, Replacing::Everything);
+    if is_blind && bucket.properties.during.blind_put == BlindPut::Sibling {
+        out.extend_from_slice(b"\"siblings\":[{");
+        push_version(&mut out, version, Spelling::Exact);
+        out.extend_from_slice(b"}]");
+    } else {
+        push_version(&mut out, version, Spelling::Exact);
+    }
+
+    out.extend_from_slice(b"}\n");
     out.into()
 }
 
-/// Returns an outcome for each line. Fails if no node takes the batch.
-pub(super) async fn send(lane: &Lane, lines: &[Bytes]) -> Result<Vec<Outcome>, Failure> {
-    Ok(lane.send(lines).await.map_err(given_up)?.into_iter().map(outcome).collect())
+/// Appends `"name":"value",`.
+fn push_field(out: &mut Vec<u8>, name: &str, value: &str) {
+    push(out, name, &value);
+    out.push(b',');
 }
 
-fn outcome(result: Result<Entry, Error>) -> Outcome {
-    match result {
-        Ok(entry) if entry.version.context.is_none() => Outcome::Expired,
-        Ok(entry) => Outcome::Stored(entry.version),
-        Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Outcome::Expired,
-        Err(error) if error.problem().is_some_and(|it| it.status == 412) => Outcome::Overtaken(error.message().into()),
-        Err(error) if error.may_pass() => Outcome::Unavailable(error.message().into()),
-        Err(error) => Outcome::Refused(error.message().into()),
+/// Sends a batch, and returns an outcome for each line. Fails if no node accepts the batch.
+pub(super) async fn send(lane: &Lane, lines: &[Bytes]) -> Result<Vec<Outcome>, Failure> {
+    let results = lane.send(lines).await.map_err(failure_after_retries)?;
+    Ok(results.into_iter().map(outcome_of).collect())
+}
+
+/// Sends a batch of one line.
+pub(super) async fn send_one(lane: &Lane, line: Bytes) -> Result<Outcome, Failure> {
+    let mut outcomes = send(lane, &[line]).await?;
+    Ok(outcomes.remove(0))
+}
+
+fn outcome_of(result: Result<Entry, Error>) -> Outcome {
+    let error = match result {
+        // If the value has expired and the key has none, the node stores nothing, and responds without a context.
+        Ok(entry) if entry.version.context.is_none() => return Outcome::Expired,
+        Ok(entry) => return Outcome::Stored(entry.version),
+        Err(error) => error,
+    };
+
+    if error.problem().is_some_and(Problem::is_expired_put) {
+        return Outcome::Expired;
     }
+
+    let message = error.message().into();
+    if error.problem().is_some_and(|problem| problem.status == StatusCode::PRECONDITION_FAILED) {
+        return Outcome::ConditionFailed(message);
+    }
+
+    let is_transient = error.may_pass();
+    if is_transient { Outcome::Unavailable(message) } else { Outcome::Refused(message) }
 }

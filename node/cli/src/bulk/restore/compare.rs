@@ -1,4 +1,7 @@
-//! Compares the keys of a backup with what the cluster has under them.
+//! Reads the selected keys from the cluster, and counts what the restore would do with them. It writes nothing.
+//!
+//! Planning compares keys for a dry run, and to protect registers that are in use. A plain restore, which overwrites
+//! every key, compares them just before it writes, in order to say how many values it replaces.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -6,51 +9,70 @@ use std::pin::pin;
 use futures_util::{TryStreamExt, stream};
 use jiff::Timestamp;
 use rondo_coordinator::ConsistencyLevel;
-use rondo_text::counted;
 use serde::Serialize;
 
+use super::current::{CurrentKey, ReadResult};
 use super::diff;
-use super::plan::{BucketPlan, Plan, Writing};
-use super::policy::Fate;
-use super::present::Present;
-use super::selection::{Entry, Selection};
+use super::plan::{BucketPlan, Plan, WriteMode};
+use super::policy::Decision;
+use super::selection::{SavedKey, Selection};
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
 
-/// Numbers of keys by their [`Fate`], without those that have expired.
+/// The number of keys with each [`Decision`]. Expired keys are not counted.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Comparison {
+    /// Keys that have no value in the cluster, and get the saved one.
     pub(super) new: u64,
+
+    /// Keys whose value in the cluster is replaced.
     pub(super) replaced: u64,
+
+    /// Keys whose saved value the cluster already has.
     pub(super) equal: u64,
+
+    /// Keys that keep another value, or stay deleted.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) diverged: u64,
+
+    /// Keys that stay missing, because the cluster has no trace of them.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) withheld: u64,
+
+    /// Keys whose saved value is not from before the window of `--undo-from`.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) too_late: u64,
 }
 
-/// The buckets to read, by their names in the backup: the name of each in the cluster, and its R unless it is linearizable.
-type Reads = BTreeMap<String, (String, Option<ConsistencyLevel>)>;
+/// How the keys of a bucket are read from the cluster.
+struct BucketRead {
+    /// The bucket's name in the cluster.
+    name: String,
+
+    /// `None` for a linearizable bucket.
+    r: Option<ConsistencyLevel>,
+}
+
+/// The buckets to read, by their names in the backup.
+type BucketReads = BTreeMap<String, BucketRead>;
 
 fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
 impl Comparison {
-    pub(super) fn count(&mut self, fate: Fate) {
-        *match fate {
-            Fate::Added => &mut self.new,
-            Fate::Replaces => &mut self.replaced,
-            Fate::Known => &mut self.equal,
-            Fate::Diverged => &mut self.diverged,
-            Fate::Withheld => &mut self.withheld,
-            Fate::TooLate => &mut self.too_late,
-        } += 1;
+    pub(super) fn count(&mut self, decision: Decision) {
+        match decision {
+            Decision::Add => self.new += 1,
+            Decision::Replace => self.replaced += 1,
+            Decision::Known => self.equal += 1,
+            Decision::Diverged => self.diverged += 1,
+            Decision::Withheld => self.withheld += 1,
+            Decision::TooLate => self.too_late += 1,
+        }
     }
 
     pub(super) fn plus(self, other: Self) -> Self {
@@ -64,113 +86,143 @@ impl Comparison {
         }
     }
 
-    /// The keys that a conditional restore does not write.
-    pub(super) fn spared(self) -> u64 {
+    /// The number of keys that a conditional restore does not write.
+    pub(super) fn unwritten(self) -> u64 {
         self.equal + self.diverged + self.withheld + self.too_late
     }
 }
 
-/// Gives the wanted buckets their comparison, or a failure. With `--diff`, it prints the keys that differ.
-pub(super) async fn all(
+/// Sets the `comparison` of each wanted bucket, and its `failure` if a key cannot be read. With `--diff`, it also
+/// prints the keys that differ.
+pub(super) async fn compare_buckets(
     args: &RestoreArgs,
     selection: &Selection,
-    buckets: &mut BTreeMap<String, BucketPlan>,
+    plan: &mut Plan,
     nodes: &Nodes<'_>,
     is_wanted: impl Fn(&BucketPlan) -> bool,
 ) -> Result<(), Failure> {
-    let mut reads = Reads::new();
-    for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.failure.is_none() && is_wanted(bucket)) {
-        // A deleted key matters too, unless all are overwritten.
-        let is_read = bucket.holds_keys || bucket.policy.is_conditional() || args.diff;
-        let new = if is_read { 0 } else { bucket.content.keys - bucket.content.expired };
-        bucket.comparison = Some(Comparison { new, ..Comparison::default() });
-        reads.extend(is_read.then(|| (name.clone(), (bucket.name.clone(), bucket.properties.before_r()))));
-    }
-    read_each(selection, &reads, nodes, |entry, present| {
-        let bucket = buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected");
-        match present.and_then(|present| Ok((bucket.policy.fate(entry, &present)?, present))) {
-            Ok((fate, present)) => {
-                bucket.comparison.get_or_insert_default().count(fate);
-                if args.diff && bucket.obstacle().is_none() {
-                    diff::print_saved(args.target.output, &bucket.name, entry, &present, fate)?;
-                }
-            }
-            Err(why) => bucket.failure = Some(format!("its keys cannot be read: {why}")),
+    let mut reads = BucketReads::new();
+    for (saved_name, bucket) in &mut plan.buckets {
+        if bucket.failure.is_some() || !is_wanted(bucket) {
+            continue;
         }
-        Ok(())
-    })
-    .await
+
+        // Even an empty bucket is read for a conditional policy, which also looks at deleted keys, and for `--diff`.
+        let needs_reads = bucket.holds_keys || bucket.policy.is_conditional() || args.diff;
+        if needs_reads {
+            bucket.comparison = Some(Comparison::default());
+            reads.insert(saved_name.clone(), BucketRead { name: bucket.name.clone(), r: bucket.properties.r_before() });
+        } else {
+            let live_keys = bucket.saved.keys - bucket.saved.expired;
+            bucket.comparison = Some(Comparison { new: live_keys, ..Comparison::default() });
+        }
+    }
+
+    read_each(selection, &reads, nodes, |saved, read| compare_key(args, plan.bucket_of_mut(saved), saved, read)).await
 }
 
-/// Says how many values a plain restore is about to replace. The restore does not depend on that: its token may not allow reads.
-pub(super) async fn announce_overwrites(selection: &Selection, plan: &mut Plan, nodes: &Nodes<'_>) {
-    let is_overwritten = |it: &BucketPlan| it.holds_keys && it.obstacle().is_none() && !it.policy.is_conditional();
-    let uncompared = plan.buckets.iter().filter(|(_, bucket)| is_overwritten(bucket) && bucket.comparison.is_none());
-    // The reads must not need more replicas than the writes.
-    let r = |bucket: &BucketPlan| match bucket.writing {
-        Writing::Eventual(ConsistencyLevel::EachQuorum | ConsistencyLevel::All) => Some(ConsistencyLevel::Quorum),
-        Writing::Eventual(w) => Some(w),
-        Writing::Needless | Writing::NewRegisters | Writing::OverRegisters => None,
-    };
-    let reads = Reads::from_iter(uncompared.map(|(name, bucket)| (name.clone(), (bucket.name.clone(), r(bucket)))));
-    let compared = read_each(selection, &reads, nodes, |entry, present| {
-        let bucket = plan.buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected");
-        let fate = present.and_then(|present| bucket.policy.fate(entry, &present)).map_err(Failure::Failed)?;
-        bucket.comparison.get_or_insert_default().count(fate);
-        Ok(())
+fn compare_key(args: &RestoreArgs, bucket: &mut BucketPlan, saved: &SavedKey, read: ReadResult) -> Result<(), Failure> {
+    let decided = read.and_then(|current| {
+        let decision = bucket.policy.decide(saved, &current)?;
+        Ok((current, decision))
     });
-    if let Err(failure) = compared.await {
-        plan.buckets.iter_mut().filter(|(name, _)| reads.contains_key(*name)).for_each(|(_, it)| it.comparison = None);
+
+    match decided {
+        Ok((current, decision)) => {
+            bucket.comparison.get_or_insert_default().count(decision);
+
+            if args.diff && bucket.is_included() {
+                diff::print_saved(args.target.output, &bucket.name, saved, &current, decision)?;
+            }
+        }
+        Err(why) => bucket.failure = Some(format!("its keys cannot be read: {why}")),
+    }
+
+    Ok(())
+}
+
+/// Sets the `comparison` of the buckets that a plain restore is about to overwrite, unless planning has done so.
+///
+/// A failure causes only a warning, because the restore's token may not allow reads.
+pub(super) async fn count_overwrites(selection: &Selection, plan: &mut Plan, nodes: &Nodes<'_>) {
+    let mut reads = BucketReads::new();
+    for (saved_name, bucket) in &plan.buckets {
+        let is_overwritten = bucket.holds_keys && bucket.is_included() && !bucket.policy.is_conditional();
+        if is_overwritten && bucket.comparison.is_none() {
+            reads.insert(saved_name.clone(), BucketRead { name: bucket.name.clone(), r: r_within(bucket.write_mode) });
+        }
+    }
+
+    let compared = read_each(selection, &reads, nodes, |saved, read| {
+        let bucket = plan.bucket_of_mut(saved);
+        let current = read.map_err(Failure::Failed)?;
+        let decision = bucket.policy.decide(saved, &current).map_err(Failure::Failed)?;
+
+        bucket.comparison.get_or_insert_default().count(decision);
+        Ok(())
+    })
+    .await;
+
+    if let Err(failure) = compared {
+        // The counts so far are incomplete.
+        for (saved_name, bucket) in &mut plan.buckets {
+            if reads.contains_key(saved_name) {
+                bucket.comparison = None;
+            }
+        }
+
         say(&format!("warning: this restore may replace newer values, which cannot be counted: {}", failure.message()));
     }
-    overwrites(plan).for_each(|warning| say(&warning));
 }
 
-/// A warning for each bucket in which a plain restore replaces values.
-pub(super) fn overwrites(plan: &Plan) -> impl Iterator<Item = String> {
-    let plain = plan.buckets.values().filter(|bucket| bucket.obstacle().is_none() && !bucket.policy.is_conditional());
-    plain.filter_map(|bucket| {
-        let replaced = bucket.comparison.map(|keys| keys.replaced).filter(|replaced| *replaced > 0)?;
-        // In the bucket that was saved, whatever differs has been written since.
-        let values = match bucket.is_original {
-            true => counted(replaced, "newer value", "newer values"),
-            false => counted(replaced, "different value", "different values"),
-        };
-        let name = &bucket.name;
-        Some(format!(
-            "warning: this restore replaces {values} in bucket {name}; --missing or --undo-from would keep them"
-        ))
-    })
+/// Returns an R that needs no more replicas than the writes do.
+fn r_within(write_mode: WriteMode) -> Option<ConsistencyLevel> {
+    match write_mode {
+        WriteMode::Eventual(ConsistencyLevel::EachQuorum | ConsistencyLevel::All) => Some(ConsistencyLevel::Quorum),
+        WriteMode::Eventual(w) => Some(w),
+        WriteMode::NothingToWrite | WriteMode::CreateRegisters | WriteMode::OverwriteRegisters => None,
+    }
 }
 
-/// Reads the present state of each saved key that has not expired, several at a time.
+/// Reads the current state of each saved key in these buckets that has not expired, several keys at a time. Calls
+/// `visit` in the order in which the responses arrive.
 async fn read_each(
     selection: &Selection,
-    reads: &Reads,
+    reads: &BucketReads,
     nodes: &Nodes<'_>,
-    mut visit: impl FnMut(&Entry, Result<Present, String>) -> Result<(), Failure>,
+    mut visit: impl FnMut(&SavedKey, ReadResult) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     if reads.is_empty() {
         return Ok(());
     }
+
+    // Each item of this stream is a read that has not started yet.
     let now = Timestamp::now();
-    let requests = stream::try_unfold(selection.entries()?, |mut entries| async move {
-        while let Some(entry) = entries.next().await? {
-            let Some((name, r)) = reads.get(entry.key.bucket()).filter(|_| entry.is_live(now)) else { continue };
-            let read = async move {
-                let present = Present::read(nodes, (name, entry.key.key()), *r).await?;
-                Ok::<_, Failure>((entry, present))
-            };
-            return Ok(Some((read, entries)));
+    let requests = stream::try_unfold(selection.keys()?, |mut keys| async move {
+        while let Some(saved) = keys.next().await? {
+            if let Some(bucket) = reads.get(saved.key.bucket())
+                && saved.is_live(now)
+            {
+                return Ok(Some((read_key(nodes, bucket, saved), keys)));
+            }
         }
         Ok(None)
     });
-    let mut answers = pin!(requests.try_buffer_unordered(nodes.options.concurrency.into()));
-    let (mut progress, mut keys) = (Progress::new(None, "keys compared"), 0);
-    while let Some((entry, present)) = answers.try_next().await? {
-        visit(&entry, present)?;
-        keys += 1;
-        progress.set(keys, None);
+    let mut responses = pin!(requests.try_buffer_unordered(nodes.options.concurrency.into()));
+
+    let mut progress = Progress::new(None, "keys compared");
+    let mut compared = 0;
+    while let Some((saved, read)) = responses.try_next().await? {
+        visit(&saved, read)?;
+
+        compared += 1;
+        progress.set(compared, None);
     }
+
     Ok(())
+}
+
+async fn read_key(nodes: &Nodes<'_>, bucket: &BucketRead, saved: SavedKey) -> Result<(SavedKey, ReadResult), Failure> {
+    let read = CurrentKey::read(nodes, &bucket.name, saved.key.key(), bucket.r).await?;
+    Ok((saved, read))
 }

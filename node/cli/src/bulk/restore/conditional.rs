@@ -1,80 +1,141 @@
-//! Writes keys on the condition that they are still as they were read, so that a concurrent client never loses.
+//! Writes the keys of a conditional restore (`--missing`, `--undo-from`, `--disks`), while clients may be writing too.
+//!
+//! Each key is read first, and its bucket's policy decides whether to write it. The write has the condition that the
+//! key is still as it was read, so it fails if a client has written the key in between.
 
 use jiff::Timestamp;
 use rondo_storage::versions::{ActorId, Dot, ETag};
 
 use super::batch::{self, Outcome, Replacing};
+use super::current::CurrentKey;
 use super::plan::{BucketPlan, Plan};
-use super::policy::Fate;
-use super::present::Present;
-use super::selection::Entry;
+use super::policy::Decision;
+use super::selection::SavedKey;
 use crate::bulk::nodes::Nodes;
 use crate::bulk::sender::Lane;
 use crate::terminal::failure::Failure;
 
-/// The keys that are read one after the other, and then written in one batch. More would make their reads old.
+/// Maximum number of keys that are read one after the other, and then written in one batch. With more, the first reads
+/// would be stale by then.
 pub(super) const KEYS_MAX: usize = 16;
 
-/// Decides on each key by the policy of its bucket, and writes those that it lets through. Returns their outcomes in order.
+/// What follows the read of a key.
+enum NextStep {
+    /// Write the saved versions over this state.
+    Replace(CurrentKey),
+
+    /// Write nothing, and report this outcome.
+    Report(Outcome),
+}
+
+/// The outcome of a key, before the batch is sent.
+enum PendingOutcome {
+    Known(Outcome),
+
+    /// The key has a line in the batch.
+    InBatch,
+}
+
+/// Reads each key, and writes it if its bucket's policy says so. Returns the outcomes in the order of the keys.
 pub(super) async fn write(
     plan: &Plan,
     nodes: &Nodes<'_>,
     lane: &Lane,
-    entries: &[Entry],
+    keys: &[SavedKey],
 ) -> Result<Vec<Outcome>, Failure> {
-    // `None` stands for the outcome of the next line.
-    let (mut outcomes, mut lines) = (Vec::new(), Vec::new());
-    for entry in entries {
-        let bucket = &plan.buckets[entry.key.bucket()];
-        outcomes.push(match (decide(nodes, bucket, entry).await?, &entry.versions[..]) {
-            (Err(outcome), _) => Some(outcome),
-            (Ok(Present { context, etag, .. }), [only]) => {
-                let replacing = Replacing::Unchanged { context: &context, etag: etag.as_deref() };
-                lines.push(batch::line(bucket, entry.key.key(), only, replacing));
-                None
+    let mut pending = Vec::new();
+    let mut lines = Vec::new();
+
+    for saved in keys {
+        let bucket = plan.bucket_of(saved);
+        let current = match read_and_decide(nodes, bucket, saved).await? {
+            NextStep::Replace(current) => current,
+            NextStep::Report(outcome) => {
+                pending.push(PendingOutcome::Known(outcome));
+                continue;
             }
-            (Ok(present), _) => Some(write_siblings(lane, bucket, entry, present).await?),
-        });
+        };
+
+        if let [version] = &saved.versions[..] {
+            let replacing = Replacing::IfUnchanged { context: &current.context, etag: current.etag.as_deref() };
+            lines.push(batch::line(bucket, saved.key.key(), version, replacing));
+            pending.push(PendingOutcome::InBatch);
+        } else {
+            let outcome = write_siblings(lane, bucket, saved, current).await?;
+            pending.push(PendingOutcome::Known(outcome));
+        }
     }
-    let mut sent = batch::send(lane, &lines).await?.into_iter();
-    Ok(outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| sent.next())).collect())
+
+    let mut batch_outcomes = batch::send(lane, &lines).await?.into_iter();
+    let outcomes = pending.into_iter().filter_map(|pending| match pending {
+        PendingOutcome::Known(outcome) => Some(outcome),
+        PendingOutcome::InBatch => batch_outcomes.next(),
+    });
+    Ok(outcomes.collect())
 }
 
-/// Returns the state that a write replaces, or else the outcome of the key.
-async fn decide(nodes: &Nodes<'_>, bucket: &BucketPlan, entry: &Entry) -> Result<Result<Present, Outcome>, Failure> {
-    if !entry.is_live(Timestamp::now()) {
-        return Ok(Err(Outcome::Expired));
+async fn read_and_decide(nodes: &Nodes<'_>, bucket: &BucketPlan, saved: &SavedKey) -> Result<NextStep, Failure> {
+    if !saved.is_live(Timestamp::now()) {
+        return Ok(NextStep::Report(Outcome::Expired));
     }
-    let present = Present::read(nodes, (&bucket.name, entry.key.key()), bucket.properties.during_r()).await?;
-    Ok(match present.and_then(|present| Ok((bucket.policy.fate(entry, &present)?, present))) {
-        Ok((Fate::Added | Fate::Replaces, present)) => Ok(present),
-        Ok((fate, _)) => Err(Outcome::Spared(fate)),
-        Err(why) => Err(Outcome::Refused(why)),
-    })
+
+    let r = bucket.properties.r_during();
+    let current = match CurrentKey::read(nodes, &bucket.name, saved.key.key(), r).await? {
+        Ok(current) => current,
+        Err(why) => return Ok(NextStep::Report(Outcome::Refused(why))),
+    };
+
+    let step = match bucket.policy.decide(saved, &current) {
+        Ok(Decision::Add | Decision::Replace) => NextStep::Replace(current),
+        Ok(decision) => NextStep::Report(Outcome::Skipped(decision)),
+        Err(why) => NextStep::Report(Outcome::Refused(why)),
+    };
+    Ok(step)
 }
 
-/// Writes the versions one by one. All have the context of the read, so none replaces another. Each has the condition that the key
-/// shows exactly those before it, so none appears beside what a client has written in between.
-async fn write_siblings(lane: &Lane, bucket: &BucketPlan, entry: &Entry, present: Present) -> Result<Outcome, Failure> {
-    let Present { context, mut etag, .. } = present;
-    let (mut stored, mut outcome) = (Vec::new(), Outcome::Expired);
-    for version in &entry.versions {
-        let replacing = Replacing::Unchanged { context: &context, etag: etag.as_deref() };
-        match batch::send(lane, &[batch::line(bucket, entry.key.key(), version, replacing)]).await?.remove(0) {
+/// Writes the siblings of a key one by one.
+///
+/// All writes have the context of the read, so none replaces another. Each has the condition that the key holds exactly
+/// the siblings written so far, so none appears beside a value that a client has written in between.
+async fn write_siblings(
+    lane: &Lane,
+    bucket: &BucketPlan,
+    saved: &SavedKey,
+    current: CurrentKey,
+) -> Result<Outcome, Failure> {
+    let mut expected_etag = current.etag;
+    let mut stored_dots = Vec::new();
+
+    // The key counts as expired unless one of its versions is stored.
+    let mut outcome = Outcome::Expired;
+
+    for version in &saved.versions {
+        let replacing = Replacing::IfUnchanged { context: &current.context, etag: expected_etag.as_deref() };
+        let line = batch::line(bucket, saved.key.key(), version, replacing);
+
+        match batch::send_one(lane, line).await? {
             Outcome::Stored(written) => {
-                stored.extend(written.etag.as_deref().and_then(dot));
-                etag = ETag::of(stored.iter().copied()).map(|etag| etag.to_string());
+                if let Some(dot) = written.etag.as_deref().and_then(dot_of_etag) {
+                    stored_dots.push(dot);
+                }
+
+                // A key's ETag is computed from the dots of its versions, so the next one is known without a read.
+                expected_etag = ETag::of(stored_dots.iter().copied()).map(|etag| etag.to_string());
                 outcome = Outcome::Stored(written);
             }
             Outcome::Expired => {}
             failed => return Ok(failed),
         }
     }
+
     Ok(outcome)
 }
 
-/// The version that the ETag of a write names.
-fn dot(etag: &str) -> Option<Dot> {
+/// Parses the ETag of a single version, which is its dot as `ACTOR-COUNTER` in hexadecimal.
+fn dot_of_etag(etag: &str) -> Option<Dot> {
     let (actor, counter) = etag.split_once('-')?;
-    Some(Dot { actor: ActorId(u64::from_str_radix(actor, 16).ok()?), counter: u64::from_str_radix(counter, 16).ok()? })
+    let actor = u64::from_str_radix(actor, 16).ok()?;
+    let counter = u64::from_str_radix(counter, 16).ok()?;
+
+    Some(Dot { actor: ActorId(actor), counter })
 }

@@ -1,4 +1,4 @@
-//! Finds the latest backup that has the selected keys, if the chosen one has none of them.
+//! Searches earlier backups for the selected keys if the chosen backup has none of them, to improve the error message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,43 +6,63 @@ use std::time::Duration;
 use rondo_backup::{BackupName, BackupReader, Catalogue, Damage, State, Target};
 use tokio::time::Instant;
 
-use super::selection::{Selection, identities};
+use super::open::read_identities;
+use super::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
-use crate::bulk::backup::open;
+use crate::bulk::backup::open_folder;
 use crate::terminal::failure::Failure;
 
-/// No further backup is read after this time. The search for a prefix has to read all of each.
+/// No further backup is opened after this time. A search for a prefix may have to read the whole of each backup.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The end of a sentence that names such a backup from before `chosen`. Empty if there is no earlier backup to search.
+/// Returns the end of a sentence that names the latest backup before `chosen` that has a selected key. It is empty if
+/// there is no earlier backup to search.
 pub(super) async fn advice(args: &RestoreArgs, chosen: Option<&BackupName>) -> String {
-    let Some((folder, chosen)) = args.folder.as_ref().zip(chosen) else { return String::new() };
-    let Ok((target, catalogue)) = open(folder).await else { return String::new() };
-    let (began, mut advice) = (Instant::now(), String::new());
-    let earlier = catalogue.backups().range(..chosen.clone()).rev();
-    for (name, _) in earlier.filter(|(_, state)| matches!(state, State::Complete(_))) {
+    let (Some(folder), Some(chosen)) = (&args.folder, chosen) else { return String::new() };
+    let Ok((target, catalogue)) = open_folder(folder).await else { return String::new() };
+
+    let began = Instant::now();
+    let mut has_searched = false;
+
+    let newest_first = catalogue.backups().range(..chosen.clone()).rev();
+    for (name, state) in newest_first {
+        if !matches!(state, State::Complete(_)) {
+            continue;
+        }
+
         if began.elapsed() > SEARCH_TIME_MAX {
             return format!("; {name} and earlier backups were not searched");
         }
-        // A backup that cannot be read, for example with this identity, is of no use to the operator either.
-        if has_keys(args, &target, &catalogue, name).await.unwrap_or_default() {
+
+        // An error counts as no. A backup that cannot be read, for example with this `--identity`, is of no use to the
+        // operator either.
+        if has_selected_key(args, &target, &catalogue, name).await.unwrap_or_default() {
             return format!("; the latest backup that has it is {name}: add that name after the directory");
         }
-        advice = "; no earlier backup has it either".into();
+        has_searched = true;
     }
-    advice
+
+    if has_searched { "; no earlier backup has it either".into() } else { String::new() }
 }
 
-async fn has_keys(
+async fn has_selected_key(
     args: &RestoreArgs,
     target: &Arc<Target>,
     catalogue: &Catalogue,
     name: &BackupName,
 ) -> Result<bool, Failure> {
-    let backup = BackupReader::new(target.clone(), catalogue.chain(name)?).unlock(identities(args)?)?;
+    let manifests = catalogue.chain(name)?;
+    let backup = BackupReader::new(target.clone(), manifests).unlock(read_identities(args)?)?;
     let selection = Selection::of_backup(args, backup, Damage::default())?;
+
+    // The manifest counts the keys of each bucket. That is enough if they are all empty, or are selected in full.
     if selection.buckets.values().all(|bucket| bucket.live.keys == 0) {
         return Ok(false);
     }
-    Ok(args.key.is_none() && args.prefix.is_empty() || selection.entries()?.next().await?.is_some())
+    if args.key.is_none() && args.prefix.is_empty() {
+        return Ok(true);
+    }
+
+    let first_key = selection.keys()?.next().await?;
+    Ok(first_key.is_some())
 }

@@ -1,26 +1,25 @@
-//! What a restore is going to do. Planning reads the backup and the cluster, and changes nothing.
+//! The plan of a restore: what it is going to do with each bucket, and with the access tokens.
+//!
+//! Planning changes nothing. It reads all selected keys once, to count them and to find damage. Then `planner.rs` looks
+//! at each bucket in the cluster. A bucket that cannot be restored is *left out*, and the others are still restored.
 
 use std::collections::BTreeMap;
 
-use http::StatusCode;
-use jiff::{SignedDuration, Timestamp};
-use rondo_api::Cluster;
+use jiff::Timestamp;
 use rondo_api::backup::Transactions;
 use rondo_backup::{BackupName, BackupReader, Damage, Manifest};
-use rondo_client::{Request, encoded};
-use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, RequestedLevel};
-use rondo_ring::ClusterVersion;
-use rondo_storage::versions::Conflict;
+use rondo_coordinator::{Bucket, ConsistencyLevel};
+use rondo_storage::store::siblings_bytes_max;
 use rondo_text::counted;
-use serde_json::{Map, Value};
 
 use super::compare::{self, Comparison};
 use super::earlier;
+use super::open::damage_failure;
+use super::planner::BucketPlanner;
 use super::policy::Policy;
-use super::present::{self, Present};
-use super::properties::{self, Properties};
-use super::selection::{Selection, refuse};
-use super::tokens::Tokens;
+use super::properties::Properties;
+use super::selection::{SavedKey, Selection};
+use super::tokens::TokenPlan;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
 use crate::catalogue::buckets::Buckets;
@@ -28,370 +27,337 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
 
-/// The key that is read to find out what a node tells about keys. It is valid in every kind of bucket.
-const PROBE_KEY: &str = "rondo/restore";
-
 pub(super) struct Plan {
-    /// `None` for old disks.
+    /// The backup to restore, or `None` if the keys come from old disks.
     pub(super) backup: Option<BackupName>,
-    /// Where the keys come from, in words.
+
+    /// Where the keys come from, for messages: "the backup NAME" or "the old data".
     pub(super) origin: String,
-    /// By their names in the backup.
+
+    /// The selected buckets, by their names in the backup.
     pub(super) buckets: BTreeMap<String, BucketPlan>,
-    pub(super) tokens: Tokens,
+
+    pub(super) tokens: TokenPlan,
+
+    /// The damaged files that planning has found. With any, the restore runs only with `--skip-damaged`.
     pub(super) damage: Damage,
+
     /// Whether all of another cluster's backup is restored, as after the loss of that cluster.
-    pub(super) is_succession: bool,
-    /// What the restored keys will have of transactions. `None` if neither they nor the cluster have seen one.
+    pub(super) replaces_other_cluster: bool,
+
+    /// Whether the restored keys will contain each transaction in full. `None` if transactions do not concern them.
     pub(super) transactions: Option<Transactions>,
+
     /// The number of keys that were written in the window of `--undo-from`, and that the backup lacks.
-    pub(super) unsaved: u64,
+    pub(super) unsaved_keys: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct BucketPlan {
-    /// The name in the cluster.
+    /// The bucket's name in the cluster. With `--as`, it differs from the name in the backup.
     pub(super) name: String,
-    pub(super) content: Content,
+
+    pub(super) saved: SavedStats,
     pub(super) properties: Properties,
+
     /// Whether the bucket in the cluster has any key.
     pub(super) holds_keys: bool,
-    /// Whether it is the very bucket that was saved. Its clients may be running, even if all locks are free.
+
+    /// Whether this is the bucket that was backed up: it has the same name, in the same cluster.
     pub(super) is_original: bool,
-    /// `None` if the keys were not compared with the cluster's.
+
+    /// How the saved keys differ from the cluster's. `None` if they were not compared.
     pub(super) comparison: Option<Comparison>,
-    pub(super) writing: Writing,
+
+    pub(super) write_mode: WriteMode,
+
+    /// Which of the saved keys are written.
     pub(super) policy: Policy,
-    /// Whether the bucket refuses its clients, because it has lost keys.
+
+    /// Whether the bucket rejects its clients, because it has lost keys.
     pub(super) is_lost: bool,
-    /// Why the bucket must not be restored over what is there.
+
+    /// Why the bucket is left out, if restoring it over the one in the cluster would be unsafe.
     pub(super) conflict: Option<String>,
-    /// Why it cannot be restored.
+
+    /// Why the bucket is left out, if something has failed.
     pub(super) failure: Option<String>,
 }
 
-/// The selected keys of a bucket.
+/// Statistics of a bucket's selected keys in the backup or on the old disks.
 #[derive(Debug, Default)]
-pub(super) struct Content {
+pub(super) struct SavedStats {
     pub(super) keys: u64,
-    /// How many of them have expired, by the clock of this machine.
+
+    /// How many of the keys have expired, by the clock of this machine.
     pub(super) expired: u64,
+
+    /// The size of all values.
     pub(super) bytes: u64,
-    /// At most this many further keys are lost to damage. Only known of whole buckets.
+
+    /// At most this many further keys are lost to damage. It is known only if the whole bucket is selected.
     pub(super) lost: u64,
+
+    /// The highest number of versions that one key has.
+    pub(super) versions_max: usize,
+
+    /// The size of the largest value.
     value_bytes_max: u64,
-    versions_max: usize,
-    versions_bytes_max: u64,
+
+    /// The largest size that the versions of one key have together.
+    key_bytes_max: u64,
 }
 
 /// How the keys of a bucket are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Writing {
-    /// The cluster has all of them already.
+pub(super) enum WriteMode {
+    /// The cluster already has all saved keys.
     #[default]
-    Needless,
-    /// Over what is there, with this W.
-    Eventual(ConsistencyLevel),
-    /// Only where no client was faster.
-    NewRegisters,
-    OverRegisters,
-}
+    NothingToWrite,
 
-/// What planning knows of the cluster.
-struct Planner<'a> {
-    args: &'a RestoreArgs,
-    nodes: &'a Nodes<'a>,
-    listed: Buckets,
-    defaults: Bucket,
-    members: usize,
-    cluster_id: String,
-    w: Option<RequestedLevel>,
+    /// The bucket is eventual, and is written with this W.
+    Eventual(ConsistencyLevel),
+
+    /// The bucket is linearizable. A key is written only if it has no value, so a client that writes it first wins.
+    CreateRegisters,
+
+    /// The bucket is linearizable, and its values may be replaced.
+    OverwriteRegisters,
 }
 
 impl Plan {
     pub(super) async fn make(
         args: &RestoreArgs,
         selection: &Selection,
-        listed: Buckets,
+        cluster_buckets: Buckets,
         nodes: &Nodes<'_>,
     ) -> Result<Self, Failure> {
-        let planner = Planner::new(args, listed, nodes).await?;
-        let mut plan = Self::survey(args, selection).await?;
-        let is_foreign = selection.backup().is_some_and(|backup| backup.manifest().cluster != planner.cluster_id);
-        plan.is_succession = args.bucket.is_none() && selection.has_whole_buckets() && is_foreign;
+        let planner = BucketPlanner::new(args, cluster_buckets, nodes).await?;
+        let mut plan = Self::from_saved_keys(args, selection).await?;
+
+        let is_other_cluster = selection.backup().is_some_and(|backup| backup.manifest().cluster != planner.cluster_id);
+        plan.replaces_other_cluster = is_other_cluster && args.bucket.is_none() && selection.has_whole_buckets();
+
+        let endpoints = &args.target.endpoint;
         plan.tokens = match selection.backup() {
-            Some(backup) if args.tokens => Tokens::plan(backup, &args.target.endpoint, &mut plan.damage).await?,
-            Some(backup) if plan.is_succession => Tokens::left_out(backup, &args.target.endpoint).await,
-            _ => Tokens::default(),
+            Some(backup) if args.tokens => TokenPlan::make(backup, endpoints, &mut plan.damage).await?,
+            Some(backup) if plan.replaces_other_cluster => TokenPlan::leave_out(backup, endpoints).await,
+            _ => TokenPlan::default(),
         };
-        if plan.damage != Damage::default() && !args.skip_damaged {
-            return Err(refuse(&[&plan.damage.files[..], &plan.losses()].concat()));
+
+        if plan.has_damage() && !args.skip_damaged {
+            let mut messages = plan.damage.files.clone();
+            messages.extend(plan.loss_messages());
+            return Err(damage_failure(&messages));
         }
+
         if plan.keys() == 0 && plan.damage.partitions.is_empty() {
-            plan.explain_emptiness(args).await?;
+            plan.report_no_keys(args).await?;
         }
-        for (name, bucket) in &mut plan.buckets {
-            bucket.is_original = bucket.name == *name && !is_foreign;
-            let planned = planner.bucket(bucket, &selection.buckets[name].properties).await;
-            bucket.failure = planned.err().map(|failure| failure.message().into());
+
+        for (saved_name, bucket) in &mut plan.buckets {
+            bucket.is_original = bucket.name == *saved_name && !is_other_cluster;
+
+            let saved_properties = &selection.buckets[saved_name].properties;
+            if let Err(failure) = planner.plan(bucket, saved_properties).await {
+                bucket.failure = Some(failure.message().into());
+            }
         }
-        let is_compared = |bucket: &BucketPlan| args.dry_run || bucket.has_live_registers();
-        compare::all(args, selection, &mut plan.buckets, nodes, is_compared).await?;
-        plan.buckets
-            .values_mut()
-            .filter(|bucket| bucket.has_live_registers())
-            .for_each(|bucket| bucket.guard_registers(args));
+
+        let needs_comparison = |bucket: &BucketPlan| args.dry_run || bucket.has_live_registers();
+        compare::compare_buckets(args, selection, &mut plan, nodes, needs_comparison).await?;
+
+        for bucket in plan.buckets.values_mut() {
+            if bucket.has_live_registers() {
+                bucket.protect_live_registers(args);
+            }
+        }
+
         Ok(plan)
     }
 
-    /// Says that the backup has none of the selected keys, and which one has. A plain restore continues, because a bucket
-    /// without keys still gets its properties.
-    async fn explain_emptiness(&self, args: &RestoreArgs) -> Result<(), Failure> {
-        let (origin, advice) = (&self.origin, earlier::advice(args, self.backup.as_ref()).await);
+    /// Says that the backup has none of the selected keys, and names an earlier backup that has some.
+    async fn report_no_keys(&self, args: &RestoreArgs) -> Result<(), Failure> {
+        let origin = &self.origin;
+        let advice = earlier::advice(args, self.backup.as_ref()).await;
+
         if let Some(key) = &args.key {
             return Err(Failure::NotFound(format!("{origin} has no value for {key:?}{advice}")));
         }
-        if Policy::chosen(args).is_some() {
+        if Policy::requested(args).is_some() {
             return Err(Failure::NotFound(format!("{origin} has no matching keys{advice}")));
         }
+
+        // Any other restore continues, because a bucket without keys still gets its properties.
         say(&format!("warning: {origin} has no matching keys{advice}"));
         Ok(())
     }
 
-    /// Reads and counts the selected keys.
-    async fn survey(args: &RestoreArgs, selection: &Selection) -> Result<Self, Failure> {
-        let (manifest, mut buckets) = (selection.backup().map(BackupReader::manifest), BTreeMap::new());
-        for (saved_as, saved) in &selection.buckets {
-            let name = args.other.as_ref().unwrap_or(saved_as).clone();
-            let content = Content { lost: saved.live.keys, ..Content::default() };
-            buckets.insert(saved_as.clone(), BucketPlan { name, content, ..BucketPlan::default() });
-        }
-        let (mut entries, now) = (selection.entries()?, Timestamp::now());
-        let finished = manifest.map_or(now, Manifest::finished_at);
-        let (mut progress, mut keys) = (Progress::new(None, "keys checked"), 0);
-        while let Some(entry) = entries.next().await? {
-            let content = &mut buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected").content;
-            content.keys += 1;
-            content.expired += u64::from(!entry.is_live(now));
-            content.bytes += entry.sizes().sum::<u64>();
-            content.lost = content.lost.saturating_sub(entry.is_live(finished).into());
-            content.value_bytes_max = entry.sizes().fold(content.value_bytes_max, u64::max);
-            content.versions_max = content.versions_max.max(entry.versions.len());
-            content.versions_bytes_max = content.versions_bytes_max.max(entry.sizes().sum());
-            keys += 1;
-            progress.set(keys, None);
-        }
-        let mut damage = entries.damage();
-        damage.files.extend_from_slice(&selection.damage.files);
-        if damage.partitions.is_empty() || !selection.has_whole_buckets() {
-            buckets.values_mut().for_each(|bucket| bucket.content.lost = 0);
-        }
-        let (backup, origin) = (manifest.map(|manifest| manifest.name.clone()), selection.origin.to_string());
-        Ok(Self {
-            backup,
-            origin,
-            buckets,
-            tokens: Tokens::default(),
-            damage,
-            is_succession: false,
+    /// Reads all selected keys, and starts a plan with their statistics and the damage that was found.
+    async fn from_saved_keys(args: &RestoreArgs, selection: &Selection) -> Result<Self, Failure> {
+        let manifest = selection.backup().map(BackupReader::manifest);
+        let mut plan = Self {
+            backup: manifest.map(|manifest| manifest.name.clone()),
+            origin: selection.origin.to_string(),
+            buckets: BTreeMap::new(),
+            tokens: TokenPlan::default(),
+            damage: Damage::default(),
+            replaces_other_cluster: false,
             transactions: None,
-            unsaved: 0,
-        })
-    }
-
-    /// The number of keys to send to the nodes, which leave out those that have expired.
-    pub(super) fn keys(&self) -> u64 {
-        self.contents().map(|content| content.keys).sum()
-    }
-
-    /// What the backup has of the buckets that are restored.
-    pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
-        self.buckets.values().filter(|bucket| bucket.obstacle().is_none()).map(|bucket| &bucket.content)
-    }
-
-    /// Says what the damage costs.
-    pub(super) fn losses(&self) -> Vec<String> {
-        let partitions = &self.damage.partitions;
-        let rows =
-            (!partitions.is_empty()).then(|| format!("the backup is missing rows from the partitions {partitions:?}"));
-        let buckets = self.buckets.values().filter(|bucket| bucket.content.lost > 0);
-        let keys = buckets.map(|bucket| {
-            format!("bucket {} is missing up to {}", bucket.name, counted(bucket.content.lost, "key", "keys"))
-        });
-        rows.into_iter()
-            .chain(keys)
-            .chain(self.tokens.are_lost.then(|| "the backup is missing its tokens".into()))
-            .collect()
-    }
-}
-
-impl<'a> Planner<'a> {
-    async fn new(args: &'a RestoreArgs, listed: Buckets, nodes: &'a Nodes<'a>) -> Result<Self, Failure> {
-        let w = args
-            .write
-            .w
-            .as_deref()
-            .map(str::parse)
-            .transpose()
-            .map_err(|why| Failure::Failed(format!("--w: {why}")))?;
-        let answer = nodes.send(&Request::get("/v1/cluster")).await?.successful()?;
-        check_window(args, present::date(&answer, "Date").unwrap_or_else(Timestamp::now))?;
-        let cluster: Cluster = answer.json()?;
-        let is_upgrading =
-            cluster.upgrade.as_ref().is_none_or(|it| it.cluster_version < ClusterVersion::RESTORED_VERSIONS.0);
-        if is_upgrading && Policy::chosen(args).is_some() {
-            say("warning: the upgrade is not finished, so a restored value can hide a concurrent write");
-        }
-        let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
-        Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
-    }
-
-    async fn bucket(&self, plan: &mut BucketPlan, saved: &Map<String, Value>) -> Result<(), Failure> {
-        let (before, holds_keys) = self.examine(&plan.name).await?;
-        let mut saved = properties::parse(saved, &self.defaults)?;
-        if self.args.ttl.is_some() {
-            // The saved TTL may be the very mistake.
-            saved.ttl = before.ttl;
-        }
-        let mut properties = Properties::choose(saved, before, &self.defaults);
-        let needs_mode = !properties.before.stores_like(&properties.after);
-        // A change of the properties is a later write too, and the limits may be what holds a bad client back.
-        let has_clients = Policy::chosen(self.args).is_some() && (holds_keys || plan.is_original && !needs_mode);
-        if holds_keys && self.args.key.is_some() {
-            properties.keep();
-        } else if has_clients {
-            properties.keep_own();
-        }
-        let limits = properties.after.limits;
-        let needs = [(plan.content.keys, limits.requests_per_second), (plan.content.bytes, limits.bytes_per_second)];
-        let would_crawl = needs.iter().any(|(amount, rate)| rate.is_some_and(|rate| *amount > rate.get()));
-        let is_hindered = would_crawl || !plan.content.fits(&properties.after);
-        if is_hindered && !has_clients {
-            properties.lift_limits();
-        }
-        let after = &properties.after;
-        if needs_mode && holds_keys {
-            let was = if after.holds_documents() {
-                "had conflict=merge, but does not"
-            } else {
-                "was linearizable, but is eventual"
-            };
-            plan.conflict = Some(format!("it {was} here, and it is not empty; drop it, or use --as"));
-        } else if plan.content.versions_max > 1 && (after.is_linearizable() || after.conflict != Conflict::Siblings) {
-            plan.conflict = Some(
-                "its keys have siblings, which the bucket in this cluster would not keep; reset it, or use --as".into(),
-            );
-        }
-        plan.is_lost = self.listed.buckets.iter().any(|bucket| bucket.name == plan.name && bucket.lost);
-        plan.policy = Policy::of_bucket(self.args, plan.is_lost, after.is_linearizable());
-        (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after, &plan.policy), holds_keys, properties);
-        if let (Some(RequestedLevel::Exact(asked)), Writing::Eventual(w)) = (self.w, plan.writing)
-            && asked != w
-        {
-            say(&format!("warning: bucket {} has fewer than {asked} replicas, so --w {w} is used", plan.name));
-        }
-        if Policy::chosen(self.args).is_some() && plan.content.keys > 0 {
-            self.check_policy(plan).await
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Checks that `--missing` or `--undo-from` can be applied to a bucket.
-    async fn check_policy(&self, plan: &mut BucketPlan) -> Result<(), Failure> {
-        let is_named = self.args.bucket.is_some() || self.args.key.is_some() || self.args.overwrite_registers;
-        if plan.properties.after.is_linearizable() && !is_named {
-            let why = "it is linearizable, so released locks could return and counters could go backwards; to \
-                 restore it, name it with --bucket";
-            plan.conflict.get_or_insert(why.into());
-            return Ok(());
-        }
-        let present = Present::read(self.nodes, (&plan.name, PROBE_KEY), plan.properties.before_r()).await?;
-        present.and_then(|present| plan.policy.check(&present)).map_err(Failure::Failed)
-    }
-
-    fn writing(&self, bucket: &Bucket, policy: &Policy) -> Writing {
-        let replicas = self.members.min(bucket.n.get().into());
-        let w = match self.w {
-            Some(RequestedLevel::Exact(w)) => w,
-            Some(RequestedLevel::Strong) => bucket.strong_level(LevelUse::Write),
-            None => bucket.w,
+            unsaved_keys: 0,
         };
 
-        match w {
-            _ if bucket.is_linearizable() && (self.args.overwrite_registers || policy.is_conditional()) => {
-                Writing::OverRegisters
-            }
-            _ if bucket.is_linearizable() => Writing::NewRegisters,
-            ConsistencyLevel::Count(count) if usize::from(count) > replicas => Writing::Eventual(ConsistencyLevel::All),
-            w => Writing::Eventual(w),
+        for (saved_name, saved_bucket) in &selection.buckets {
+            let name = args.other.as_ref().unwrap_or(saved_name).clone();
+
+            // Each key that the backup's manifest counts is lost until it has been read.
+            let saved = SavedStats { lost: saved_bucket.live.keys, ..SavedStats::default() };
+            plan.buckets.insert(saved_name.clone(), BucketPlan { name, saved, ..BucketPlan::default() });
         }
+
+        let mut keys = selection.keys()?;
+        let now = Timestamp::now();
+        let backup_finished = manifest.map_or(now, Manifest::finished_at);
+
+        let mut progress = Progress::new(None, "keys checked");
+        let mut checked = 0;
+        while let Some(saved) = keys.next().await? {
+            plan.bucket_of_mut(&saved).saved.add(&saved, now, backup_finished);
+
+            checked += 1;
+            progress.set(checked, None);
+        }
+
+        plan.damage = keys.into_damage();
+        plan.damage.files.extend_from_slice(&selection.damage.files);
+
+        // Without damaged partitions, no key is lost. If only some keys are selected, the others were not counted.
+        if plan.damage.partitions.is_empty() || !selection.has_whole_buckets() {
+            for bucket in plan.buckets.values_mut() {
+                bucket.saved.lost = 0;
+            }
+        }
+
+        Ok(plan)
     }
 
-    /// The properties of a bucket in the cluster, and whether it holds keys.
-    async fn examine(&self, name: &str) -> Result<(Bucket, bool), Failure> {
-        let answer = self.nodes.send(&Request::get(format!("/v1/buckets/{}", encoded(name)))).await?;
-        if answer.status == StatusCode::FORBIDDEN {
-            // Without the scope `read`, there are only the counts, which can be some seconds old.
-            let holds_keys = self.listed.buckets.iter().any(|bucket| bucket.name == name && bucket.keys > 0);
-            return Ok((properties::parse(self.listed.properties(name), &self.defaults)?, holds_keys));
-        }
-        let bucket = properties::parse(&answer.successful()?.json()?, &self.defaults)?;
-        // A restore with a small W must not need more replicas than that.
-        let first = format!("/v1/kv/{}?limit=1{}", encoded(name), if bucket.is_linearizable() { "" } else { "&r=1" });
-        let mut path = first.clone();
-        loop {
-            let page: Value = self.nodes.send(&Request::get(path)).await?.successful()?.json()?;
-            match (page["items"].get(0), page["next"].as_str()) {
-                (None, Some(cursor)) => path = format!("{first}&cursor={}", encoded(cursor)),
-                (key, _) => return Ok((bucket, key.is_some())),
-            }
-        }
+    pub(super) fn bucket_of(&self, saved: &SavedKey) -> &BucketPlan {
+        &self.buckets[saved.key.bucket()]
     }
-}
 
-/// Refuses a window that has not ended by the time of the nodes. It would take in what clients write during the restore.
-fn check_window(args: &RestoreArgs, now: Timestamp) -> Result<(), Failure> {
-    // The date of a response is rounded down to a second, and a server may keep it for another one.
-    match args.undo_until.filter(|until| until.duration_since(now) > SignedDuration::from_secs(2)) {
-        Some(until) => {
-            Err(Failure::Usage(format!("--undo-until: {until} is in the future; the nodes' clock shows {now}")))
+    pub(super) fn bucket_of_mut(&mut self, saved: &SavedKey) -> &mut BucketPlan {
+        self.buckets.get_mut(saved.key.bucket()).expect("invariant: the bucket is selected")
+    }
+
+    /// The buckets that are not left out.
+    pub(super) fn included_buckets(&self) -> impl Iterator<Item = &BucketPlan> {
+        self.buckets.values().filter(|bucket| bucket.is_included())
+    }
+
+    /// The number of selected keys in the included buckets. Expired keys count too, because the nodes decide on expiry.
+    pub(super) fn keys(&self) -> u64 {
+        self.included_buckets().map(|bucket| bucket.saved.keys).sum()
+    }
+
+    pub(super) fn has_damage(&self) -> bool {
+        self.damage != Damage::default()
+    }
+
+    pub(super) fn has_failed_bucket(&self) -> bool {
+        self.buckets.values().any(|bucket| bucket.failure.is_some())
+    }
+
+    /// Says what cannot be restored because of the damage.
+    pub(super) fn loss_messages(&self) -> Vec<String> {
+        let mut messages = Vec::new();
+
+        let partitions = &self.damage.partitions;
+        if !partitions.is_empty() {
+            messages.push(format!("the backup is missing rows from the partitions {partitions:?}"));
         }
-        None => Ok(()),
+
+        for bucket in self.buckets.values().filter(|bucket| bucket.saved.lost > 0) {
+            let keys = counted(bucket.saved.lost, "key", "keys");
+            messages.push(format!("bucket {} is missing up to {keys}", bucket.name));
+        }
+
+        if self.tokens.is_damaged {
+            messages.push("the backup is missing its tokens".into());
+        }
+
+        messages
     }
 }
 
 impl BucketPlan {
-    /// Why the bucket is left out.
-    pub(super) fn obstacle(&self) -> Option<&String> {
+    pub(super) fn why_left_out(&self) -> Option<&String> {
         self.conflict.as_ref().or(self.failure.as_ref())
     }
 
-    fn has_live_registers(&self) -> bool {
-        let is_in_use = self.holds_keys || self.is_original && self.properties.before.is_linearizable();
-        self.writing == Writing::NewRegisters && is_in_use && self.obstacle().is_none()
+    /// Whether the bucket is restored, rather than left out.
+    pub(super) fn is_included(&self) -> bool {
+        self.why_left_out().is_none()
     }
 
-    /// A register that the cluster lacks counts too, unless the operator names it: it may be a lock that was released.
-    fn guard_registers(&mut self, args: &RestoreArgs) {
-        let Comparison { new, replaced, .. } = self.comparison.expect("invariant: live registers were compared");
-        if new + replaced == 0 {
-            self.writing = Writing::Needless;
-        } else if replaced > 0 || args.key.is_none() {
-            self.conflict = Some(format!(
-                "it has live registers: {replaced} would be rolled back, and {new} more would appear. Fencing \
-                 numbers could repeat, and locks could return to former holders. Stop its clients and add \
-                 --overwrite-registers, or use --as"
-            ));
+    /// Whether the restore would write registers that clients may be using, without permission to overwrite them.
+    fn has_live_registers(&self) -> bool {
+        if self.write_mode != WriteMode::CreateRegisters || !self.is_included() {
+            return false;
         }
+
+        // The original bucket may have clients even if it is empty, because a released lock leaves no key.
+        let is_original_in_use = self.is_original && self.properties.before.is_linearizable();
+        self.holds_keys || is_original_in_use
+    }
+
+    /// Leaves the bucket out if the restore would change registers that clients may be using.
+    fn protect_live_registers(&mut self, args: &RestoreArgs) {
+        let Comparison { new, replaced, .. } = self.comparison.expect("invariant: live registers were compared");
+
+        if new + replaced == 0 {
+            self.write_mode = WriteMode::NothingToWrite;
+            return;
+        }
+
+        // A register that the cluster lacks may be a lock that was released. So it is added only if the operator has
+        // named it.
+        if replaced == 0 && args.key.is_some() {
+            return;
+        }
+
+        self.conflict = Some(format!(
+            "it has live registers: {replaced} would be rolled back, and {new} more would appear. Fencing \
+             numbers could repeat, and locks could return to former holders. Stop its clients and add \
+             --overwrite-registers, or use --as"
+        ));
     }
 }
 
-impl Content {
-    /// Whether a bucket with these properties takes all keys.
+impl SavedStats {
+    fn add(&mut self, saved: &SavedKey, now: Timestamp, backup_finished: Timestamp) {
+        self.keys += 1;
+        self.bytes += saved.bytes();
+
+        if !saved.is_live(now) {
+            self.expired += 1;
+        }
+
+        // A key that had expired by the end of the backup may not be among those that the manifest counts.
+        if saved.is_live(backup_finished) {
+            self.lost = self.lost.saturating_sub(1);
+        }
+
+        self.versions_max = self.versions_max.max(saved.versions.len());
+        self.value_bytes_max = saved.version_sizes().fold(self.value_bytes_max, u64::max);
+        self.key_bytes_max = self.key_bytes_max.max(saved.bytes());
+    }
+
+    /// Whether a bucket with these properties accepts all keys.
     pub(super) fn fits(&self, bucket: &Bucket) -> bool {
-        self.versions_max <= bucket.max_siblings.into()
-            && self.versions_bytes_max <= rondo_storage::store::siblings_bytes_max(bucket.max_siblings) as u64
-            && bucket.limits.value_bytes.is_none_or(|max| self.value_bytes_max <= max.get())
+        let sibling_count_fits = self.versions_max <= bucket.max_siblings.into();
+        let sibling_bytes_fit = self.key_bytes_max <= siblings_bytes_max(bucket.max_siblings) as u64;
+        let values_fit = bucket.limits.value_bytes.is_none_or(|max| self.value_bytes_max <= max.get());
+
+        sibling_count_fits && sibling_bytes_fit && values_fit
     }
 }

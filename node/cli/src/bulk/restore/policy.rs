@@ -1,112 +1,157 @@
-//! Which keys a restore writes. Each is decided by itself, from its saved state and its present one.
+//! Decides whether a restore writes a key, from the key's saved state and its current state in the cluster.
+//!
+//! The decision does no I/O. A dry run only counts the decisions, and a conditional restore acts on them.
 
 use std::ops::RangeInclusive;
 
+use rondo_coordinator::Bucket;
 use rondo_storage::versions::register::NO_VALUE;
 use rondo_storage::versions::{ActorId, CausalContext, ContextTokens, Sibling};
 
-use super::present::{LastWrite, Present, micros};
-use super::selection::Entry;
+use super::current::{CurrentKey, LastWrite, micros};
+use super::selection::SavedKey;
 use crate::bulk::backup::arguments::RestoreArgs;
 
-/// What a restore may write into a bucket. Except with `Overwrite`, each write has the condition that the key is still as it was read.
+/// Which keys of a bucket a restore writes.
+///
+/// Every policy but `Overwrite` is *conditional*: each key is read first, and is written only if it is still unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Policy {
     /// Every key.
     #[default]
     Overwrite,
-    /// The keys that have no value.
+
+    /// The keys that have no value (`--missing`).
     Missing,
-    /// The keys that were last written or deleted in a window of time.
+
+    /// The keys that were last written or deleted in a window of time (`--undo-from`).
     Undo(Undo),
-    /// The keys of which the cluster has an earlier state: from the disks of lost members, or into a bucket that has lost keys.
+
+    /// The keys of which the cluster has an older state than the saved one. It applies to the disks of removed members
+    /// (`--disks`), and to a bucket that has lost keys.
     Salvage(Salvage),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Undo {
-    /// In µs since 1970.
+    /// The times of the writes to undo, in µs since 1970.
     pub(super) window: RangeInclusive<u64>,
-    /// Whether keys come back that were deleted at an unknown time.
+
+    /// Whether keys that were deleted at an unknown time are restored too.
     adds_missing: bool,
 }
 
-/// The context of an old row names every write that it had replaced. So it tells without any clock whether the cluster's value
-/// is an earlier one. Only a key that the cluster lacks is in doubt: it never arrived, or it was deleted and then reaped.
+/// The policy that compares contexts.
+///
+/// The context of a saved key covers every write that the key had replaced. So it shows, without any clock, whether the
+/// cluster's value is an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Salvage {
-    /// False in a linearizable bucket that takes requests. Its rounds may have begun again, so its contexts prove nothing.
+    /// Whether a value is replaced if its context shows that it is older.
     replaces_older: bool,
+
+    /// Whether a key is restored if the cluster has no trace of it. Its write may never have arrived, but it may also
+    /// have been deleted and then reaped.
     adds_missing: bool,
 }
 
-/// What becomes of a saved key.
+/// What a restore does with a saved key. A conditional restore writes it only for `Add` and `Replace`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Decision {
     /// The cluster has no value, and gets the saved one.
-    Added,
+    Add,
+
     /// The cluster has another value, which is replaced.
-    Replaces,
-    /// The cluster has the saved value. For a salvage, it may also have what has replaced that.
+    Replace,
+
+    /// The cluster has the saved value. In a salvage, it may instead have a write that has replaced that value.
     Known,
-    /// The cluster has another value or a delete that the policy does not touch.
+
+    /// The cluster has another value or a delete, which the policy leaves alone.
     Diverged,
+
     /// The cluster has no trace of the key, and the operator has not asked for such keys.
     Withheld,
-    /// The saved value is not from before the window, so it may be the very one to undo.
+
+    /// The saved value is not from before the undo window, so it may be the very write to undo.
     TooLate,
 }
 
 impl Policy {
-    /// The policy that the operator has asked for, if it is one for a backup and for clients that go on.
-    pub(super) fn chosen(args: &RestoreArgs) -> Option<Self> {
-        match args.undo_from.zip(args.undo_until) {
-            Some((from, until)) => {
-                Some(Self::Undo(Undo { window: micros(from)..=micros(until), adds_missing: args.missing }))
-            }
-            None => (args.missing && args.disks.is_empty()).then_some(Self::Missing),
+    /// The policy that the flags ask for: `Undo` or `Missing`. Both restore from a backup while clients keep writing.
+    pub(super) fn requested(args: &RestoreArgs) -> Option<Self> {
+        if let (Some(from), Some(until)) = (args.undo_from, args.undo_until) {
+            let window = micros(from)..=micros(until);
+            return Some(Self::Undo(Undo { window, adds_missing: args.missing }));
         }
+
+        // With `--disks`, `--missing` is an option of the salvage instead.
+        if args.missing && args.disks.is_empty() {
+            return Some(Self::Missing);
+        }
+
+        None
     }
 
-    pub(super) fn of_bucket(args: &RestoreArgs, is_lost: bool, is_linearizable: bool) -> Self {
-        // No client has written or deleted a key of a lost bucket since the loss.
-        let salvage = (is_lost || !args.disks.is_empty()).then_some(Salvage {
-            replaces_older: is_lost || !is_linearizable,
-            adds_missing: is_lost || args.missing || args.other.is_some(),
-        });
-        Self::chosen(args).or(salvage.map(Self::Salvage)).unwrap_or_default()
+    /// The policy for one bucket. `is_lost` says whether the bucket has lost keys, and has rejected clients since.
+    pub(super) fn for_bucket(args: &RestoreArgs, is_lost: bool, properties: &Bucket) -> Self {
+        if let Some(requested) = Self::requested(args) {
+            return requested;
+        }
+
+        // No client has written or deleted a key of this bucket since the loss.
+        if is_lost {
+            return Self::Salvage(Salvage { replaces_older: true, adds_missing: true });
+        }
+
+        if !args.disks.is_empty() {
+            // A register's context counts its rounds. In a bucket that accepts requests, those may have started over,
+            // so a newer value can have a context that looks older.
+            let replaces_older = !properties.is_linearizable();
+            let adds_missing = args.missing || args.other.is_some();
+            return Self::Salvage(Salvage { replaces_older, adds_missing });
+        }
+
+        Self::Overwrite
     }
 
     pub(super) fn is_conditional(&self) -> bool {
         *self != Self::Overwrite
     }
 
-    /// Whether there is a window, and the last write of a key is known to lie in it.
-    pub(super) fn has_in_window(&self, present: &Present) -> bool {
-        matches!(self, Self::Undo(undo) if undo.contains(present.last_write))
+    /// Whether there is an undo window, and the last write of the key is known to lie in it.
+    pub(super) fn was_written_in_window(&self, current: &CurrentKey) -> bool {
+        matches!(self, Self::Undo(undo) if undo.contains(current.last_write))
     }
 
-    /// The error says why the node's answer does not allow a decision.
-    pub(super) fn fate(&self, saved: &Entry, present: &Present) -> Result<Fate, String> {
-        self.check(present)?;
-        Ok(match self {
-            Self::Undo(undo) => undo.fate(saved, present),
-            _ if present.equals(&saved.versions) => Fate::Known,
-            Self::Overwrite | Self::Missing if present.versions.is_empty() => Fate::Added,
-            Self::Overwrite => Fate::Replaces,
-            Self::Missing => Fate::Diverged,
-            Self::Salvage(salvage) => salvage.fate(saved, present).ok_or("its context cannot be read")?,
-        })
+    /// Decides what to do with a key. The error says why the node's response does not allow a decision.
+    pub(super) fn decide(&self, saved: &SavedKey, current: &CurrentKey) -> Result<Decision, String> {
+        self.check_node_support(current)?;
+
+        let decision = match self {
+            // An undo also compares expiry times, so it has its own rule for equal values.
+            Self::Undo(undo) => undo.decide(saved, current),
+
+            _ if current.equals(&saved.versions) => Decision::Known,
+            Self::Overwrite | Self::Missing if current.versions.is_empty() => Decision::Add,
+            Self::Overwrite => Decision::Replace,
+            Self::Missing => Decision::Diverged,
+            Self::Salvage(salvage) => salvage.decide(saved, current).ok_or("its context cannot be read")?,
+        };
+        Ok(decision)
     }
 
-    /// Refuses a node that does not take this command for a restore. It would not shield the writes of clients either.
-    pub(super) fn check(&self, present: &Present) -> Result<(), String> {
-        if matches!(self, Self::Missing | Self::Undo(_)) && present.last_write == LastWrite::NotTold {
-            return Err(
-                "--missing and --undo-from need the admin scope on it, and nodes that run release 0.5.0 or later"
-                    .into(),
-            );
+    /// Fails if the policy is `Missing` or `Undo`, and the node has not reported when the key was last written.
+    ///
+    /// Such a node does not recognise the requests as part of a restore. So it would not let a client's concurrent
+    /// write win over the restored value either.
+    pub(super) fn check_node_support(&self, current: &CurrentKey) -> Result<(), String> {
+        let needs_support = matches!(self, Self::Missing | Self::Undo(_));
+        if needs_support && current.last_write == LastWrite::NotReported {
+            let why = "--missing and --undo-from need the admin scope on it, and nodes that run release 0.5.0 or later";
+            return Err(why.into());
         }
+
         Ok(())
     }
 }
@@ -116,56 +161,100 @@ impl Undo {
         matches!(last_write, LastWrite::At(at_us) if self.window.contains(&at_us))
     }
 
-    fn fate(&self, saved: &Entry, present: &Present) -> Fate {
-        let (from_us, saved_us) = (*self.window.start(), saved.written_us());
-        let is_unknown = present.last_write == LastWrite::Unknown;
-        if !self.contains(present.last_write) && !is_unknown {
-            return if present.equals(&saved.versions) { Fate::Known } else { Fate::Diverged };
+    fn decide(&self, saved: &SavedKey, current: &CurrentKey) -> Decision {
+        let window_start_us = *self.window.start();
+        let saved_us = saved.written_us();
+        let is_time_unknown = current.last_write == LastWrite::Unknown;
+
+        // A key whose last write lies outside the window stays as it is.
+        if !is_time_unknown && !self.contains(current.last_write) {
+            return if current.equals(&saved.versions) { Decision::Known } else { Decision::Diverged };
         }
-        if saved_us >= from_us {
-            return Fate::TooLate;
+
+        // The saved value may itself be one of the writes to undo.
+        if saved_us >= window_start_us {
+            return Decision::TooLate;
         }
-        // The window has only added a sibling to such a version, which the backup lacks.
-        let precedes_window = |version: &Sibling| (saved_us + 1..from_us).contains(&version.metadata.modified_us);
-        // The mistake may be a TTL alone.
-        let expiry = |versions: &[Sibling]| versions.iter().map(|version| version.metadata.expires_us).max();
-        match &present.versions[..] {
-            [] if is_unknown && !self.adds_missing => Fate::Withheld,
-            [] => Fate::Added,
-            _ if is_unknown => Fate::Diverged,
-            siblings @ [_, _, ..] if siblings.iter().any(precedes_window) => Fate::Diverged,
-            versions if present.equals(&saved.versions) && expiry(versions) == expiry(&saved.versions) => Fate::Known,
-            _ => Fate::Replaces,
+
+        // The key was deleted. If the time is unknown, that may have been on purpose, outside the window.
+        if current.versions.is_empty() {
+            return if is_time_unknown && !self.adds_missing { Decision::Withheld } else { Decision::Add };
         }
+
+        // A value is replaced only if it is known to be from the window.
+        if is_time_unknown {
+            return Decision::Diverged;
+        }
+
+        // A sibling that was written after the saved value and before the window is a valid write that the backup
+        // lacks. The restore would replace it together with the faulty sibling.
+        let before_window = saved_us + 1..window_start_us;
+        let is_unsaved = |version: &Sibling| before_window.contains(&version.metadata.modified_us);
+        if current.versions.len() > 1 && current.versions.iter().any(is_unsaved) {
+            return Decision::Diverged;
+        }
+
+        // The expiry must be equal too, because the faulty write may have changed only the TTL.
+        if current.equals(&saved.versions) && latest_expiry(&current.versions) == latest_expiry(&saved.versions) {
+            return Decision::Known;
+        }
+
+        Decision::Replace
     }
+}
+
+fn latest_expiry(versions: &[Sibling]) -> Option<u64> {
+    versions.iter().map(|version| version.metadata.expires_us).max()
 }
 
 impl Salvage {
-    fn fate(self, saved: &Entry, present: &Present) -> Option<Fate> {
-        let mut context = ContextTokens::peek(&present.context)?;
+    /// Returns `None` if the context in the node's response cannot be decoded.
+    fn decide(self, saved: &SavedKey, current: &CurrentKey) -> Option<Decision> {
+        // `NO_VALUE` is no write. It only marks the context of a register that had no value when it was read.
+        let mut context = ContextTokens::peek(&current.context)?;
         context.keep_actors(|actor| actor != NO_VALUE.actor);
-        let modified_us = present.versions.first().map(|version| version.metadata.modified_us);
-        let replaces_older = self.replaces_older && are_comparable(&context, modified_us, saved.written_us());
-        Some(Self { replaces_older, ..self }.between(&saved.context, &context))
+
+        let modified_us = current.versions.first().map(|version| version.metadata.modified_us);
+        let replaces_older = self.replaces_older && can_be_older(&context, modified_us, saved.written_us());
+
+        let for_this_key = Self { replaces_older, ..self };
+        Some(for_this_key.compare_contexts(&saved.context, &context))
     }
 
-    fn between(self, old: &CausalContext, present: &CausalContext) -> Fate {
-        if present.is_empty() {
-            if self.adds_missing { Fate::Added } else { Fate::Withheld }
-        } else if present.covers(old) {
-            Fate::Known
-        } else if old.covers(present) && self.replaces_older {
-            Fate::Replaces
-        } else {
-            Fate::Diverged
+    fn compare_contexts(self, saved: &CausalContext, current: &CausalContext) -> Decision {
+        // The cluster has no trace of the key.
+        if current.is_empty() {
+            return if self.adds_missing { Decision::Add } else { Decision::Withheld };
         }
+
+        // The cluster has seen every saved write.
+        if current.covers(saved) {
+            return Decision::Known;
+        }
+
+        // The saved state had already replaced the cluster's.
+        if saved.covers(current) && self.replaces_older {
+            return Decision::Replace;
+        }
+
+        Decision::Diverged
     }
 }
 
-/// Whether a context that the old one covers is really an earlier one. The rounds of a register begin again after its loss, so
-/// a counter that the operator has raised since can look older. Only its time tells it from one that has survived.
-fn are_comparable(present: &CausalContext, modified_us: Option<u64>, old_us: u64) -> bool {
-    present.highest(ActorId::REGISTER) == 0 || modified_us.is_some_and(|at_us| at_us <= old_us)
+/// Whether the cluster's value is really older than the saved one, if the saved context covers the current context.
+///
+/// That always holds in an eventual bucket. For a register, only the times can tell:
+///
+/// 1. A counter is saved in round 7. Then it is lost.
+/// 2. The operator writes it again with a higher value. Its rounds start over at 1.
+/// 3. The saved context covers round 1, so the restore would set the counter back.
+fn can_be_older(current: &CausalContext, modified_us: Option<u64>, saved_us: u64) -> bool {
+    let is_register = current.highest(ActorId::REGISTER) > 0;
+    if !is_register {
+        return true;
+    }
+
+    modified_us.is_some_and(|at_us| at_us <= saved_us)
 }
 
 #[cfg(test)]
@@ -173,21 +262,21 @@ mod tests {
     use rondo_storage::Key;
     use rondo_storage::versions::{Dot, Metadata};
 
-    use super::super::present::version;
-    use super::Fate::{Added, Diverged, Known, Replaces, TooLate, Withheld};
+    use super::super::current::version;
+    use super::Decision::{Add, Diverged, Known, Replace, TooLate, Withheld};
     use super::*;
 
     fn value(text: &'static str, modified_us: u64) -> Sibling {
         version(text.into(), Metadata { modified_us, ..Metadata::default() })
     }
 
-    fn saved_at(at_us: u64) -> Entry {
+    fn saved_at(at_us: u64) -> SavedKey {
         let (key, context) = (Key::new("b", "k").unwrap(), CausalContext::default());
-        Entry { key, versions: vec![value("good", at_us)], context }
+        SavedKey { key, versions: vec![value("good", at_us)], context }
     }
 
-    fn present(versions: &[Sibling], last_write: LastWrite) -> Present {
-        Present { versions: versions.into(), last_write, ..Present::default() }
+    fn current(versions: &[Sibling], last_write: LastWrite) -> CurrentKey {
+        CurrentKey { versions: versions.into(), last_write, ..CurrentKey::default() }
     }
 
     fn undo(adds_missing: bool) -> Policy {
@@ -196,60 +285,61 @@ mod tests {
 
     #[test]
     fn a_window_undoes_only_what_is_known_to_lie_in_it() {
-        let written = |text, at_us| present(&[value(text, at_us)], LastWrite::At(at_us));
-        let deleted = |at_us| present(&[], LastWrite::At(at_us));
+        let written = |text, at_us| current(&[value(text, at_us)], LastWrite::At(at_us));
+        let deleted = |at_us| current(&[], LastWrite::At(at_us));
         let expiring = version("good".into(), Metadata { expires_us: 900, ..Metadata::default() });
-        let beside = |at_us| present(&[value("other", at_us), value("bad", 150)], LastWrite::At(150));
-        // The fates with a window, with a window and --missing, and with --missing alone.
-        for (present, expected) in [
+        let beside = |at_us| current(&[value("other", at_us), value("bad", 150)], LastWrite::At(150));
+        // The decisions with a window, with a window and --missing, and with --missing alone.
+        for (current, expected) in [
             (written("good", 10), [Known, Known, Known]),
             (written("early", 99), [Diverged, Diverged, Diverged]),
-            (written("bad", 100), [Replaces, Replaces, Diverged]),
+            (written("bad", 100), [Replace, Replace, Diverged]),
             (written("good", 150), [Known, Known, Known]),
             (written("late", 201), [Diverged, Diverged, Diverged]),
-            (present(&[expiring], LastWrite::At(150)), [Replaces, Replaces, Known]),
-            (deleted(99), [Diverged, Diverged, Added]),
-            (deleted(200), [Added, Added, Added]),
-            (deleted(201), [Diverged, Diverged, Added]),
-            (present(&[], LastWrite::Unknown), [Withheld, Added, Added]),
-            (beside(10), [Replaces, Replaces, Diverged]),
+            (current(&[expiring], LastWrite::At(150)), [Replace, Replace, Known]),
+            (deleted(99), [Diverged, Diverged, Add]),
+            (deleted(200), [Add, Add, Add]),
+            (deleted(201), [Diverged, Diverged, Add]),
+            (current(&[], LastWrite::Unknown), [Withheld, Add, Add]),
+            (beside(10), [Replace, Replace, Diverged]),
             (beside(50), [Diverged, Diverged, Diverged]),
         ] {
-            let fates = [undo(false), undo(true), Policy::Missing].map(|it| it.fate(&saved_at(10), &present).unwrap());
-            assert_eq!(fates, expected, "{present:?}");
+            let decisions =
+                [undo(false), undo(true), Policy::Missing].map(|it| it.decide(&saved_at(10), &current).unwrap());
+            assert_eq!(decisions, expected, "{current:?}");
         }
     }
 
     #[test]
     fn a_value_from_the_window_undoes_nothing() {
-        let states = [present(&[value("good", 120)], LastWrite::At(120)), present(&[], LastWrite::Unknown)];
-        assert_eq!(states.map(|present| undo(true).fate(&saved_at(120), &present)), [Ok(TooLate), Ok(TooLate)]);
+        let states = [current(&[value("good", 120)], LastWrite::At(120)), current(&[], LastWrite::Unknown)];
+        assert_eq!(states.map(|current| undo(true).decide(&saved_at(120), &current)), [Ok(TooLate), Ok(TooLate)]);
     }
 
     #[test]
     fn a_node_that_tells_no_time_is_refused() {
         let policies = [undo(true), Policy::Missing, Policy::Overwrite];
-        assert_eq!(policies.map(|it| it.fate(&saved_at(10), &Present::default()).ok()), [None, None, Some(Added)]);
+        assert_eq!(policies.map(|it| it.decide(&saved_at(10), &CurrentKey::default()).ok()), [None, None, Some(Add)]);
     }
 
     #[test]
     fn only_an_earlier_state_is_salvaged() {
         let context =
             |writes: &[u64]| writes.iter().map(|&id| Dot { actor: ActorId(id), counter: 1 }).collect::<CausalContext>();
-        let fates = |replaces_older, adds_missing| {
+        let decisions = |replaces_older, adds_missing| {
             let salvage = Salvage { replaces_older, adds_missing };
             [&[][..], &[1], &[1, 2], &[1, 2, 3], &[1, 3], &[3]]
-                .map(|it| salvage.between(&context(&[1, 2]), &context(it)))
+                .map(|it| salvage.compare_contexts(&context(&[1, 2]), &context(it)))
         };
-        assert_eq!(fates(true, true), [Added, Replaces, Known, Known, Diverged, Diverged]);
-        assert_eq!(fates(false, false), [Withheld, Diverged, Known, Known, Diverged, Diverged]);
+        assert_eq!(decisions(true, true), [Add, Replace, Known, Known, Diverged, Diverged]);
+        assert_eq!(decisions(false, false), [Withheld, Diverged, Known, Known, Diverged, Diverged]);
     }
 
     #[test]
     fn a_register_that_was_written_after_the_old_one_is_never_older() {
         let of = |actor| CausalContext::from_iter([Dot { actor, counter: 1 }]);
         let register = of(ActorId::REGISTER);
-        assert_eq!([Some(9), Some(11), None].map(|it| are_comparable(&register, it, 10)), [true, false, false]);
-        assert!(are_comparable(&of(ActorId(7)), Some(11), 10), "other contexts need no clock");
+        assert_eq!([Some(9), Some(11), None].map(|it| can_be_older(&register, it, 10)), [true, false, false]);
+        assert!(can_be_older(&of(ActorId(7)), Some(11), 10), "other contexts need no clock");
     }
 }

@@ -1,4 +1,8 @@
-//! The properties that a bucket has before, during and after a restore.
+//! Chooses and sets the properties that a bucket has during and after a restore.
+//!
+//! A bucket's limits may throttle or reject the very keys that it once held. The restore then *lifts* them while it
+//! writes, and puts them back at the end. If it is interrupted, they stay lifted until the next restore, which
+//! recognises them by their value.
 
 use std::num::NonZeroU64;
 
@@ -11,145 +15,195 @@ use crate::bulk::nodes::Nodes;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 
-/// A limit that is lifted. The odd number shows the next restore that one was interrupted.
+/// The value of a lifted limit. It is a number that an operator is unlikely to choose.
 const LIFTED: Option<NonZeroU64> = NonZeroU64::new(4_000_000_001);
 
+/// The properties of one bucket at each stage of a restore.
 #[derive(Debug, Default)]
 pub(super) struct Properties {
     /// In the backup.
     pub(super) saved: Bucket,
+
+    /// In the cluster, when the restore starts.
     pub(super) before: Bucket,
+
+    /// While the keys are written. They differ from `after` only by lifted limits.
     pub(super) during: Bucket,
+
+    /// When the restore has ended.
     pub(super) after: Bucket,
 }
 
 impl Properties {
-    /// A bucket gets the saved properties unless it has its own. Registers stay registers in any case.
+    /// Chooses between the saved properties and those that the bucket has in the cluster.
     pub(super) fn choose(saved: Bucket, before: Bucket, defaults: &Bucket) -> Self {
-        let own = without_lifted(&before, &saved);
+        let own = without_lifted_limits(&before, &saved);
+
         let after = if own == *defaults {
+            // The bucket has not been configured in this cluster.
             saved.clone()
         } else if saved.is_linearizable() && !own.is_linearizable() {
+            // Registers stay registers, even if the bucket has properties of its own.
             saved.restored_over(&own, defaults)
         } else {
             own.clone()
         };
-        // Limits that are still lifted stay so until the end.
+
+        // Limits that an interrupted restore has left lifted stay so until the end.
         let during = if after == own { before.clone() } else { after.clone() };
+
         Self { saved, before, during, after }
     }
 
-    /// Leaves the bucket as it is.
-    pub(super) fn keep(&mut self) {
-        (self.during, self.after) = (self.before.clone(), self.before.clone());
+    /// Leaves the bucket's properties as they are.
+    pub(super) fn keep_unchanged(&mut self) {
+        self.during = self.before.clone();
+        self.after = self.before.clone();
     }
 
-    /// Leaves the bucket as it is, except for the limits that an interrupted restore has lifted.
+    /// Leaves the bucket's properties as they are, but puts back limits that an interrupted restore has lifted.
     pub(super) fn keep_own(&mut self) {
-        (self.during, self.after) = (self.before.clone(), without_lifted(&self.before, &self.saved));
+        self.during = self.before.clone();
+        self.after = without_lifted_limits(&self.before, &self.saved);
     }
 
-    /// The R with which keys are compared in the plan. `None` in a linearizable bucket.
-    pub(super) fn before_r(&self) -> Option<ConsistencyLevel> {
-        (!self.before.is_linearizable()).then_some(ConsistencyLevel::Quorum)
+    /// The R for reads while the restore is planned.
+    pub(super) fn r_before(&self) -> Option<ConsistencyLevel> {
+        quorum_unless_linearizable(&self.before)
     }
 
-    /// The same while keys are written.
-    pub(super) fn during_r(&self) -> Option<ConsistencyLevel> {
-        (!self.during.is_linearizable()).then_some(ConsistencyLevel::Quorum)
+    /// The R for reads while keys are written.
+    pub(super) fn r_during(&self) -> Option<ConsistencyLevel> {
+        quorum_unless_linearizable(&self.during)
     }
 
-    /// Lifts the limits while the keys are written, if they are those of the backup. It held these keys in spite of them.
+    /// Lifts the limits while the keys are written, if the bucket gets the saved properties. It has held these keys
+    /// under those limits before.
     pub(super) fn lift_limits(&mut self) {
         if self.after == self.saved {
-            self.during = lifted(&self.saved);
+            self.during = with_lifted_limits(&self.saved);
         }
     }
 
-    /// The properties with which the restore ends. A limit that an operator has changed meanwhile stays as it is in `current`.
+    /// Returns `after`, except for the limits that an operator has changed during the restore. Those stay as they are
+    /// in `current`.
     pub(super) fn at_the_end(&self, current: &Bucket) -> Bucket {
-        // A node that lags behind still shows the properties from before the restore.
+        // A node that lags behind still shows the properties from before the restore. That is no operator's change.
         if *current == self.before {
             return self.after.clone();
         }
+
         let limits = TrafficLimits {
             requests_per_second: self.final_limit(current, |bucket| bucket.limits.requests_per_second),
             bytes_per_second: self.final_limit(current, |bucket| bucket.limits.bytes_per_second),
             value_bytes: self.final_limit(current, |bucket| bucket.limits.value_bytes),
         };
-        Bucket { limits, max_siblings: self.final_limit(current, |bucket| bucket.max_siblings), ..self.after.clone() }
+        let max_siblings = self.final_limit(current, |bucket| bucket.max_siblings);
+
+        Bucket { limits, max_siblings, ..self.after.clone() }
     }
 
-    fn final_limit<T: PartialEq>(&self, current: &Bucket, limit: impl Fn(&Bucket) -> T) -> T {
-        limit(if limit(current) == limit(&self.during) { &self.after } else { current })
+    fn final_limit<T: PartialEq>(&self, current: &Bucket, limit_of: impl Fn(&Bucket) -> T) -> T {
+        let was_changed = limit_of(current) != limit_of(&self.during);
+        if was_changed { limit_of(current) } else { limit_of(&self.after) }
     }
 }
 
-fn lifted(bucket: &Bucket) -> Bucket {
+/// A read of a linearizable bucket takes no R.
+fn quorum_unless_linearizable(bucket: &Bucket) -> Option<ConsistencyLevel> {
+    if bucket.is_linearizable() { None } else { Some(ConsistencyLevel::Quorum) }
+}
+
+fn with_lifted_limits(bucket: &Bucket) -> Bucket {
     let limits = TrafficLimits { requests_per_second: LIFTED, bytes_per_second: LIFTED, value_bytes: LIFTED };
     let max_siblings = if bucket.is_linearizable() { bucket.max_siblings } else { Bucket::SIBLINGS_MAX };
+
     Bucket { limits, max_siblings, ..bucket.clone() }
 }
 
 /// Replaces each limit that an interrupted restore has left lifted with the saved one.
-fn without_lifted(bucket: &Bucket, saved: &Bucket) -> Bucket {
-    let own = |limit: fn(TrafficLimits) -> Option<NonZeroU64>| match limit(bucket.limits) {
-        LIFTED => limit(saved.limits),
-        other => other,
-    };
+fn without_lifted_limits(bucket: &Bucket, saved: &Bucket) -> Bucket {
+    let unlifted = |limit, saved_limit| if limit == LIFTED { saved_limit } else { limit };
     let limits = TrafficLimits {
-        requests_per_second: own(|limits| limits.requests_per_second),
-        bytes_per_second: own(|limits| limits.bytes_per_second),
-        value_bytes: own(|limits| limits.value_bytes),
+        requests_per_second: unlifted(bucket.limits.requests_per_second, saved.limits.requests_per_second),
+        bytes_per_second: unlifted(bucket.limits.bytes_per_second, saved.limits.bytes_per_second),
+        value_bytes: unlifted(bucket.limits.value_bytes, saved.limits.value_bytes),
     };
+
     // An operator can choose the highest `max_siblings` too, so it counts as lifted only together with another limit.
     let are_siblings_lifted = limits != bucket.limits && bucket.max_siblings == Bucket::SIBLINGS_MAX;
     let max_siblings = if are_siblings_lifted { saved.max_siblings } else { bucket.max_siblings };
+
     Bucket { limits, max_siblings, ..bucket.clone() }
 }
 
-/// Reads properties with the rules of the nodes. Other releases can have further fields, which are left out.
+/// Parses properties by the same rules as the nodes. Fields that only other releases know are ignored.
 pub(super) fn parse(fields: &Map<String, Value>, defaults: &Bucket) -> Result<Bucket, Failure> {
     let mut known = fields.clone();
     known.retain(|name, _| Bucket::FIELDS.contains(&name.as_str()));
-    defaults
-        .changed(&known)
-        .map_err(|errors| Failure::Failed(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; ")))
+
+    defaults.changed(&known).map_err(|errors| {
+        let messages: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        Failure::Failed(messages.join("; "))
+    })
 }
 
-/// The fields that turn one set of properties into another.
+/// The fields of a request that changes a bucket's properties from `from` to `to`.
 pub(super) fn difference(from: &Bucket, to: &Bucket) -> Map<String, Value> {
-    let (old, mut fields) = (json!(from), json!(to).as_object().cloned().unwrap_or_default());
+    let old = json!(from);
+    let mut fields = json!(to).as_object().cloned().unwrap_or_default();
     fields.retain(|name, value| old[name] != *value);
+
+    // The JSON of a bucket leaves out some default values, but a request must name them to reset them.
     if from.conditions != to.conditions && !to.is_linearizable() {
         fields.insert("conditions".into(), json!(to.conditions));
     }
     if from.limits != to.limits {
-        let TrafficLimits { requests_per_second: requests, bytes_per_second: bytes, value_bytes } = to.limits;
-        let limits = json!({"requests_per_second": requests, "bytes_per_second": bytes, "value_bytes": value_bytes});
-        fields.insert("limits".into(), if to.limits.are_set() { limits } else { Value::Null });
+        fields.insert("limits".into(), limits_json(to.limits));
     }
+
     fields
 }
 
-/// The [`difference`] as text. The JSON of a bucket leaves out some properties that are not set, so they show only in the other direction.
-pub(super) fn shown(from: &Bucket, to: &Bucket) -> String {
-    let (new, mut changed) = (json!(to), difference(from, to));
+/// Spells out all limits, with `null` for those that are not set.
+fn limits_json(limits: TrafficLimits) -> Value {
+    if !limits.are_set() {
+        return Value::Null;
+    }
+
+    json!({
+        "requests_per_second": limits.requests_per_second,
+        "bytes_per_second": limits.bytes_per_second,
+        "value_bytes": limits.value_bytes,
+    })
+}
+
+/// The properties in which `to` differs from `from`, as text such as `n=5 quota=null`.
+pub(super) fn difference_text(from: &Bucket, to: &Bucket) -> String {
+    // The JSON of a bucket leaves out some properties that are not set. Those appear only in the reverse difference.
+    let mut changed = difference(from, to);
     changed.extend(difference(to, from));
-    Vec::from_iter(changed.keys().map(|name| format!("{name}={}", new[name]))).join(" ").replace('"', "")
+
+    let new = json!(to);
+    let assignments: Vec<_> = changed.keys().map(|name| format!("{name}={}", new[name])).collect();
+    assignments.join(" ").replace('"', "")
 }
 
-/// Reads the properties that a bucket has now.
-pub(super) async fn current(endpoints: &[Endpoint], name: &str) -> Result<Bucket, Failure> {
-    let listed = Buckets::read(endpoints).await?;
-    parse(listed.properties(name), &parse(&listed.defaults, &Bucket::default())?)
+/// Reads the properties that a bucket has in the cluster.
+pub(super) async fn read_current(endpoints: &[Endpoint], name: &str) -> Result<Bucket, Failure> {
+    let cluster_buckets = Buckets::read(endpoints).await?;
+    let defaults = parse(&cluster_buckets.defaults, &Bucket::default())?;
+    parse(cluster_buckets.properties(name), &defaults)
 }
 
+/// Sets those properties of a bucket in which `to` differs from `from`.
 pub(super) async fn change(nodes: &Nodes<'_>, name: &str, from: &Bucket, to: &Bucket) -> Result<(), Failure> {
     if from == to {
         return Ok(());
     }
-    nodes.send_json(Method::PUT, &format!("/v1/buckets/{}", encoded(name)), difference(from, to).into()).await
+
+    let path = format!("/v1/buckets/{}", encoded(name));
+    nodes.send_json(Method::PUT, &path, difference(from, to).into()).await
 }
 
 #[cfg(test)]
@@ -159,7 +213,7 @@ mod tests {
     #[test]
     fn a_property_that_is_not_set_is_shown_too() {
         let (plain, limited) = (Bucket::default(), Bucket { quota: NonZeroU64::new(9), ..Bucket::default() });
-        assert_eq!([shown(&plain, &limited), shown(&limited, &plain)], ["quota=9", "quota=null"]);
+        assert_eq!([difference_text(&plain, &limited), difference_text(&limited, &plain)], ["quota=9", "quota=null"]);
     }
 
     #[test]

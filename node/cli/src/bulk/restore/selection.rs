@@ -1,36 +1,51 @@
-//! The backup or the old disks to restore, and which of their keys.
+//! Reads the keys that a restore's flags select, from a backup or from the disks of removed members.
+//!
+//! The keys are not held in memory. Each stage of the restore calls [`Selection::keys`], and reads them again.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::Timestamp;
-use rondo_backup::{BackupBucket, BackupName, BackupReader, Catalogue, Damage, Identities, Manifest, Objects, State};
+use rondo_backup::{BackupBucket, BackupReader, Damage, Objects};
 use rondo_storage::Key;
 use rondo_storage::key::check_bucket;
 use rondo_storage::store::{DirectoryError, OldDisks, OldObjects};
 use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
 
+use super::current::micros;
 use super::earlier;
+use super::open::open_backup;
 use super::policy::Policy;
-use super::present::micros;
 use crate::bulk::backup::arguments::RestoreArgs;
-use crate::bulk::backup::{check_name, none_complete, open};
 use crate::bulk::ttl::NewTtl;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::say;
 
+/// A time, in µs since 1970, at which no version has expired.
+const BEFORE_ANY_EXPIRY_US: u64 = 0;
+
+/// Where the keys of a restore come from, and which of them are wanted.
 pub(super) struct Selection {
     pub(super) origin: Origin,
-    /// What is wrong with its manifests.
+
+    /// The damage to the backup's manifests, which describe its files.
     pub(super) damage: Damage,
+
+    /// The selected buckets, with their saved properties.
     pub(super) buckets: BTreeMap<String, BackupBucket>,
+
     prefix: String,
+
+    /// The only key to restore, from `--key`.
     key: Option<Key>,
-    /// In µs since 1970.
+
+    /// `--written-after`, in µs since 1970.
     written_after_us: Option<u64>,
+
+    /// The TTL that replaces the saved expiry times, from `--ttl`.
     ttl: Option<NewTtl>,
-    /// Whether the state of the cluster selects among the keys too.
+
+    /// Whether `--missing` or `--undo-from` narrows the selection further, by each key's state in the cluster.
     depends_on_cluster: bool,
 }
 
@@ -40,44 +55,57 @@ pub(super) enum Origin {
     Disks(OldDisks),
 }
 
-/// The objects of an [`Origin`].
-enum Reading<'a> {
+/// Reads all objects of an [`Origin`].
+enum ObjectReader<'a> {
     Backup(Box<Objects<'a>>),
     Disks(&'a OldDisks, OldObjects<'a>),
 }
 
-/// A key of the backup, and the versions that a read would have returned. There is at least one.
-pub(super) struct Entry {
+/// A key in the backup or on the old disks.
+pub(super) struct SavedKey {
     pub(super) key: Key,
+
+    /// The versions that a read would have returned, including expired ones. There is at least one.
     pub(super) versions: Vec<Sibling>,
-    /// These versions, and all that they have replaced.
+
+    /// Covers these versions, and all that they have replaced.
     pub(super) context: CausalContext,
 }
 
-/// The selected keys, in the order of the backup.
-pub(super) struct Entries<'a> {
+/// Reads the selected keys, in the order of the backup.
+pub(super) struct SavedKeys<'a> {
     selection: &'a Selection,
-    reading: Reading<'a>,
+    reader: ObjectReader<'a>,
 }
 
 impl Selection {
     pub(super) async fn open(args: &RestoreArgs) -> Result<Self, Failure> {
-        args.other
-            .iter()
-            .try_for_each(|name| check_bucket(name))
-            .map_err(|why| Failure::Usage(format!("--as: {why}")))?;
-        selected_key(args)?;
-        let Some(folder) = &args.folder else {
-            let disks = OldDisks::open(&args.disks, args.skip_damaged).map_err(unreadable)?;
-            let buckets = buckets_on(&disks, &Buckets::read(&args.target.endpoint).await?)?;
-            return Self::new(args, Origin::Disks(disks), buckets, Damage::default());
-        };
+        // Invalid flags are rejected before anything is opened.
+        if let Some(name) = &args.other {
+            check_bucket(name).map_err(|why| Failure::Usage(format!("--as: {why}")))?;
+        }
+        parse_key(args)?;
+
+        let Some(folder) = &args.folder else { return Self::of_disks(args).await };
+
         let (backup, damage) = open_backup(args, folder).await?;
         let name = backup.manifest().name.clone();
         match Self::of_backup(args, backup, damage) {
-            Err(Failure::NotFound(why)) => Err(Failure::NotFound(why + &earlier::advice(args, Some(&name)).await)),
+            // The backup lacks the bucket, but an earlier backup may have it.
+            Err(Failure::NotFound(why)) => {
+                let advice = earlier::advice(args, Some(&name)).await;
+                Err(Failure::NotFound(why + &advice))
+            }
             selection => selection,
         }
+    }
+
+    async fn of_disks(args: &RestoreArgs) -> Result<Self, Failure> {
+        let disks = OldDisks::open(&args.disks, args.skip_damaged).map_err(disk_failure)?;
+        let cluster_buckets = Buckets::read(&args.target.endpoint).await?;
+        let buckets = buckets_on_disks(&disks, &cluster_buckets)?;
+
+        Self::new(args, Origin::Disks(disks), buckets, Damage::default())
     }
 
     pub(super) fn of_backup(args: &RestoreArgs, backup: BackupReader, damage: Damage) -> Result<Self, Failure> {
@@ -85,43 +113,99 @@ impl Selection {
         Self::new(args, Origin::Backup(Box::new(backup)), buckets, damage)
     }
 
+    /// `buckets` are all buckets of the origin.
     fn new(
         args: &RestoreArgs,
         origin: Origin,
         mut buckets: BTreeMap<String, BackupBucket>,
         damage: Damage,
     ) -> Result<Self, Failure> {
-        let key = selected_key(args)?;
-        if let Some(wanted) = key.as_ref().map(Key::bucket).or(args.bucket.as_deref()) {
-            let Some(found) = buckets.remove_entry(wanted) else {
+        let key = parse_key(args)?;
+
+        let only_bucket = key.as_ref().map(Key::bucket).or(args.bucket.as_deref());
+        if let Some(wanted) = only_bucket {
+            if !buckets.contains_key(wanted) {
                 let all = Vec::from_iter(buckets.into_keys()).join(", ");
                 return Err(Failure::NotFound(format!("{origin} has no bucket {wanted}; it has: {all}")));
-            };
-            buckets = [found].into();
+            }
+            buckets.retain(|name, _| name == wanted);
         }
-        let written_after_us = args.written_after.map(micros);
-        let (prefix, depends_on_cluster) = (args.prefix.clone(), Policy::chosen(args).is_some());
-        Ok(Self { origin, damage, buckets, prefix, key, written_after_us, ttl: args.ttl, depends_on_cluster })
+
+        Ok(Self {
+            origin,
+            damage,
+            buckets,
+            prefix: args.prefix.clone(),
+            key,
+            written_after_us: args.written_after.map(micros),
+            ttl: args.ttl,
+            depends_on_cluster: Policy::requested(args).is_some(),
+        })
     }
 
     pub(super) fn backup(&self) -> Option<&BackupReader> {
-        if let Origin::Backup(backup) = &self.origin { Some(backup) } else { None }
+        match &self.origin {
+            Origin::Backup(backup) => Some(backup),
+            Origin::Disks(_) => None,
+        }
     }
 
+    /// Whether every key of the selected buckets is selected.
     pub(super) fn has_whole_buckets(&self) -> bool {
         self.key.is_none() && self.prefix.is_empty() && self.written_after_us.is_none() && !self.depends_on_cluster
     }
 
-    pub(super) fn entries(&self) -> Result<Entries<'_>, Failure> {
-        let reading = match &self.origin {
+    /// Starts to read the selected keys from the beginning.
+    pub(super) fn keys(&self) -> Result<SavedKeys<'_>, Failure> {
+        let reader = match &self.origin {
             Origin::Backup(backup) => {
-                let only = self.key.as_ref().map(|key| backup.partition_of(key));
-                let partitions = only.map_or(0..backup.manifest().partitions, |only| only..only + 1);
-                Reading::Backup(Box::new(backup.objects(partitions)))
+                let partitions = match &self.key {
+                    Some(key) => {
+                        let partition = backup.partition_of(key);
+                        partition..partition + 1
+                    }
+                    None => 0..backup.manifest().partitions,
+                };
+                ObjectReader::Backup(Box::new(backup.objects(partitions)))
             }
-            Origin::Disks(disks) => Reading::Disks(disks, disks.objects().map_err(unreadable)?),
+            Origin::Disks(disks) => ObjectReader::Disks(disks, disks.objects().map_err(disk_failure)?),
         };
-        Ok(Entries { selection: self, reading })
+
+        Ok(SavedKeys { selection: self, reader })
+    }
+
+    /// Turns an object into a key to restore. Returns `None` if it is not selected, or has no value.
+    fn select(&self, key: Key, mut object: Object) -> Option<SavedKey> {
+        if !key.key().starts_with(&self.prefix) {
+            return None;
+        }
+        if self.key.as_ref().is_some_and(|only| *only != key) {
+            return None;
+        }
+        let bucket = self.buckets.get(key.bucket())?;
+
+        // A document is stored as a CRDT, and is restored from its JSON.
+        object.render();
+
+        // Expired versions are kept here, because this machine's clock may be wrong. The nodes drop them by theirs.
+        let is_lww = bucket.properties.get("conflict").is_some_and(|conflict| conflict == "lww");
+        let conflict = if is_lww { Conflict::Lww } else { Conflict::Siblings };
+        let mut versions: Vec<_> = object.shown(BEFORE_ANY_EXPIRY_US, conflict).cloned().collect();
+
+        if let Some(expires_us) = self.ttl.map(NewTtl::expires_us) {
+            for version in &mut versions {
+                version.metadata.expires_us = expires_us;
+            }
+        }
+
+        // A deleted key has no versions, so this skips it too.
+        let is_recent =
+            |version: &Sibling| self.written_after_us.is_none_or(|time| version.metadata.modified_us > time);
+        if !versions.iter().any(is_recent) {
+            return None;
+        }
+
+        Some(SavedKey { key, versions, context: object.context })
     }
 }
 
@@ -134,54 +218,50 @@ impl fmt::Display for Origin {
     }
 }
 
-impl Reading<'_> {
+impl ObjectReader<'_> {
     async fn next(&mut self) -> Result<Option<(Key, Object)>, Failure> {
         match self {
             Self::Backup(objects) => Ok(objects.next().await?),
-            Self::Disks(_, objects) => objects.next_object().map_err(unreadable),
+            Self::Disks(_, objects) => objects.next_object().map_err(disk_failure),
         }
     }
 }
 
-impl Entries<'_> {
-    pub(super) async fn next(&mut self) -> Result<Option<Entry>, Failure> {
-        let Selection { buckets, prefix, key: only, written_after_us, ttl, .. } = self.selection;
-        while let Some((key, mut object)) = self.reading.next().await? {
-            let is_selected = key.key().starts_with(prefix) && only.as_ref().is_none_or(|only| *only == key);
-            let Some(bucket) = buckets.get(key.bucket()).filter(|_| is_selected) else { continue };
-            object.render();
-            let is_lww = bucket.properties.get("conflict").is_some_and(|conflict| conflict == "lww");
-            // The nodes leave out what has expired by their clocks. That of this machine may be wrong.
-            let mut versions: Vec<_> =
-                object.shown(0, if is_lww { Conflict::Lww } else { Conflict::Siblings }).cloned().collect();
-            if let Some(expires_us) = ttl.map(NewTtl::expires_us) {
-                versions.iter_mut().for_each(|version| version.metadata.expires_us = expires_us);
-            }
-            let is_recent = |it: &Sibling| written_after_us.is_none_or(|time| it.metadata.modified_us > time);
-            if versions.iter().any(is_recent) {
-                return Ok(Some(Entry { key, versions, context: object.context }));
+impl SavedKeys<'_> {
+    pub(super) async fn next(&mut self) -> Result<Option<SavedKey>, Failure> {
+        while let Some((key, object)) = self.reader.next().await? {
+            if let Some(saved) = self.selection.select(key, object) {
+                return Ok(Some(saved));
             }
         }
+
         Ok(None)
     }
 
-    /// What was wrong with the files that were read.
-    pub(super) fn damage(self) -> Damage {
-        match self.reading {
-            Reading::Backup(objects) => objects.damage,
-            Reading::Disks(disks, _) => {
-                Damage { files: disks.skipped().map(|error| error.to_string()).collect(), ..Damage::default() }
+    /// Returns the damage in the files that were read.
+    pub(super) fn into_damage(self) -> Damage {
+        match self.reader {
+            ObjectReader::Backup(objects) => objects.damage,
+            ObjectReader::Disks(disks, _) => {
+                let files = disks.skipped().map(|error| error.to_string()).collect();
+                Damage { files, ..Damage::default() }
             }
         }
     }
 }
 
-impl Entry {
-    /// The size of each version in bytes.
-    pub(super) fn sizes(&self) -> impl Iterator<Item = u64> {
+impl SavedKey {
+    /// The size of each version's value in bytes.
+    pub(super) fn version_sizes(&self) -> impl Iterator<Item = u64> {
         self.versions.iter().map(|version| version.value.as_deref().unwrap_or_default().len() as u64)
     }
 
+    /// The size of all its values.
+    pub(super) fn bytes(&self) -> u64 {
+        self.version_sizes().sum()
+    }
+
+    /// Whether it has a version that has not expired at this time.
     pub(super) fn is_live(&self, at: Timestamp) -> bool {
         self.versions.iter().any(|version| version.is_live(micros(at)))
     }
@@ -192,93 +272,39 @@ impl Entry {
     }
 }
 
-/// The error for damage that the operator has not accepted.
-pub(super) fn refuse(lines: &[String]) -> Failure {
-    let advice = "use --skip-damaged to restore what is intact, or choose another backup from `rondo backup ls`";
-    Failure::Failed(format!("{}\nnothing was written: {advice}", lines.join("\n")))
-}
-
-fn unreadable(error: DirectoryError) -> Failure {
-    let advice = if matches!(error, DirectoryError::Damaged { .. }) { "; --skip-damaged reads the others" } else { "" };
+fn disk_failure(error: DirectoryError) -> Failure {
+    let advice = match error {
+        DirectoryError::Damaged { .. } => "; --skip-damaged reads the others",
+        _ => "",
+    };
     Failure::Failed(format!("{error}{advice}"))
 }
 
-/// The buckets that have rows on the disks. The catalogue has outlived those, so the properties are the cluster's.
-fn buckets_on(disks: &OldDisks, listed: &Buckets) -> Result<BTreeMap<String, BackupBucket>, Failure> {
-    let (mut objects, mut buckets) = (disks.objects().map_err(unreadable)?, BTreeMap::new());
-    while let Some((key, _)) = objects.next_object().map_err(unreadable)? {
+/// Finds the buckets that have rows on the disks. Their properties are taken from the cluster, whose catalogue has
+/// survived the loss of those members.
+fn buckets_on_disks(disks: &OldDisks, cluster_buckets: &Buckets) -> Result<BTreeMap<String, BackupBucket>, Failure> {
+    let mut objects = disks.objects().map_err(disk_failure)?;
+    let mut buckets = BTreeMap::new();
+
+    while let Some((key, _)) = objects.next_object().map_err(disk_failure)? {
         if !buckets.contains_key(key.bucket()) {
-            let properties = listed.properties(key.bucket()).clone();
+            let properties = cluster_buckets.properties(key.bucket()).clone();
             buckets.insert(key.bucket().to_owned(), BackupBucket { properties, ..BackupBucket::default() });
         }
     }
+
     Ok(buckets)
 }
 
-fn selected_key(args: &RestoreArgs) -> Result<Option<Key>, Failure> {
+/// Parses `--key`, which is `BUCKET/KEY` unless `--bucket` is given too.
+fn parse_key(args: &RestoreArgs) -> Result<Option<Key>, Failure> {
     let Some(text) = args.key.as_deref() else { return Ok(None) };
-    let parts = args.bucket.as_deref().map(|bucket| (bucket, text)).or_else(|| text.split_once('/'));
-    let (bucket, key) = parts.ok_or_else(|| Failure::Usage("--key needs BUCKET/KEY, or --bucket".into()))?;
-    Key::new(bucket, key).map(Some).map_err(|why| Failure::Usage(format!("--key: {why}")))
-}
 
-pub(super) fn identities(args: &RestoreArgs) -> Result<Identities, Failure> {
-    let identities = args.identity.as_deref().map(Identities::read).transpose();
-    Ok(identities.map_err(|why| Failure::Usage(format!("--identity: {why}")))?.unwrap_or_default())
-}
-
-async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, Damage), Failure> {
-    let identities = identities(args)?;
-    let (target, catalogue) = open(folder).await?;
-    let name = args.name.as_ref().map_or_else(|| last(&catalogue, folder, args), Ok)?;
-    check_name(&catalogue, folder, name)?;
-    let (chain, mut damage) = (catalogue.remains(name).await, Damage::default());
-    match catalogue.chain(name) {
-        Err(error) if chain.is_empty() => return Err(error.into()),
-        Err(error) if !args.skip_damaged => return Err(refuse(&[error.to_string()])),
-        checked => damage.note(checked)?,
+    let (bucket, key) = match args.bucket.as_deref() {
+        Some(bucket) => (bucket, text),
+        None => text.split_once('/').ok_or_else(|| Failure::Usage("--key needs BUCKET/KEY, or --bucket".into()))?,
     };
-    if let Some(warning) = chain.first().and_then(Manifest::warning) {
-        let other = catalogue
-            .last_without_gaps(name)
-            .map(|other| format!("; the latest backup with nothing missing is {other}"));
-        say(&format!("warning: {warning}{}", other.unwrap_or_default()));
-    }
-    if chain.first().zip(args.undo_from).is_some_and(|(manifest, from)| manifest.finished_at() > from) {
-        say(&format!(
-            "warning: the backup {name} ended after --undo-from, so it may be missing keys that were deleted in the \
-             window"
-        ));
-    }
-    if let Some(before) = catalogue.last_before_recovery(name) {
-        say(&format!(
-            "warning: the backup {name} may be missing data that was lost in a recovery; restore that data \
-             from {before}"
-        ));
-    }
-    if let Some(manifest) = chain.first()
-        && let Some(sentence) = manifest.of_transactions()
-    {
-        let other = catalogue.last_with_whole_transactions(name).filter(|_| manifest.may_split_transactions());
-        let other = other.map(|other| format!("; the latest backup without this risk is {other}"));
-        say(&format!("{sentence}{}", other.unwrap_or_default()));
-    }
-    Ok((BackupReader::new(target, chain).unlock(identities)?, damage))
-}
 
-/// The last backup that was complete at the wanted time. It may be damaged: only the operator chooses an older one.
-fn last<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs) -> Result<&'a BackupName, Failure> {
-    let wanted = args.at.or(args.undo_from);
-    let at = wanted.unwrap_or(Timestamp::MAX);
-    for (name, state) in catalogue.backups().iter().rev().filter(|(name, _)| name.started() <= at) {
-        match state {
-            State::Interrupted(_) => say(&format!("the backup {name} is skipped: it has no manifest")),
-            State::Complete(manifest) if manifest.finished_at() > at => {
-                say(&format!("the backup {name} is skipped: it may contain writes up to {}", manifest.finished));
-            }
-            State::Complete(_) | State::Unreadable(_) => return Ok(name),
-        }
-    }
-    let too_early = |at| Failure::NotFound(format!("{folder}: no backup was complete at {at}"));
-    Err(wanted.map_or_else(|| none_complete(folder), too_early))
+    let key = Key::new(bucket, key).map_err(|why| Failure::Usage(format!("--key: {why}")))?;
+    Ok(Some(key))
 }

@@ -1,4 +1,6 @@
-//! Brings back access tokens. None of the cluster is replaced: it may be the one that the restore runs with.
+//! Restores the access tokens of a backup, for `--tokens`.
+//!
+//! A token in the cluster is never replaced, because it may be the one with which the restore runs.
 
 use http::Method;
 use rondo_api::backup::SavedToken;
@@ -11,64 +13,91 @@ use crate::bulk::backup::definitions;
 use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 
+/// What a restore does with the tokens of the backup.
 #[derive(Debug, Default)]
-pub(super) struct Tokens {
-    /// Those of the backup that the cluster lacks.
+pub(super) struct TokenPlan {
+    /// The tokens to restore.
     pub(super) new: Vec<SavedToken>,
-    /// The names of those whose name or text belongs to another token in the cluster.
-    pub(super) taken: Vec<String>,
-    /// The names of those that the cluster lacks, if the restore is without tokens.
+
+    /// The names of the tokens that are skipped, because another token in the cluster has the same name or secret.
+    pub(super) conflicting: Vec<String>,
+
+    /// The names of the tokens that the cluster lacks, in a restore without `--tokens`.
     pub(super) left_out: Vec<String>,
-    /// Whether their file is damaged.
-    pub(super) are_lost: bool,
+
+    /// Whether the backup's file of tokens is damaged.
+    pub(super) is_damaged: bool,
 }
 
-impl Tokens {
-    pub(super) async fn plan(
+impl TokenPlan {
+    /// Plans to restore the tokens that the cluster lacks. If their file is damaged, that is added to `damage`.
+    pub(super) async fn make(
         backup: &BackupReader,
         endpoints: &[Endpoint],
         damage: &mut Damage,
     ) -> Result<Self, Failure> {
         let Some(saved) = damage.note(backup.tokens().await)? else {
-            return Ok(Self { are_lost: true, ..Self::default() });
+            return Ok(Self { is_damaged: true, ..Self::default() });
         };
-        let too_old =
-            |what| Failure::Failed(format!("--tokens: {what} is from a release that does not back up tokens"));
-        let saved = saved.ok_or_else(|| too_old("the backup"))?;
-        let present = definitions(endpoints).await?.tokens.ok_or_else(|| too_old("the node"))?;
-        let is_taken =
-            |token: &SavedToken| present.iter().any(|other| other.name == token.name || other.hash == token.hash);
-        let (taken, new): (Vec<_>, _) = saved.into_iter().filter(|token| !present.contains(token)).partition(is_taken);
-        Ok(Self { new, taken: taken.into_iter().map(|token| token.name).collect(), ..Self::default() })
+        let saved = saved.ok_or_else(|| release_too_old("the backup"))?;
+        let current = definitions(endpoints).await?.tokens.ok_or_else(|| release_too_old("the node"))?;
+
+        let mut plan = Self::default();
+        for token in saved {
+            if current.contains(&token) {
+                continue;
+            }
+
+            if current.iter().any(|other| other.name == token.name || other.hash == token.hash) {
+                plan.conflicting.push(token.name);
+            } else {
+                plan.new.push(token);
+            }
+        }
+
+        Ok(plan)
     }
 
-    /// Only names the tokens. The operator has not asked for them, so nothing about them stops the restore.
-    pub(super) async fn left_out(backup: &BackupReader, endpoints: &[Endpoint]) -> Self {
+    /// Plans to restore no tokens, but lists those that the cluster lacks, for a warning. The operator has not asked
+    /// for them, so an error does not stop the restore.
+    pub(super) async fn leave_out(backup: &BackupReader, endpoints: &[Endpoint]) -> Self {
         let mut saved = backup.tokens().await.ok().flatten().unwrap_or_default();
-        let present = definitions(endpoints).await.ok().and_then(|all| all.tokens).unwrap_or_default();
-        saved.retain(|token| present.iter().all(|other| other.hash != token.hash));
-        Self { left_out: saved.into_iter().map(|token| token.name).collect(), ..Self::default() }
+        let current = definitions(endpoints).await.ok().and_then(|all| all.tokens).unwrap_or_default();
+        saved.retain(|token| current.iter().all(|other| other.hash != token.hash));
+
+        let left_out = saved.into_iter().map(|token| token.name).collect();
+        Self { left_out, ..Self::default() }
     }
 
-    /// Returns the number of tokens that are back, and adds a problem for each other one.
+    /// Returns the number of tokens that were restored, and adds a problem for each one that was not.
     pub(super) async fn restore(&self, nodes: &Nodes<'_>, problems: &mut Vec<String>) -> usize {
         let mut restored = 0;
+
         for token in &self.new {
-            match send(nodes, token).await {
+            match create(nodes, token).await {
                 Ok(()) => restored += 1,
                 Err(failure) => problems.push(format!("token {} was not restored: {}", token.name, failure.message())),
             }
         }
+
         restored
     }
 }
 
-async fn send(nodes: &Nodes<'_>, token: &SavedToken) -> Result<(), Failure> {
-    // An earlier release would drop this limit, and restore a token that allows more.
-    let needed = (token.grant["single_keys"] == true).then(|| ClusterVersion::SINGLE_KEY_TOKENS.to_string());
+fn release_too_old(what: &str) -> Failure {
+    Failure::Failed(format!("--tokens: {what} is from a release that does not back up tokens"))
+}
+
+async fn create(nodes: &Nodes<'_>, token: &SavedToken) -> Result<(), Failure> {
+    // A release that does not know `single_keys` would drop this restriction, and restore a token that allows more.
+    let is_restricted = token.grant["single_keys"] == true;
+    let min_version = is_restricted.then(|| ClusterVersion::SINGLE_KEY_TOKENS.to_string());
+
     let request = Request::new(Method::POST, "/v1/admin/tokens")
         .header("Content-Type", "application/json")
-        .optional("Rondo-Min-Version", needed.as_deref())
+        .optional("Rondo-Min-Version", min_version.as_deref())
         .body(json!(token).to_string());
-    Ok(nodes.send(&request).await?.successful().map(drop)?)
+
+    nodes.send(&request).await?.successful()?;
+    Ok(())
 }

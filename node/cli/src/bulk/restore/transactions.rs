@@ -1,7 +1,10 @@
-//! Says whether a restore may bring back half of a transaction. It can even if its backup has each one whole.
+//! Warns if a restore may bring back half of a transaction.
+//!
+//! That can happen even with a consistent backup, which contains each transaction in full or not at all: the restore
+//! may write only some keys of a transaction. Only linearizable buckets take part in transactions.
 
 use rondo_api::backup::Transactions;
-use rondo_backup::Damage;
+use rondo_backup::BackupBucket;
 
 use super::plan::{BucketPlan, Plan};
 use super::selection::{Origin, Selection};
@@ -9,51 +12,89 @@ use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::backup::has_seen_transactions;
 use crate::terminal::output::say;
 
-/// Warns of each cause beside the backup itself. Returns what the restored keys will have of transactions, or `None` if that
-/// does not concern them.
-pub(super) async fn announce(args: &RestoreArgs, selection: &Selection, plan: &Plan) -> Option<Transactions> {
-    let written = || plan.buckets.values().filter(|bucket| has_registers(bucket) && bucket.obstacle().is_none());
-    written().next()?;
-    let saved = match &selection.origin {
-        Origin::Backup(backup) => backup.manifest().transactions,
-        Origin::Disks(disks) => disks.have_seen_transactions().then_some(Transactions::MaybeSplit),
-    };
-    // A token without the scope `admin` cannot ask, and then only the backup can tell.
-    if saved.is_none() && !has_seen_transactions(&args.target.endpoint).await.unwrap_or_default() {
+/// Returns whether the restored keys will be consistent, or `None` if transactions do not concern them. Prints a
+/// warning if the restore itself may split a transaction. The one for an inconsistent backup is printed on opening it.
+pub(super) async fn predict_consistency(
+    args: &RestoreArgs,
+    selection: &Selection,
+    plan: &Plan,
+) -> Option<Transactions> {
+    if !plan.included_buckets().any(restores_registers) {
         return None;
     }
-    let cause = match &selection.origin {
-        Origin::Disks(_) => Some("the old disks are not from a single point in time".to_owned()),
-        Origin::Backup(_) if !selection.has_whole_buckets() => Some("it restores only some keys".to_owned()),
-        Origin::Backup(_) if plan.damage != Damage::default() => Some("the backup is damaged".to_owned()),
-        Origin::Backup(backup) => {
-            let is_restored = |name: &String| plan.buckets.get(name).is_some_and(|bucket| bucket.obstacle().is_none());
-            let all = backup.manifest().buckets.iter();
-            let mut registers =
-                all.filter(|(_, it)| it.properties.get("mode").is_some_and(|mode| mode == "linearizable"));
-            let left_out = registers.find(|(name, _)| !is_restored(name));
-            let in_use = written().find(|bucket| bucket.holds_keys);
-            left_out.map(|(name, _)| format!("it leaves out the linearizable bucket {name}")).or_else(|| {
-                in_use.map(|bucket| format!("bucket {} keeps the keys that were created after the backup", bucket.name))
-            })
-        }
+
+    let saved_consistency = match &selection.origin {
+        Origin::Backup(backup) => backup.manifest().transactions,
+        Origin::Disks(disks) if disks.have_seen_transactions() => Some(Transactions::MaybeSplit),
+        Origin::Disks(_) => None,
     };
-    let Some(cause) = cause else { return saved.or(Some(Transactions::Whole)) };
-    warn(&cause);
-    Some(Transactions::MaybeSplit)
+
+    // The saved data shows no sign of transactions, so they matter only if the cluster has seen one. A token without
+    // the scope `admin` cannot ask for that, and the answer then counts as no.
+    if saved_consistency.is_none() {
+        let cluster_has_transactions = has_seen_transactions(&args.target.endpoint).await.unwrap_or_default();
+        if !cluster_has_transactions {
+            return None;
+        }
+    }
+
+    if let Some(cause) = cause_of_split(selection, plan) {
+        warn(&cause);
+        return Some(Transactions::MaybeSplit);
+    }
+
+    Some(saved_consistency.unwrap_or(Transactions::Whole))
 }
 
-/// What the restored keys have of transactions at the end of a restore, which may lack keys.
-pub(super) fn after(announced: Option<Transactions>, lacks_keys: bool) -> Option<Transactions> {
-    if announced == Some(Transactions::Whole) && lacks_keys {
+/// Returns the first reason why this restore may split a transaction that the backup has in full.
+fn cause_of_split(selection: &Selection, plan: &Plan) -> Option<String> {
+    let backup = match &selection.origin {
+        Origin::Backup(backup) => backup,
+        Origin::Disks(_) => return Some("the old disks are not from a single point in time".to_owned()),
+    };
+
+    if !selection.has_whole_buckets() {
+        return Some("it restores only some keys".to_owned());
+    }
+
+    if plan.has_damage() {
+        return Some("the backup is damaged".to_owned());
+    }
+
+    for (name, saved) in &backup.manifest().buckets {
+        let is_restored = plan.buckets.get(name).is_some_and(BucketPlan::is_included);
+        if was_linearizable(saved) && !is_restored {
+            return Some(format!("it leaves out the linearizable bucket {name}"));
+        }
+    }
+
+    // A restore never deletes. So if a later transaction has changed one key and created another, only the change is
+    // rolled back.
+    for bucket in plan.included_buckets() {
+        if restores_registers(bucket) && bucket.holds_keys {
+            return Some(format!("bucket {} keeps the keys that were created after the backup", bucket.name));
+        }
+    }
+
+    None
+}
+
+/// Corrects the prediction at the end of a restore, which may have failed to write some keys.
+pub(super) fn final_consistency(predicted: Option<Transactions>, lacks_keys: bool) -> Option<Transactions> {
+    if predicted == Some(Transactions::Whole) && lacks_keys {
         warn("not all keys were written");
         return Some(Transactions::MaybeSplit);
     }
-    announced
+
+    predicted
 }
 
-fn has_registers(bucket: &BucketPlan) -> bool {
-    bucket.content.keys > 0 && bucket.properties.after.is_linearizable()
+fn was_linearizable(saved: &BackupBucket) -> bool {
+    saved.properties.get("mode").is_some_and(|mode| mode == "linearizable")
+}
+
+fn restores_registers(bucket: &BucketPlan) -> bool {
+    bucket.saved.keys > 0 && bucket.properties.after.is_linearizable()
 }
 
 fn warn(cause: &str) {

@@ -1,7 +1,7 @@
-//! The keys that were written in the window of `--undo-from`, and that the backup lacks.
+//! Finds the *unsaved* keys: those that were written in the window of `--undo-from`, and that the backup lacks.
 //!
-//! A restore never deletes them. Such a key may have been created after the backup and only changed in the window, and then it is
-//! the only copy. So they are counted and listed, and the operator decides.
+//! A restore never deletes them. Such a key may have been created after the backup and only changed in the window, and
+//! then the cluster has the only copy. So they are counted and listed, and the operator decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -9,78 +9,120 @@ use std::ops::RangeInclusive;
 use rondo_api::listing::Page;
 use rondo_client::{Request, encoded};
 
+use super::current::{CurrentKey, parse_us};
 use super::diff;
 use super::plan::{BucketPlan, Plan};
 use super::policy::Policy;
-use super::present::{Present, parse_us};
 use super::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
-/// The number of keys that are looked up in the backup. Their names are held in memory.
+/// Maximum number of keys that are looked up in the backup. Their names are held in memory.
 const KEYS_MAX: usize = 1_000_000;
+
+/// The number of keys in a page of a listing.
 const PAGE_KEYS: &str = "1000";
 
-/// Counts these keys in the buckets that are restored. With `--diff`, it also prints them.
+/// Counts the unsaved keys in the buckets that are restored. With `--diff`, it also prints them.
 pub(super) async fn count(
     args: &RestoreArgs,
     selection: &Selection,
     plan: &Plan,
     nodes: &Nodes<'_>,
 ) -> Result<u64, Failure> {
-    let (mut found, mut room) = (BTreeMap::new(), KEYS_MAX);
-    for bucket in plan.buckets.values().filter(|it| it.holds_keys && it.obstacle().is_none() && args.key.is_none()) {
-        let Policy::Undo(undo) = &bucket.policy else { continue };
-        let keys = written_in(&undo.window, bucket, &args.prefix, room, nodes).await?;
-        room = room.saturating_sub(keys.len());
-        found.insert(bucket.name.as_str(), keys);
-    }
-    if room == KEYS_MAX {
+    // The restore of a single key is not concerned with others.
+    if args.key.is_some() {
         return Ok(0);
     }
-    if room == 0 {
+
+    let mut keys_by_bucket = BTreeMap::new();
+    let mut capacity = KEYS_MAX;
+    for bucket in plan.included_buckets().filter(|bucket| bucket.holds_keys) {
+        let Policy::Undo(undo) = &bucket.policy else { continue };
+
+        let keys = keys_written_in(&undo.window, bucket, &args.prefix, capacity, nodes).await?;
+        capacity = capacity.saturating_sub(keys.len());
+        keys_by_bucket.insert(bucket.name.as_str(), keys);
+    }
+
+    let found_none = capacity == KEYS_MAX;
+    if found_none {
+        return Ok(0);
+    }
+    if capacity == 0 {
         say(&format!("warning: only {KEYS_MAX} of the keys written in the window are looked up in the backup"));
     }
-    let mut entries = selection.entries()?;
-    while let Some(entry) = entries.next().await? {
-        if let Some(keys) = found.get_mut(entry.key.bucket()) {
-            keys.remove(entry.key.key());
+
+    // Removing the keys that the backup has leaves the unsaved ones. The buckets have the same names in the backup and
+    // in the cluster, because `--undo-from` excludes `--as`.
+    let mut saved_keys = selection.keys()?;
+    while let Some(saved) = saved_keys.next().await? {
+        if let Some(keys) = keys_by_bucket.get_mut(saved.key.bucket()) {
+            keys.remove(saved.key.key());
         }
     }
-    for (bucket, keys) in found.iter().filter(|_| args.diff) {
-        for key in keys {
-            let present = Present::read(nodes, (bucket, key), plan.buckets[*bucket].properties.before_r()).await?;
-            let present = present.map_err(Failure::Failed)?;
-            // A client may have written the key since the listing. Its ETag must not end up in a script that deletes it.
-            if plan.buckets[*bucket].policy.has_in_window(&present) {
-                diff::print_unsaved(args.target.output, bucket, key, &present)?;
-            }
+
+    if args.diff {
+        for (name, keys) in &keys_by_bucket {
+            print_keys(args, &plan.buckets[*name], keys, nodes).await?;
         }
     }
-    Ok(found.values().map(|keys| keys.len() as u64).sum())
+
+    Ok(keys_by_bucket.values().map(|keys| keys.len() as u64).sum())
 }
 
-/// Lists a bucket, and returns up to `room` of the keys whose last write lies in the window.
-async fn written_in(
+/// Reads unsaved keys, and prints them with their values.
+async fn print_keys(
+    args: &RestoreArgs,
+    bucket: &BucketPlan,
+    keys: &BTreeSet<String>,
+    nodes: &Nodes<'_>,
+) -> Result<(), Failure> {
+    for key in keys {
+        let read = CurrentKey::read(nodes, &bucket.name, key, bucket.properties.r_before()).await?;
+        let current = read.map_err(Failure::Failed)?;
+
+        // An operator may use the printed ETags to delete these keys. So a key is printed only if no client has written
+        // it again since the listing.
+        if bucket.policy.was_written_in_window(&current) {
+            diff::print_unsaved(args.target.output, &bucket.name, key, &current)?;
+        }
+    }
+
+    Ok(())
+}
+
+/// Lists a bucket, and returns up to `keys_max` of the keys whose last write lies in the window.
+async fn keys_written_in(
     window: &RangeInclusive<u64>,
     bucket: &BucketPlan,
     prefix: &str,
-    room: usize,
+    keys_max: usize,
     nodes: &Nodes<'_>,
 ) -> Result<BTreeSet<String>, Failure> {
-    let first = Request::get(format!("/v1/kv/{}", encoded(&bucket.name)))
-        .query("prefix", Some(prefix).filter(|prefix| !prefix.is_empty()))
-        .query("r", bucket.properties.before_r().map(|r| r.to_string()).as_deref())
+    let prefix = if prefix.is_empty() { None } else { Some(prefix) };
+    let r = bucket.properties.r_before().map(|r| r.to_string());
+    let first_request = Request::get(format!("/v1/kv/{}", encoded(&bucket.name)))
+        .query("prefix", prefix)
+        .query("r", r.as_deref())
         .query("limit", Some(PAGE_KEYS));
-    let (mut keys, mut request) = (BTreeSet::new(), first.clone());
-    while keys.len() < room {
+
+    let is_in_window = |modified: &str| parse_us(modified).is_some_and(|at_us| window.contains(&at_us));
+    let mut keys = BTreeSet::new();
+    let mut request = first_request.clone();
+
+    while keys.len() < keys_max {
         let page: Page<'_> = nodes.send(&request).await?.successful()?.json()?;
-        let items = page.items.into_iter().filter(|it| parse_us(&it.modified).is_some_and(|at| window.contains(&at)));
-        keys.extend(items.map(|item| item.key.into_owned()).take(room - keys.len()));
+
+        let remaining = keys_max - keys.len();
+        let items = page.items.into_iter().filter(|item| is_in_window(&item.modified));
+        keys.extend(items.map(|item| item.key.into_owned()).take(remaining));
+
         let Some(cursor) = page.next else { break };
-        request = first.clone().query("cursor", Some(&cursor));
+        request = first_request.clone().query("cursor", Some(&cursor));
     }
+
     Ok(keys)
 }

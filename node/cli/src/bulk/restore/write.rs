@@ -1,173 +1,251 @@
-//! Writes the keys of a plan, several batches at a time.
+//! Writes the selected keys to the cluster, several batches at a time, and counts the outcomes.
+//!
+//! A plain restore overwrites each key, which is done here. Keys that must be read first, because their bucket has a
+//! conditional policy, are passed on to `conditional.rs`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use rondo_client::Version;
+use rondo_storage::versions::Sibling;
 
 use super::batch::{self, Outcome, Replacing};
 use super::compare::Comparison;
 use super::conditional;
-use super::plan::{BucketPlan, Plan, Writing};
-use super::policy::{Fate, Policy};
-use super::selection::{Entries, Entry, Selection};
+use super::plan::{BucketPlan, Plan, WriteMode};
+use super::policy::{Decision, Policy};
+use super::selection::{SavedKey, SavedKeys, Selection};
 use crate::bulk::nodes::Nodes;
 use crate::bulk::sender::{Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
-/// Number of refused keys that are named. Further ones are only counted.
-const NAMED_MAX: usize = 20;
+/// Maximum number of refused keys, and of skipped keys, that get a message. Further ones are only counted.
+const MESSAGES_MAX: usize = 20;
 
-/// What became of the keys.
+/// The outcomes of all keys.
 #[derive(Debug, Default)]
-pub(super) struct Written {
+pub(super) struct WriteTotals {
+    /// The number of keys that were stored.
     pub(super) keys: u64,
+
+    /// The size of their values.
     pub(super) bytes: u64,
+
     pub(super) expired: u64,
     pub(super) refused: u64,
+
     /// The first refused keys, each with the reason.
-    pub(super) named: Vec<String>,
-    /// The keys that were left as they are in the cluster.
-    pub(super) spared: Comparison,
-    /// The first of those whose old value the cluster lacks, each with the reason.
-    pub(super) named_spared: Vec<String>,
-    /// The buckets that have taken no writes for too long, each with the reason.
-    pub(super) given_up: BTreeMap<String, String>,
+    pub(super) refused_messages: Vec<String>,
+
+    /// The keys that a conditional restore has left as they are in the cluster.
+    pub(super) skipped: Comparison,
+
+    /// The first skipped keys whose saved value the cluster lacks, each with the reason.
+    pub(super) skipped_messages: Vec<String>,
+
+    /// The buckets that were unavailable for too long, each with its last error. Their remaining keys are not sent.
+    pub(super) abandoned_buckets: BTreeMap<String, String>,
 }
 
-impl Written {
+impl WriteTotals {
     /// Whether no key has failed.
     pub(super) fn is_complete(&self) -> bool {
-        self.refused == 0 && self.given_up.is_empty()
+        self.refused == 0 && self.abandoned_buckets.is_empty()
     }
 
-    fn spare(&mut self, entry: &Entry, bucket: &str, policy: &Policy, fate: Fate) {
-        self.spared.count(fate);
-        let why = match (fate, policy) {
-            // An operator who asks for the missing keys expects the others to stay.
-            (Fate::Known | Fate::Added | Fate::Replaces, _) | (_, Policy::Missing) => return,
-            (Fate::Diverged, _) => "has changed",
-            (Fate::Withheld, _) => "is missing",
-            (Fate::TooLate, _) => "was saved too late",
+    fn count(&mut self, bucket: &BucketPlan, saved: &SavedKey, outcome: Outcome) {
+        match outcome {
+            Outcome::Stored(_) => {
+                self.keys += 1;
+                self.bytes += saved.bytes();
+            }
+            Outcome::Expired => self.expired += 1,
+
+            // A conditional restore is meant to lose against a client's write, so this is no failure.
+            Outcome::ConditionFailed(_) if bucket.policy.is_conditional() => {
+                self.count_skipped(bucket, saved, Decision::Diverged);
+            }
+
+            Outcome::ConditionFailed(why) | Outcome::Refused(why) => {
+                self.refused += 1;
+                if self.refused_messages.len() < MESSAGES_MAX {
+                    self.refused_messages.push(format!("key {:?} in bucket {}: {why}", saved.key.key(), bucket.name));
+                }
+            }
+            Outcome::Unavailable(why) => {
+                self.abandoned_buckets.insert(bucket.name.clone(), why);
+            }
+            Outcome::Skipped(decision) => self.count_skipped(bucket, saved, decision),
+        }
+    }
+
+    fn count_skipped(&mut self, bucket: &BucketPlan, saved: &SavedKey, decision: Decision) {
+        self.skipped.count(decision);
+
+        // An operator who asks for the missing keys expects the others to stay, and needs no message about them.
+        if bucket.policy == Policy::Missing {
+            return;
+        }
+
+        let why = match decision {
+            Decision::Known | Decision::Add | Decision::Replace => return,
+            Decision::Diverged => "has changed",
+            Decision::Withheld => "is missing",
+            Decision::TooLate => "was saved too late",
         };
-        if self.named_spared.len() < NAMED_MAX {
-            self.named_spared.push(format!("key {:?} in bucket {bucket} {why}", entry.key.key()));
+        if self.skipped_messages.len() < MESSAGES_MAX {
+            self.skipped_messages.push(format!("key {:?} in bucket {} {why}", saved.key.key(), bucket.name));
         }
     }
 }
 
-struct Run<'a> {
+/// The state that the concurrent batches share.
+struct Writer<'a> {
     plan: &'a Plan,
     nodes: &'a Nodes<'a>,
-    written: Mutex<Written>,
+    totals: Mutex<WriteTotals>,
     progress: Mutex<Progress>,
 }
 
-pub(super) async fn all(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -> Result<Written, Failure> {
-    let run =
-        &Run { plan, nodes, written: Mutex::default(), progress: Progress::new(Some(plan.keys()), "keys").into() };
-    let mut entries = selection.entries()?;
-    let feed = async |queue| run.feed(&mut entries, queue).await;
-    in_batches(nodes, feed, async |lane, batch| run.write(lane, batch).await).await?;
-    match entries.damage().files.into_iter().find(|file| !plan.damage.files.contains(file)) {
-        Some(file) => Err(Failure::Failed(format!("the backup has changed since it was checked: {file}"))),
-        None => Ok(std::mem::take(&mut run.written.lock())),
+pub(super) async fn write_keys(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -> Result<WriteTotals, Failure> {
+    let progress = Progress::new(Some(plan.keys()), "keys");
+    let writer = &Writer { plan, nodes, totals: Mutex::default(), progress: Mutex::new(progress) };
+
+    let mut keys = selection.keys()?;
+    let feed = async |queue| writer.feed(&mut keys, queue).await;
+    in_batches(nodes, feed, async |lane, batch| writer.write_batch(lane, batch).await).await?;
+
+    // Planning has read the same files. The operator has accepted only the damage that was found then.
+    for file in keys.into_damage().files {
+        if !plan.damage.files.contains(&file) {
+            return Err(Failure::Failed(format!("the backup has changed since it was checked: {file}")));
+        }
     }
+
+    Ok(std::mem::take(&mut writer.totals.lock()))
 }
 
-impl Run<'_> {
+impl Writer<'_> {
     /// Queues the keys that need a write.
-    async fn feed(&self, entries: &mut Entries<'_>, queue: Queue<Entry>) -> Result<(), Failure> {
-        while let Some(entry) = entries.next().await? {
-            let bucket = &self.plan.buckets[entry.key.bucket()];
-            if bucket.obstacle().is_some() || self.written.lock().given_up.contains_key(&bucket.name) {
+    async fn feed(&self, keys: &mut SavedKeys<'_>, queue: Queue<SavedKey>) -> Result<(), Failure> {
+        while let Some(saved) = keys.next().await? {
+            let bucket = self.plan.bucket_of(&saved);
+            if !bucket.is_included() || self.is_abandoned(bucket) {
                 continue;
             }
+
+            // The cluster has the key already, so it counts as restored.
+            if bucket.write_mode == WriteMode::NothingToWrite {
+                let is_live = saved.is_live(Timestamp::now());
+                let outcome = if is_live { Outcome::Stored(Version::default()) } else { Outcome::Expired };
+                self.record(&saved, outcome);
+                continue;
+            }
+
             let siblings_max = bucket.properties.during.max_siblings;
-            if bucket.writing == Writing::Needless {
-                let is_live = entry.is_live(jiff::Timestamp::now());
-                self.note(&entry, if is_live { Outcome::Stored(Version::default()) } else { Outcome::Expired });
-            } else if entry.versions.len() > siblings_max.into() {
-                self.note(&entry, Outcome::Refused(format!("it has more versions than max_siblings={siblings_max}")));
-            } else {
-                let key = entry.key.clone();
-                queue.push(key.key(), entry.sizes().sum(), entry).await;
+            if saved.versions.len() > siblings_max.into() {
+                self.record(&saved, Outcome::Refused(format!("it has more versions than max_siblings={siblings_max}")));
+                continue;
             }
+
+            let key = saved.key.clone();
+            queue.push(key.key(), saved.bytes(), saved).await;
+        }
+
+        Ok(())
+    }
+
+    fn is_abandoned(&self, bucket: &BucketPlan) -> bool {
+        self.totals.lock().abandoned_buckets.contains_key(&bucket.name)
+    }
+
+    async fn write_batch(&self, lane: &Lane, mut keys: Vec<SavedKey>) -> Result<(), Failure> {
+        // The largest version goes first. If it is refused for its size, the key stays as it was.
+        for saved in &mut keys {
+            saved.versions.sort_by_key(|version| Reverse(version.value.as_ref().map(Bytes::len)));
+        }
+
+        let is_conditional = |saved: &SavedKey| self.plan.bucket_of(saved).policy.is_conditional();
+        let (conditional_keys, plain_keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_conditional);
+
+        for chunk in conditional_keys.chunks(conditional::KEYS_MAX) {
+            let outcomes = conditional::write(self.plan, self.nodes, lane, chunk).await?;
+            for (saved, outcome) in chunk.iter().zip(outcomes) {
+                self.record(saved, outcome);
+            }
+        }
+
+        if !plain_keys.is_empty() {
+            self.overwrite(lane, &plain_keys).await?;
         }
         Ok(())
     }
 
-    async fn write(&self, lane: &Lane, mut entries: Vec<Entry>) -> Result<(), Failure> {
-        // If the largest version is refused, the key stays as it was.
-        entries
-            .iter_mut()
-            .for_each(|entry| entry.versions.sort_by_key(|version| Reverse(version.value.as_ref().map(Bytes::len))));
-        let is_conditional = |entry: &Entry| self.plan.buckets[entry.key.bucket()].policy.is_conditional();
-        let (conditional, plain): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_conditional);
-        for entries in conditional.chunks(conditional::KEYS_MAX) {
-            let outcomes = conditional::write(self.plan, self.nodes, lane, entries).await?;
-            entries.iter().zip(outcomes).for_each(|(entry, outcome)| self.note(entry, outcome));
-        }
-        if plain.is_empty() { Ok(()) } else { self.replace(lane, &plain).await }
-    }
+    /// Writes the first version of every key in one batch, and then the siblings of the keys that have some.
+    async fn overwrite(&self, lane: &Lane, keys: &[SavedKey]) -> Result<(), Failure> {
+        let lines: Vec<_> =
+            keys.iter().map(|saved| self.line(saved, &saved.versions[0], Replacing::Everything)).collect();
+        let outcomes = batch::send(lane, &lines).await?;
 
-    async fn replace(&self, lane: &Lane, entries: &[Entry]) -> Result<(), Failure> {
-        let lines = Vec::from_iter(entries.iter().map(|entry| self.line(entry, 0, Replacing::Everything)));
-        for (entry, first) in entries.iter().zip(batch::send(lane, &lines).await?) {
-            let outcome = if entry.versions.len() > 1 { self.write_siblings(lane, entry, first).await? } else { first };
-            self.note(entry, outcome);
+        for (saved, mut outcome) in keys.iter().zip(outcomes) {
+            if saved.versions.len() > 1 {
+                outcome = self.write_siblings(lane, saved, outcome).await?;
+            }
+            self.record(saved, outcome);
         }
+
         Ok(())
     }
 
-    async fn send(&self, lane: &Lane, line: Bytes) -> Result<Outcome, Failure> {
-        Ok(batch::send(lane, &[line]).await?.remove(0))
-    }
-
-    /// Writes the versions one by one, because together they can be larger than a batch. One of them first replaces what
-    /// the key had. Then all are written with the context of that write, so that none replaces another.
-    async fn write_siblings(&self, lane: &Lane, entry: &Entry, mut first: Outcome) -> Result<Outcome, Failure> {
-        for version in 1..entry.versions.len() {
-            if matches!(first, Outcome::Expired) {
-                first = self.send(lane, self.line(entry, version, Replacing::Everything)).await?;
+    /// Restores a key with siblings. `first_write` is the outcome of overwriting the key with its first version.
+    ///
+    /// The versions are written one by one, because together they can be larger than a batch.
+    async fn write_siblings(
+        &self,
+        lane: &Lane,
+        saved: &SavedKey,
+        mut first_write: Outcome,
+    ) -> Result<Outcome, Failure> {
+        // One version must replace what the key had. An expired version does not, so the next one is tried.
+        for version in &saved.versions[1..] {
+            if !matches!(first_write, Outcome::Expired) {
+                break;
             }
+
+            let line = self.line(saved, version, Replacing::Everything);
+            first_write = batch::send_one(lane, line).await?;
         }
-        let Outcome::Stored(Version { context: Some(context), .. }) = &first else { return Ok(first) };
-        for version in 0..entry.versions.len() {
-            match self.send(lane, self.line(entry, version, Replacing::Context(context))).await? {
+
+        let Outcome::Stored(Version { context: Some(context), .. }) = &first_write else { return Ok(first_write) };
+
+        // With the context of the first write, the versions replace that write, but not each other. So the version that
+        // it has stored is written again too.
+        for version in &saved.versions {
+            let line = self.line(saved, version, Replacing::Context(context));
+            match batch::send_one(lane, line).await? {
                 Outcome::Stored(_) | Outcome::Expired => {}
                 failed => return Ok(failed),
             }
         }
-        Ok(first)
+
+        Ok(first_write)
     }
 
-    fn line(&self, Entry { key, versions, .. }: &Entry, version: usize, replacing: Replacing<'_>) -> Bytes {
-        batch::line(&self.plan.buckets[key.bucket()], key.key(), &versions[version], replacing)
+    fn line(&self, saved: &SavedKey, version: &Sibling, replacing: Replacing<'_>) -> Bytes {
+        batch::line(self.plan.bucket_of(saved), saved.key.key(), version, replacing)
     }
 
-    fn note(&self, entry: &Entry, outcome: Outcome) {
-        let BucketPlan { name: bucket, policy, .. } = &self.plan.buckets[entry.key.bucket()];
-        let written = &mut *self.written.lock();
-        match outcome {
-            Outcome::Stored(_) => {
-                written.keys += 1;
-                written.bytes += entry.sizes().sum::<u64>();
-            }
-            Outcome::Expired => written.expired += 1,
-            Outcome::Overtaken(_) if policy.is_conditional() => written.spare(entry, bucket, policy, Fate::Diverged),
-            Outcome::Overtaken(why) | Outcome::Refused(why) => {
-                written.refused += 1;
-                written.named.push(format!("key {:?} in bucket {bucket}: {why}", entry.key.key()));
-                written.named.truncate(NAMED_MAX);
-            }
-            Outcome::Unavailable(why) => drop(written.given_up.insert(bucket.clone(), why)),
-            Outcome::Spared(fate) => written.spare(entry, bucket, policy, fate),
-        }
-        let done = written.keys + written.expired + written.refused + written.spared.spared();
-        self.progress.lock().set(done, Some(written.bytes));
+    /// Counts the outcome of a key, and updates the progress bar.
+    fn record(&self, saved: &SavedKey, outcome: Outcome) {
+        let bucket = self.plan.bucket_of(saved);
+        let mut totals = self.totals.lock();
+        totals.count(bucket, saved, outcome);
+
+        let done = totals.keys + totals.expired + totals.refused + totals.skipped.unwritten();
+        self.progress.lock().set(done, Some(totals.bytes));
     }
 }

@@ -1,0 +1,119 @@
+//! Prints what the operator should know about a restore, although it does not make the restore fail.
+
+use rondo_text::counted;
+
+use super::compare::Comparison;
+use super::plan::{BucketPlan, Plan, WriteMode};
+use super::policy::Policy;
+use super::properties::{Properties, difference_text};
+use crate::bulk::backup::arguments::RestoreArgs;
+use crate::terminal::output::say;
+
+/// How many keys a restore writes, or would write in a dry run, and how many it does not.
+#[derive(Clone, Copy)]
+pub(super) struct KeyCounts {
+    /// The keys that it tries to write, including those that the nodes refuse.
+    pub(super) attempted: u64,
+
+    pub(super) expired: u64,
+
+    /// The keys that a conditional restore leaves as they are in the cluster.
+    pub(super) skipped: Comparison,
+}
+
+/// Prints the warnings that follow from the plan, before anything is written.
+pub(super) fn about_plan(plan: &Plan) {
+    for message in &plan.damage.files {
+        say(message);
+    }
+
+    for bucket in plan.included_buckets() {
+        about_bucket(plan, bucket);
+    }
+
+    for name in &plan.tokens.conflicting {
+        say(&format!("token {name} is skipped: the cluster has another token with the same name or text"));
+    }
+
+    if !plan.tokens.left_out.is_empty() {
+        say(&format!(
+            "without --tokens, these access tokens are not restored, so their clients will get a 401: {}",
+            plan.tokens.left_out.join(", ")
+        ));
+    }
+
+    if plan.replaces_other_cluster {
+        say(
+            "the backup is from another cluster; to continue backing up to the same location, run `rondo backup` once \
+             with --take-over",
+        );
+    }
+}
+
+fn about_bucket(plan: &Plan, bucket: &BucketPlan) {
+    let name = &bucket.name;
+
+    let Properties { saved, after, .. } = &bucket.properties;
+    if saved != after {
+        let in_cluster = difference_text(saved, after);
+        let in_backup = difference_text(after, saved);
+        say(&format!("bucket {name} keeps {in_cluster}; the backup has {in_backup}"));
+    }
+
+    let writes_registers = matches!(bucket.write_mode, WriteMode::CreateRegisters | WriteMode::OverwriteRegisters);
+    if writes_registers && bucket.saved.keys > 0 && plan.backup.is_some() {
+        say(&format!("bucket {name} gets its locks and counters from the backup: raise its fencing numbers"));
+    }
+}
+
+/// Prints a warning for each bucket in which a plain restore, which overwrites every key, replaces values.
+pub(super) fn about_overwrites(plan: &Plan) {
+    for bucket in plan.included_buckets() {
+        let replaced = bucket.comparison.map_or(0, |comparison| comparison.replaced);
+        if bucket.policy.is_conditional() || replaced == 0 {
+            continue;
+        }
+
+        // In the bucket that was backed up, a value that differs has been written since.
+        let values = if bucket.is_original {
+            counted(replaced, "newer value", "newer values")
+        } else {
+            counted(replaced, "different value", "different values")
+        };
+
+        let name = &bucket.name;
+        say(&format!(
+            "warning: this restore replaces {values} in bucket {name}; --missing or --undo-from would keep them"
+        ));
+    }
+}
+
+/// Says which keys stay as they are, although the restore has done what it was asked to.
+pub(super) fn about_unchanged_keys(args: &RestoreArgs, plan: &Plan, counts: KeyCounts) {
+    let hint = if args.diff { "" } else { "; --dry-run --diff lists such keys" };
+
+    if counts.skipped.diverged > 0 {
+        let keys = counted(
+            counts.skipped.diverged,
+            "key keeps a different value or stays deleted",
+            "keys keep a different value or stay deleted",
+        );
+        let why = if args.undo_from.is_some() { ", because of a write outside the window" } else { "" };
+        say(&format!("{keys}{why}{hint}"));
+    }
+
+    if plan.unsaved_keys > 0 {
+        let keys = counted(plan.unsaved_keys, "key is kept that was", "keys are kept that were");
+        say(&format!("{keys} written in the window but not found in the backup{hint}"));
+    }
+
+    // With `--key`, an expired value is an error instead.
+    if counts.expired > 0 && args.key.is_none() {
+        say("expired values are left out; use --bucket with --ttl to restore them with another TTL, or with none");
+    }
+
+    let none_was_missing = counts.attempted == 0 && counts.skipped.unwritten() > 0;
+    if Policy::requested(args) == Some(Policy::Missing) && none_was_missing {
+        say(&format!("no key from {} is missing; for keys that were deleted earlier, add --at", plan.origin));
+    }
+}
