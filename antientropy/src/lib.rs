@@ -4,7 +4,7 @@
 //! pass in events and the time, and carry out the actions that come back. Start reading at [`round`].
 //!
 //! - [`round`] compares the Merkle trees of two nodes that share keys, and repairs what differs (Dynamo, section 4.7).
-//!   The node that starts a round sends [`AntiEntropyRequest`]s, and the other node responds with [`answer`].
+//!   The node that starts a round sends [`AntiEntropyRequest`]s, and the other node responds with [`responder`].
 //! - [`schedule`] starts regular rounds between every two such nodes, and [`throttle`] slows them down while client
 //!   requests are slow.
 //! - [`handoff`] delivers hints to the nodes that they are kept for.

@@ -44,8 +44,8 @@ fn a_far_source_sends_its_leaves_only_if_it_differs() {
     cluster.world.put(&[last_source, LOST], &rare, Some(b"two copies"));
     let differing = cluster.topology.current().partition_of(rare.token());
     lose(&mut cluster);
-    cluster.settle(|_, question| {
-        assert!(!matches!(question, AntiEntropyRequest::Leaves { partition, .. } if *partition != differing));
+    cluster.settle(|_, request| {
+        assert!(!matches!(request, AntiEntropyRequest::Leaves { partition, .. } if *partition != differing));
         Fault::None
     });
     let receiver = (0..4).find(|node| !before.contains(node)).unwrap();

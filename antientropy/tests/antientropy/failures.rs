@@ -53,7 +53,7 @@ fn is_copied(cluster: &Cluster, partition: PartitionId) -> bool {
 
 /// Gives the copy many more steps than it needs.
 fn check_copy_waits(cluster: &mut Cluster, partition: PartitionId, fault: impl Fn(&AntiEntropyRequest) -> Fault) {
-    (0..100).for_each(|_| _ = cluster.work_once(NEW, &mut |_, question| fault(question)));
+    (0..100).for_each(|_| _ = cluster.work_once(NEW, &mut |_, request| fault(request)));
     assert!(!is_copied(cluster, partition));
 }
 
@@ -70,10 +70,10 @@ fn check_copy_ends_whole(cluster: &mut Cluster, partition: PartitionId, source: 
 #[test]
 fn a_copy_repeats_each_question_that_its_source_refuses() {
     let kinds: [fn(&AntiEntropyRequest) -> bool; 4] = [
-        |question| matches!(question, AntiEntropyRequest::Rounds { .. }),
-        |question| matches!(question, AntiEntropyRequest::StableContexts { .. }),
-        |question| matches!(question, AntiEntropyRequest::Leaves { .. }),
-        |question| matches!(question, AntiEntropyRequest::Rows { .. }),
+        |request| matches!(request, AntiEntropyRequest::Rounds { .. }),
+        |request| matches!(request, AntiEntropyRequest::StableContexts { .. }),
+        |request| matches!(request, AntiEntropyRequest::Leaves { .. }),
+        |request| matches!(request, AntiEntropyRequest::Rows { .. }),
     ];
     for is_refused in kinds {
         let (mut cluster, partition, source) = joining();
@@ -185,8 +185,8 @@ fn a_row_that_one_replica_cannot_decode_is_not_taken_for_deleted() {
 #[test]
 fn a_complete_round_fails_if_it_cannot_read_a_row_that_may_be_deleted() {
     let (mut world, _, partition) = differing(None);
-    let outcome = world.run(complete_round(&world, partition), 0, 1, &mut |world, question| {
-        if matches!(question, AntiEntropyRequest::Versions { .. }) {
+    let outcome = world.run(complete_round(&world, partition), 0, 1, &mut |world, request| {
+        if matches!(request, AntiEntropyRequest::Versions { .. }) {
             world.nodes[0].engine.refuse_reads();
         }
         true

@@ -2,7 +2,7 @@
 
 use crate::world::{World, key};
 use bytes::Bytes;
-use rondo_antientropy::answer::{Reply, reply};
+use rondo_antientropy::responder::{Reply, reply};
 use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, DigestRequest, LeafSpan, PairState, RepairRound};
 use rondo_ring::{Epoch, PartitionId, Random};
 use rondo_storage::Key;
@@ -70,9 +70,9 @@ fn a_write_under_way_is_no_reason_for_a_repair() {
     let mut world = filled(64, 500);
     let late = world.write(0, &key(3), Some(b"under way"));
     let mut arrived = false;
-    let outcome = world.spoiled_round(0, 1, PairState::default(), |world, question| {
+    let outcome = world.spoiled_round(0, 1, PairState::default(), |world, request| {
         // The write arrives after the first check and before the second.
-        if let (AntiEntropyRequest::Digests(groups), false) = (question, arrived)
+        if let (AntiEntropyRequest::Digests(groups), false) = (request, arrived)
             && groups.iter().any(|group| group.below == 0)
         {
             arrived = true;
@@ -175,7 +175,7 @@ fn a_damaged_row_is_replaced_by_what_the_other_has() {
 fn nonsense_is_refused() {
     let world = filled(8, 10);
     let pair = world.pair(0, 1);
-    let ask = |question| match reply(&pair, question) {
+    let ask = |request| match reply(&pair, request) {
         Reply::Answer(answer) => answer,
         other => panic!("{other:?}"),
     };

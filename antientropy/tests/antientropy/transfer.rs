@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::moves::{Cluster, Fault, id, index, member, partitions};
 use crate::world::key;
 use bytes::Bytes;
-use rondo_antientropy::answer::{Reply, reply_installed};
+use rondo_antientropy::responder::{Reply, reply_installed};
 use rondo_antientropy::transfer::{TransferAction, TransferObstacle};
 use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, LeafSpan, PairState};
 use rondo_ring::topology::Change;
@@ -169,7 +169,7 @@ fn a_failed_page_repeats_a_page() {
     let before = cluster.row_keys();
     cluster.decide(&[Change::Join(member(NEW))]);
     let mut random = Random::new(5);
-    cluster.settle(|_, question| match question {
+    cluster.settle(|_, request| match request {
         AntiEntropyRequest::Rows { .. } => {
             [Fault::None, Fault::None, Fault::QuestionLost, Fault::AnswerLost, Fault::MergeFailed][random.index(5)]
         }
@@ -216,8 +216,8 @@ fn operators_see_how_far_it_is() {
 fn strangers_get_nothing() {
     let cluster = filled(8, 100);
     let since = cluster.topology.epoch();
-    let is_refused = |question| {
-        reply_installed(&cluster.world.pair(0, NEW), since, question) == Reply::Answer(AntiEntropyResponse::Refused)
+    let is_refused = |request| {
+        reply_installed(&cluster.world.pair(0, NEW), since, request) == Reply::Answer(AntiEntropyResponse::Refused)
     };
     assert!(is_refused(AntiEntropyRequest::Leaves { partition: PartitionId(8), since }), "there is no such partition");
     let span = LeafSpan { partition: PartitionId(0), first: 0, last: 9 };
@@ -266,14 +266,14 @@ fn a_larger_page_has_the_rows_of_four() {
     let (partition, source) = copies(&cluster, NEW)[0];
     let last = cluster.world.nodes[source].store.merkle().leaf_count().unwrap() as u32 - 1;
     let (spans, since) = (vec![LeafSpan { partition, first: 0, last }], cluster.topology.epoch());
-    let rows = |installed, question| match reply_installed(&cluster.world.pair(source, NEW), installed, question) {
+    let rows = |installed, request| match reply_installed(&cluster.world.pair(source, NEW), installed, request) {
         Reply::Answer(AntiEntropyResponse::Rows(page)) => Some(page.rows),
         _ => None,
     };
-    let question = AntiEntropyRequest::Rows { spans, after: None, since };
-    let larger = question.enlarged().unwrap();
+    let request = AntiEntropyRequest::Rows { spans, after: None, since };
+    let larger = request.enlarged().unwrap();
     assert_eq!(rows(Epoch(0), larger.clone()), None, "A8");
-    let (few, many) = (rows(since, question).unwrap(), rows(since, larger).unwrap());
+    let (few, many) = (rows(since, request).unwrap(), rows(since, larger).unwrap());
     assert!(many.starts_with(&few) && many.len().div_ceil(few.len()) == 4, "{} and {}", few.len(), many.len());
 }
 
@@ -284,8 +284,8 @@ fn a_copy_is_complete_only_with_the_promises_of_its_source() {
     (0..=NEW).for_each(|at| cluster.install(at));
     let (partition, source) = copies(&cluster, NEW)[0];
     cluster.world.nodes[source].store.registers().take_over_promises(partition, &[Round(5)]).unwrap();
-    let mut fails_the_promises = |cluster: &mut Cluster, question: &AntiEntropyRequest| {
-        if matches!(question, AntiEntropyRequest::Rounds { partition: asked, .. } if *asked == partition) {
+    let mut fails_the_promises = |cluster: &mut Cluster, request: &AntiEntropyRequest| {
+        if matches!(request, AntiEntropyRequest::Rounds { partition: asked, .. } if *asked == partition) {
             cluster.world.nodes[NEW].engine.fail_next(EngineError::Write("on request".into()));
         }
         Fault::None

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rondo_antientropy::answer::{Reply, reply};
+use rondo_antientropy::responder::{Reply, reply};
 use rondo_antientropy::round::{Action, Event};
 use rondo_antientropy::{
     AntiEntropyOptions, AntiEntropyRequest, AntiEntropyResponse, PairState, RepairRound, ReplicaPair,

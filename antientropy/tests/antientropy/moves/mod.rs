@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::answer::{Reply, reply_installed};
+use rondo_antientropy::responder::{Reply, reply_installed};
 use rondo_antientropy::transfer::{Action, Event, Exchange, TransferAction, Transfers};
 use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, PairState};
 use rondo_ring::topology::{Change, Role, TopologyFacts};
@@ -189,7 +189,7 @@ impl Cluster {
             self.movers[at].transfers.on_step(&mut exchange, self.now);
             has_moved |= !matches!(action, Action::Wait(_));
             let event = match action {
-                Action::Move { question, rows } => self.move_rows(at, to, question, rows, meanwhile),
+                Action::Move { request, rows } => self.move_rows(at, to, request, rows, meanwhile),
                 Action::Sync => Event::Synced(true),
                 Action::Wait(_) => Event::Continue,
                 Action::Finish => continue,
@@ -203,11 +203,11 @@ impl Cluster {
         &mut self,
         at: usize,
         to: usize,
-        question: Option<AntiEntropyRequest>,
+        request: Option<AntiEntropyRequest>,
         rows: Vec<(Bytes, Bytes)>,
         meanwhile: &mut impl FnMut(&mut Self, &AntiEntropyRequest) -> Fault,
     ) -> Event {
-        let fault = question.as_ref().map_or(Fault::None, |question| meanwhile(self, question));
+        let fault = request.as_ref().map_or(Fault::None, |request| meanwhile(self, request));
         if fault == Fault::Refused {
             return Event::Moved {
                 answer: Some(AntiEntropyResponse::Refused),
@@ -215,7 +215,7 @@ impl Cluster {
             };
         }
         let before = self.world.values;
-        let answer = question.filter(|_| fault != Fault::QuestionLost).and_then(|question| self.ask(at, to, &question));
+        let answer = request.filter(|_| fault != Fault::QuestionLost).and_then(|request| self.ask(at, to, &request));
         let answer = answer.filter(|_| fault != Fault::AnswerLost);
         if matches!(fault, Fault::AnswerLost | Fault::MergeFailed) {
             self.wasted += self.world.values - before;
@@ -223,15 +223,15 @@ impl Cluster {
         Event::Moved { answer, merged: fault != Fault::MergeFailed && self.world.copy_all(at, &rows).is_some() }
     }
 
-    fn ask(&mut self, from: usize, to: usize, question: &AntiEntropyRequest) -> Option<AntiEntropyResponse> {
+    fn ask(&mut self, from: usize, to: usize, request: &AntiEntropyRequest) -> Option<AntiEntropyResponse> {
         if self.down.contains(&to) {
             return None;
         }
-        let question = AntiEntropyRequest::decode(&question.encode())?;
-        if let AntiEntropyRequest::Keep(rows) = &question {
+        let request = AntiEntropyRequest::decode(&request.encode())?;
+        if let AntiEntropyRequest::Keep(rows) = &request {
             self.world.values += rows.len() as u64;
         }
-        let answer = match reply_installed(&self.world.pair(to, from), self.installed(to), question) {
+        let answer = match reply_installed(&self.world.pair(to, from), self.installed(to), request) {
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => {
                 self.world.merge_all(to, rows).map_or(AntiEntropyResponse::Refused, |_| AntiEntropyResponse::Merged)

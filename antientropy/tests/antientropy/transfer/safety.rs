@@ -58,8 +58,8 @@ fn a7_a_restart_of_either_side_half_way_loses_nothing() {
     assert!(half as u64 > LARGE_PER_PAGE);
     cluster.restart(NEW);
     let mut sources: BTreeSet<usize> = copies.iter().map(|(_, source)| *source).collect();
-    cluster.work(NEW, &mut |cluster, question| {
-        if let (AntiEntropyRequest::Rows { .. }, Some(source)) = (question, sources.pop_first()) {
+    cluster.work(NEW, &mut |cluster, request| {
+        if let (AntiEntropyRequest::Rows { .. }, Some(source)) = (request, sources.pop_first()) {
             cluster.world.restart(source);
         }
         Fault::None
@@ -136,8 +136,8 @@ fn a9_rows_are_removed_only_after_a_replica_has_them() {
     }
     let late = key_in(&cluster, partition);
     cluster.world.put(&[source], &late, Some(b"only the source got it"));
-    let mut no_offers = |_: &mut Cluster, question: &AntiEntropyRequest| {
-        if matches!(question, AntiEntropyRequest::Keep(_)) { Fault::QuestionLost } else { Fault::None }
+    let mut no_offers = |_: &mut Cluster, request: &AntiEntropyRequest| {
+        if matches!(request, AntiEntropyRequest::Keep(_)) { Fault::QuestionLost } else { Fault::None }
     };
     while cluster.topology.next().is_some() && !in_phase(&cluster, Phase::New) {
         (0..5).for_each(|at| cluster.install(at));
@@ -149,8 +149,8 @@ fn a9_rows_are_removed_only_after_a_replica_has_them() {
     assert!(holds(&cluster, source, &late));
     cluster.world.values = 0;
     let later = keys_in(&cluster, partition).nth(1).unwrap();
-    cluster.settle(|cluster, question| {
-        if matches!(question, AntiEntropyRequest::Keep(_)) && !holds(cluster, source, &later) {
+    cluster.settle(|cluster, request| {
+        if matches!(request, AntiEntropyRequest::Keep(_)) && !holds(cluster, source, &later) {
             cluster.world.put(&[source], &later, Some(b"a hint that arrives during the comparison"));
         }
         Fault::None

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::answer::{Reply, reply};
+use rondo_antientropy::responder::{Reply, reply};
 use rondo_antientropy::refill::NextStep;
 use rondo_antientropy::round::{Action, Event};
 use rondo_antientropy::{
@@ -247,9 +247,9 @@ impl World {
         let mut event = Event::Begin;
         for _ in 0..1_000_000 {
             event = match round.step(event, &self.pair(from, to)) {
-                Action::Ask(question) => {
-                    if meanwhile(self, &question) {
-                        self.ask(from, to, &question).map_or(Event::Failed, Event::Answered)
+                Action::Ask(request) => {
+                    if meanwhile(self, &request) {
+                        self.ask(from, to, &request).map_or(Event::Failed, Event::Answered)
                     } else {
                         Event::Failed
                     }
@@ -267,13 +267,13 @@ impl World {
     }
 
     /// Sends a question and returns the answer, both in their encoded form.
-    fn ask(&mut self, from: usize, to: usize, question: &AntiEntropyRequest) -> Option<AntiEntropyResponse> {
-        let sent = question.encode();
-        let question = AntiEntropyRequest::decode(&sent)?;
-        if let AntiEntropyRequest::Merge(rows) = &question {
+    fn ask(&mut self, from: usize, to: usize, request: &AntiEntropyRequest) -> Option<AntiEntropyResponse> {
+        let sent = request.encode();
+        let request = AntiEntropyRequest::decode(&sent)?;
+        if let AntiEntropyRequest::Merge(rows) = &request {
             self.values += rows.len() as u64;
         }
-        let answer = match reply(&self.pair(to, from), question) {
+        let answer = match reply(&self.pair(to, from), request) {
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => match self.merge_all(to, rows) {
                 Some(_) => AntiEntropyResponse::Merged,

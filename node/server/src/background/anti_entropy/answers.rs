@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rondo_antientropy::answer::{Reply, reply_installed};
+use rondo_antientropy::responder::{Reply, reply_installed};
 use rondo_antientropy::schedule::CatchUpMethod;
 use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse, ReplicaPair};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
