@@ -1,29 +1,46 @@
-//! JSON Pointers (RFC 6901) into text that stays as it is written.
+//! Resolves JSON Pointers (RFC 6901), such as `/user/id`, without reformatting the JSON that they point into.
 
 use serde_json::value::RawValue;
 
-use super::fields::{Fields, position};
+use super::fields::{Fields, index_of};
 
-/// Returns the names and indexes along a pointer. Any other text counts as one name.
+/// Returns the names and indexes along a pointer. A text that is not a pointer counts as a single name.
 pub(crate) fn steps(pointer: &str) -> Vec<String> {
-    if !pointer.is_empty() && !pointer.starts_with('/') {
+    let is_pointer = pointer.is_empty() || pointer.starts_with('/');
+    if !is_pointer {
         return vec![pointer.into()];
     }
-    pointer.split('/').skip(1).map(|step| step.replace("~1", "/").replace("~0", "~")).collect()
+
+    let unescape = |step: &str| step.replace("~1", "/").replace("~0", "~");
+    pointer.split('/').skip(1).map(unescape).collect()
 }
 
 /// Appends a name or an index to a pointer.
 pub(crate) fn join(pointer: &str, step: &str) -> String {
-    format!("{pointer}/{}", step.replace('~', "~0").replace('/', "~1"))
+    let escaped = step.replace('~', "~0").replace('/', "~1");
+    format!("{pointer}/{escaped}")
 }
 
-/// Finds what a user has named in a record. A field whose name only looks like a pointer counts first.
+/// Finds the value that a user has named in a record. `name` is the name of a field, or a pointer.
 pub(crate) fn find<'a>(record: &Fields<'a>, name: &str) -> Result<&'a RawValue, String> {
-    let part = |fields: &Fields<'a>, name: &str| position(fields.names(), name).map(|at| fields.0[at].1);
-    let field = part(record, name);
-    if field.is_ok() || !name.starts_with('/') {
-        return field;
+    // A field with this very name wins, even if the name looks like a pointer.
+    let top_level = field(record, name);
+    if top_level.is_ok() || !name.starts_with('/') {
+        return top_level;
     }
+
     let steps = steps(name);
-    steps[1..].iter().try_fold(part(record, &steps[0])?, |outer, step| part(&Fields::parts(outer.get())?, step))
+    let mut value = field(record, &steps[0])?;
+    for step in &steps[1..] {
+        let inner_fields = Fields::parse_any(value.get())?;
+        value = field(&inner_fields, step)?;
+    }
+
+    Ok(value)
+}
+
+fn field<'a>(fields: &Fields<'a>, name: &str) -> Result<&'a RawValue, String> {
+    let index = index_of(fields.names(), name)?;
+    let (_, value) = fields.entries[index];
+    Ok(value)
 }

@@ -1,8 +1,10 @@
-//! Splits a JSON text of any length into its records, of which one is in memory at a time. They follow each other, stand
-//! in an array, or in an array inside an envelope.
+//! Splits a JSON file of any length into its records, and keeps only one of them in memory at a time.
 //!
-//! The scanner only counts brackets, and serde validates each record. Serde's own stream cannot limit the size of a
-//! record, and cannot continue after a bad one.
+//! The records can follow each other, be the elements of an array, or be in an array inside an *envelope*: an object
+//! such as `{"kvs":[…],"count":2}`, in which another store wraps its export.
+//!
+//! The scanner only counts brackets. Its caller validates each record with serde. Serde's own stream cannot limit the
+//! size of a record, and cannot continue after a bad one.
 
 use std::io::BufRead;
 
@@ -10,94 +12,132 @@ use super::{Broken, Text};
 
 /// An envelope has at most this many bytes before its array.
 const ENVELOPE_BYTES_MAX: usize = 8 << 10;
-/// The end of a record that is too long is sought for this many times the limit. A source may have no end.
-const SKIPPED_TIMES_MAX: usize = 4;
 
-/// Where a piece stands in the file.
+/// The scanner looks for the end of an oversized record for this many times the size limit. It has to give up at some
+/// point, because a source can be endless.
+const SKIP_FACTOR_MAX: usize = 4;
+
+/// The nesting depth inside an array that is a field of the outermost object.
+const ENVELOPE_ARRAY_DEPTH: u64 = 2;
+
+/// Where a [`Piece`] is in the structure of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PiecePosition {
-    Alone,
+    /// Outside any array, as in JSON Lines.
+    TopLevel,
+
+    /// In an array that no envelope surrounds.
     InArray,
+
+    /// In the array of an envelope.
     InEnvelope,
-    /// The envelope itself with an empty array. It follows its records.
+
+    /// The piece is the envelope itself, with its array emptied. It is returned after its records.
     Envelope,
 }
 
-/// What should be one JSON object.
+/// The text of one record or envelope. It should be a JSON object, but has not been validated.
 #[derive(Debug)]
 pub(crate) struct Piece {
-    /// Its first line, counted from 1.
+    /// The line on which the piece begins, counted from 1.
     pub(crate) line: u64,
-    pub(crate) place: PiecePosition,
-    /// Cut off at one byte more than the limit.
+
+    pub(crate) position: PiecePosition,
+
+    /// The text. An oversized one is cut off at one byte more than the limit, so that the caller can detect it.
     pub(crate) text: Vec<u8>,
 }
 
 impl Piece {
-    /// Splits off what follows the first line, if that looks like the next one of many lines.
-    fn split_after_line(&mut self) -> Option<Self> {
-        let end = self.text.iter().position(|byte| *byte == b'\n')?;
-        let next = self.text.len() - self.text[end..].trim_ascii_start().len();
-        let line = self.line + self.text[end..next].iter().filter(|byte| **byte == b'\n').count() as u64;
-        let is_record = self.text[next - 1..].starts_with(b"\n{");
-        is_record.then(|| Self { line, place: self.place, text: self.text.split_off(next) })
+    /// Splits off everything after the first line, if the next line that is not blank begins with `{`.
+    fn split_after_first_line(&mut self) -> Option<Self> {
+        let line_end = self.text.iter().position(|byte| *byte == b'\n')?;
+        let rest_start = self.text.len() - self.text[line_end..].trim_ascii_start().len();
+
+        let rest_is_record = self.text[rest_start - 1..].starts_with(b"\n{");
+        if !rest_is_record {
+            return None;
+        }
+
+        let line_ends = self.text[line_end..rest_start].iter().filter(|byte| **byte == b'\n').count();
+        let text = self.text.split_off(rest_start);
+        Some(Self { line: self.line + line_ends as u64, position: self.position, text })
     }
 }
 
+/// Reads the pieces of a file, one at a time.
 pub(crate) struct Scanner {
     source: Text,
+
+    /// The size limit of a piece.
     bytes_max: usize,
-    /// Tells by the text of an object up to a `[` whether records follow.
+
+    /// Decides whether an object is an envelope, given its text up to and including a `[`.
     is_envelope: fn(&[u8]) -> bool,
+
+    /// The current line, counted from 1.
     line: u64,
-    place: PiecePosition,
+
+    /// The position of the next piece.
+    position: PiecePosition,
+
+    /// The current envelope, up to and including the `[` before its records.
     envelope: Vec<u8>,
-    /// What was read after a damaged line before the damage showed.
-    ahead: Option<Piece>,
+
+    /// A piece that was read as a part of a damaged line, and that is returned next.
+    read_ahead: Option<Piece>,
 }
 
 impl Scanner {
     pub(crate) fn new(source: Text, bytes_max: usize, is_envelope: fn(&[u8]) -> bool) -> Self {
-        Self { source, bytes_max, is_envelope, line: 1, place: PiecePosition::Alone, envelope: Vec::new(), ahead: None }
+        Self {
+            source,
+            bytes_max,
+            is_envelope,
+            line: 1,
+            position: PiecePosition::TopLevel,
+            envelope: Vec::new(),
+            read_ahead: None,
+        }
     }
 
-    /// Takes every further object for a record.
+    /// Treats every further object as a record, even if it looks like an envelope.
     pub(crate) fn expect_no_envelope(&mut self) {
         self.is_envelope = |_| false;
     }
 
-    /// The current envelope, up to the `[` of its records.
+    /// Returns the current envelope, up to and including the `[` before its records.
     pub(crate) fn envelope(&self) -> &[u8] {
         &self.envelope
     }
 
     /// Returns the next piece, or `None` at the end of the file.
     pub(crate) fn next(&mut self) -> Result<Option<Piece>, Broken> {
-        if self.ahead.is_some() {
-            return Ok(self.ahead.take());
+        if let Some(piece) = self.read_ahead.take() {
+            return Ok(Some(piece));
         }
+
         loop {
-            let first = self.skip_space()?;
-            let mut piece = Piece { line: self.line, place: self.place, text: Vec::new() };
-            match (first, self.place) {
-                (None, PiecePosition::Alone) => return Ok(None),
-                (None, _) => return Err(self.broken("the file is cut off: its array is not closed")),
-                (Some(b'['), PiecePosition::Alone) => self.enter(PiecePosition::InArray),
-                (Some(b']'), PiecePosition::InArray) => self.enter(PiecePosition::Alone),
-                (Some(b','), _) => self.source.consume(1),
-                (Some(b']'), PiecePosition::InEnvelope) => {
-                    (piece.place, piece.text) = (PiecePosition::Envelope, std::mem::take(&mut self.envelope));
-                    self.place = PiecePosition::Alone;
-                    self.scan(&mut piece, Nesting { depth: 2, ..Nesting::default() })?;
-                    return Ok(Some(piece));
+            let Some(first_byte) = self.skip_space()? else {
+                if self.position != PiecePosition::TopLevel {
+                    return Err(self.broken("the file is cut off: its array is not closed"));
                 }
-                (Some(b'{'), _) | (Some(_), PiecePosition::Alone) => {
-                    if self.scan(&mut piece, Nesting::default())? == Step::OpensArray {
-                        (self.place, self.envelope) = (PiecePosition::InEnvelope, piece.text);
-                    } else if !rondo_text::without_mark(&piece.text).is_empty() {
+                return Ok(None);
+            };
+
+            match (first_byte, self.position) {
+                (b'[', PiecePosition::TopLevel) => self.pass_bracket(PiecePosition::InArray),
+                (b']', PiecePosition::InArray) => self.pass_bracket(PiecePosition::TopLevel),
+                (b',', _) => self.source.consume(1),
+                (b']', PiecePosition::InEnvelope) => return self.finish_envelope().map(Some),
+
+                // At the top level, any other text is a piece too. The caller rejects it, and can go on with the next.
+                (b'{', _) | (_, PiecePosition::TopLevel) => {
+                    if let Some(piece) = self.scan_record()? {
                         return Ok(Some(piece));
                     }
                 }
+
                 _ => {
                     return Err(self.broken("not a record: an array must contain objects, each with a key and a value"));
                 }
@@ -105,45 +145,89 @@ impl Scanner {
         }
     }
 
-    fn enter(&mut self, place: PiecePosition) {
-        self.source.consume(1);
-        self.place = place;
+    /// Reads a record. Returns `None` if it turns out to be the start of an envelope, or only a byte order mark.
+    fn scan_record(&mut self) -> Result<Option<Piece>, Broken> {
+        let mut piece = Piece { line: self.line, position: self.position, text: Vec::new() };
+
+        if self.scan(&mut piece, Nesting::default())? == Step::OpensArray {
+            self.position = PiecePosition::InEnvelope;
+            self.envelope = piece.text;
+            return Ok(None);
+        }
+
+        if rondo_text::without_mark(&piece.text).is_empty() {
+            return Ok(None);
+        }
+
+        Ok(Some(piece))
     }
 
-    /// Returns the next byte that is no white space, without consuming it.
+    /// Reads the rest of the current envelope, from the `]` after its records.
+    fn finish_envelope(&mut self) -> Result<Piece, Broken> {
+        let text = std::mem::take(&mut self.envelope);
+        let mut piece = Piece { line: self.line, position: PiecePosition::Envelope, text };
+        self.position = PiecePosition::TopLevel;
+
+        self.scan(&mut piece, Nesting { depth: ENVELOPE_ARRAY_DEPTH, ..Nesting::default() })?;
+        Ok(piece)
+    }
+
+    fn pass_bracket(&mut self, position_after: PiecePosition) {
+        self.source.consume(1);
+        self.position = position_after;
+    }
+
+    /// Skips white space, and returns the next byte without consuming it.
     fn skip_space(&mut self) -> Result<Option<u8>, Broken> {
         loop {
-            match self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?.first() {
-                Some(byte) if byte.is_ascii_whitespace() => self.line += u64::from(*byte == b'\n'),
-                other => return Ok(other.copied()),
+            let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
+            let Some(&byte) = buffer.first() else { return Ok(None) };
+            if !byte.is_ascii_whitespace() {
+                return Ok(Some(byte));
+            }
+
+            if byte == b'\n' {
+                self.line += 1;
             }
             self.source.consume(1);
         }
     }
 
-    /// Appends to the piece until it ends, or turns out to be an envelope.
+    /// Appends to the piece until it ends ([`Step::Ends`]), or turns out to be an envelope ([`Step::OpensArray`]).
     fn scan(&mut self, piece: &mut Piece, mut nesting: Nesting) -> Result<Step, Broken> {
-        nesting.is_alone = piece.place == PiecePosition::Alone;
-        let mut skipped = 0;
+        let is_top_level = piece.position == PiecePosition::TopLevel;
+        nesting.is_top_level = is_top_level;
+        let mut skipped_bytes = 0;
+
         loop {
             let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
             let (length, step) = nesting.advance(buffer);
+
             let room = (self.bytes_max + 1).saturating_sub(piece.text.len());
             piece.text.extend_from_slice(&buffer[..length.min(room)]);
             self.source.consume(length);
             self.line = piece.line + nesting.line_ends;
-            skipped += length.saturating_sub(room);
-            if skipped > SKIPPED_TIMES_MAX * self.bytes_max {
+
+            skipped_bytes += length.saturating_sub(room);
+            if skipped_bytes > SKIP_FACTOR_MAX * self.bytes_max {
                 let what = format!("the line is too long: the limit is {} bytes", self.bytes_max);
                 return Err(Broken { line: piece.line, what });
             }
-            let may_be_envelope = piece.place == PiecePosition::Alone && piece.text.len() <= ENVELOPE_BYTES_MAX;
+
             match step {
-                Step::OpensArray if may_be_envelope && (self.is_envelope)(&piece.text) => return Ok(step),
-                Step::OpensArray | Step::Continues => {}
+                Step::Continues => {}
+                Step::OpensArray => {
+                    let may_be_envelope = is_top_level && piece.text.len() <= ENVELOPE_BYTES_MAX;
+                    if may_be_envelope && (self.is_envelope)(&piece.text) {
+                        return Ok(step);
+                    }
+                }
                 Step::Ends => {
-                    if nesting.is_alone && nesting.depth > 0 && piece.text.len() <= self.bytes_max {
-                        self.ahead = piece.split_after_line();
+                    // If a line is cut off where a value may follow, as in `{"a":`, the record on the next line has
+                    // been read as that value. Only the unclosed bracket reveals this.
+                    let is_unclosed = nesting.depth > 0;
+                    if is_top_level && is_unclosed && piece.text.len() <= self.bytes_max {
+                        self.read_ahead = piece.split_after_first_line();
                     }
                     return Ok(step);
                 }
@@ -156,74 +240,109 @@ impl Scanner {
     }
 }
 
+/// The effect of a byte on the piece that is being read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Continues,
-    /// A field of the outermost object begins an array.
+
+    /// A field of the outermost object begins an array, so the object may be an envelope.
     OpensArray,
+
     Ends,
 }
 
-/// The state within one piece.
+/// Tracks the brackets and strings of one piece, to find its end.
 #[derive(Default)]
 struct Nesting {
+    /// The number of open brackets.
     depth: u64,
+
     line_ends: u64,
-    /// Number of bytes of a piece that is no object.
+
+    /// The length so far of a piece that does not begin with `{`.
     stray_bytes: u64,
-    previous: u8,
+
+    previous_byte: u8,
+
     in_string: bool,
+
+    /// Whether the previous byte was a backslash that escapes the next one.
     is_escaped: bool,
-    is_alone: bool,
-    /// Whether JSON allows a value here. If not, a line that begins with `{` is the next piece, so that a damaged line
-    /// does not swallow the rest of the file.
+
+    /// Whether the piece is outside any array.
+    is_top_level: bool,
+
+    /// Whether JSON allows a value here: after `:`, `[` or `,`.
     expects_value: bool,
 }
 
 impl Nesting {
-    /// Returns how many bytes belong to the piece until something happens. No bytes stand for the end of the file.
+    /// Reads bytes until the piece ends or opens an array. Returns how many of them belong to the piece, and why it
+    /// stopped. An empty slice stands for the end of the file.
     fn advance(&mut self, bytes: &[u8]) -> (usize, Step) {
-        for (at, &byte) in bytes.iter().enumerate() {
-            if self.is_alone && !self.expects_value && self.previous == b'\n' && byte == b'{' {
-                return (at, Step::Ends);
-            }
-            match self.step(byte) {
-                Step::Continues => self.previous = byte,
-                step => return (at + 1, step),
-            }
+        if bytes.is_empty() {
+            return (0, Step::Ends);
         }
-        (bytes.len(), if bytes.is_empty() { Step::Ends } else { Step::Continues })
+
+        for (index, &byte) in bytes.iter().enumerate() {
+            // Where JSON allows no value, a line that begins with `{` is the next piece. Otherwise a line with an
+            // unclosed bracket would swallow the rest of the file.
+            if self.is_top_level && !self.expects_value && self.previous_byte == b'\n' && byte == b'{' {
+                return (index, Step::Ends);
+            }
+
+            let step = self.step(byte);
+            if step != Step::Continues {
+                return (index + 1, step);
+            }
+            self.previous_byte = byte;
+        }
+
+        (bytes.len(), Step::Continues)
     }
 
     fn step(&mut self, byte: u8) -> Step {
-        let ends_if = |ends| if ends { Step::Ends } else { Step::Continues };
         if !byte.is_ascii_whitespace() {
             self.expects_value = matches!(byte, b':' | b'[' | b',');
         }
+
         match byte {
             b'\n' => {
                 self.line_ends += 1;
-                return ends_if(self.in_string || self.depth == 0);
+
+                // A JSON string cannot span lines. A piece that is not an object ends with its line too.
+                if self.in_string || self.depth == 0 {
+                    return Step::Ends;
+                }
             }
             _ if self.is_escaped => self.is_escaped = false,
-            _ if self.in_string => (self.in_string, self.is_escaped) = (byte != b'"', byte == b'\\'),
+            b'"' if self.in_string => self.in_string = false,
+            _ if self.in_string => self.is_escaped = byte == b'\\',
             b'{' if self.stray_bytes == 0 => self.depth += 1,
-            // What is no object ends with its line. The byte order mark of a joined file is a piece of its own.
             _ if self.depth == 0 => {
                 self.stray_bytes += 1;
-                return ends_if(self.stray_bytes == 3 && [self.previous, byte] == [0xbb, 0xbf]);
+
+                // In concatenated files, a byte order mark (EF BB BF) can precede a record. It is a piece of its own.
+                if self.stray_bytes == 3 && [self.previous_byte, byte] == [0xbb, 0xbf] {
+                    return Step::Ends;
+                }
             }
             b'"' => self.in_string = true,
             b'[' => {
                 self.depth += 1;
-                return if self.depth == 2 { Step::OpensArray } else { Step::Continues };
+                if self.depth == ENVELOPE_ARRAY_DEPTH {
+                    return Step::OpensArray;
+                }
             }
             b'}' | b']' => {
                 self.depth -= 1;
-                return ends_if(self.depth == 0);
+                if self.depth == 0 {
+                    return Step::Ends;
+                }
             }
             _ => {}
         }
+
         Step::Continues
     }
 }

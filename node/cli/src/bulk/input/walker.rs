@@ -1,5 +1,7 @@
-//! Walks through JSON of any length, and finds the records that `--records` names. Serde's own stream can neither limit
-//! the size of a value nor pause between two of them.
+//! Walks through JSON of any length value by value, and finds the nested records that `--records` points to.
+//!
+//! Serde's own stream cannot be used for this: it can neither limit the size of a value nor pause between two nested
+//! values. A file can contain several top-level values, called *documents* here, such as the pages from an API.
 
 use std::io::BufRead;
 
@@ -11,28 +13,51 @@ use super::{Broken, Text, pointer};
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// A value at whose beginning the walker stands. The caller enters it, takes it or skips it.
-pub(crate) struct Part {
-    /// The number of objects and arrays around it.
+/// The start of a value that the walker has reached. The caller must enter, take or skip the value.
+pub(crate) struct ValueStart {
+    /// The number of objects and arrays around the value. It is 0 for a document.
     pub(crate) depth: usize,
-    /// Its name in an object, or its index in an array.
+
+    /// The value's name in an object, or its index in an array. It is empty for a document.
     pub(crate) name: String,
+
+    /// Whether the value is a member of an object.
     pub(crate) is_member: bool,
-    pub(crate) first: u8,
+
+    pub(crate) first_byte: u8,
 }
 
-impl Part {
-    pub(crate) fn has_parts(&self) -> bool {
-        matches!(self.first, b'{' | b'[')
+impl ValueStart {
+    /// Whether the value is an object or an array.
+    pub(crate) fn is_container(&self) -> bool {
+        matches!(self.first_byte, b'{' | b'[')
+    }
+
+    pub(crate) fn is_object(&self) -> bool {
+        self.first_byte == b'{'
     }
 }
 
+/// An object or array that the walker has entered.
+struct OpenContainer {
+    closing_bracket: u8,
+
+    /// The number of its values that the walker has reached so far.
+    values: u64,
+}
+
+/// A cursor in a stream of JSON documents.
 pub(crate) struct Walker {
     source: Text,
+
+    /// The size limit of a record.
     bytes_max: usize,
+
+    /// The current line, counted from 1.
     line: u64,
-    /// For each value that was entered: its closing bracket, and the number of its parts so far.
-    open: Vec<(u8, u64)>,
+
+    /// The containers around the cursor, outermost first.
+    open: Vec<OpenContainer>,
 }
 
 impl Walker {
@@ -40,91 +65,136 @@ impl Walker {
         Self { source, bytes_max, line: 1, open: Vec::new() }
     }
 
-    /// Goes to the next value. Returns `None` at the end of the file.
-    pub(crate) fn next(&mut self) -> Result<Option<Part>, Broken> {
-        while let Some(&(end, _)) = self.open.last()
-            && self.peek()? == Some(end)
+    /// Moves to the start of the next value. Returns `None` at the end of the file.
+    pub(crate) fn next(&mut self) -> Result<Option<ValueStart>, Broken> {
+        self.leave_finished_containers()?;
+
+        let mut name = String::new();
+        let mut is_member = false;
+        if let Some(container) = self.open.last_mut() {
+            let index = container.values;
+            container.values += 1;
+            is_member = container.closing_bracket == b'}';
+
+            if index > 0 {
+                self.expect(b',')?;
+            }
+            name = if is_member { self.read_member_name()? } else { index.to_string() };
+        }
+
+        let Some(first_byte) = self.peek()? else { return Ok(None) };
+        Ok(Some(ValueStart { depth: self.open.len(), name, is_member, first_byte }))
+    }
+
+    /// Enters an object or an array, so that [`next`](Self::next) returns the values inside it.
+    pub(crate) fn enter(&mut self, container: &ValueStart) {
+        self.source.consume(1);
+
+        let closing_bracket = if container.is_object() { b'}' } else { b']' };
+        self.open.push(OpenContainer { closing_bracket, values: 0 });
+    }
+
+    /// Validates and skips a value. Returns its length, which is exact only up to the size limit of a record.
+    pub(crate) fn skip(&mut self) -> Result<usize, Broken> {
+        let line = self.line;
+        let text = self.read_value(usize::MAX)?;
+
+        // Only the start of a longer value is in memory, so it passes as long as its brackets close.
+        if text.len() <= self.bytes_max
+            && let Err(error) = serde_json::from_slice::<IgnoredAny>(&text)
+        {
+            return Err(Broken { line, what: format!("not JSON: {}", explain(&error)) });
+        }
+
+        Ok(text.len())
+    }
+
+    /// Returns the text of a value, without validating it.
+    fn take(&mut self) -> Result<Vec<u8>, Broken> {
+        self.read_value(self.bytes_max)
+    }
+
+    fn leave_finished_containers(&mut self) -> Result<(), Broken> {
+        while let Some(&OpenContainer { closing_bracket, .. }) = self.open.last()
+            && self.peek()? == Some(closing_bracket)
         {
             self.source.consume(1);
             self.open.pop();
         }
-        let (mut name, mut is_member) = (String::new(), false);
-        if let Some((end, count)) = self.open.last_mut() {
-            (name, is_member) = (count.to_string(), *end == b'}');
-            *count += 1;
-            if *count > 1 {
-                self.pass(b',')?;
-            }
-        }
-        if is_member {
-            self.peek()?;
-            name = serde_json::from_slice(&self.take()?).map_err(|_| self.broken("not JSON: a name is missing"))?;
-            self.pass(b':')?;
-        }
-        Ok(self.peek()?.map(|first| Part { depth: self.open.len(), name, is_member, first }))
+
+        Ok(())
     }
 
-    pub(crate) fn enter(&mut self, part: &Part) {
-        self.source.consume(1);
-        self.open.push((if part.first == b'{' { b'}' } else { b']' }, 0));
+    /// Reads the name of an object's member, and the colon after it.
+    fn read_member_name(&mut self) -> Result<String, Broken> {
+        // Skip the white space before the name.
+        self.peek()?;
+
+        let text = self.take()?;
+        let name = serde_json::from_slice(&text).map_err(|_| self.broken("not JSON: a name is missing"))?;
+        self.expect(b':')?;
+
+        Ok(name)
     }
 
-    /// Passes a value, and returns its length. One that is longer than a record only needs to close its brackets.
-    pub(crate) fn skip(&mut self) -> Result<usize, Broken> {
-        let (line, text) = (self.line, self.read(usize::MAX)?);
-        match serde_json::from_slice::<IgnoredAny>(&text) {
-            Err(error) if text.len() <= self.bytes_max => {
-                Err(Broken { line, what: format!("not JSON: {}", explain(&error)) })
-            }
-            _ => Ok(text.len()),
-        }
-    }
+    /// Reads a value of up to `length_max` bytes. Once the text exceeds the size limit of a record, the rest of the
+    /// value is consumed but not kept.
+    fn read_value(&mut self, length_max: usize) -> Result<Vec<u8>, Broken> {
+        let line = self.line;
+        let mut text = Vec::new();
+        let mut extent = ValueExtent::default();
 
-    fn take(&mut self) -> Result<Vec<u8>, Broken> {
-        self.read(self.bytes_max)
-    }
-
-    /// Reads a value of up to `length_max` bytes. Keeps little more of it than a record can have.
-    fn read(&mut self, length_max: usize) -> Result<Vec<u8>, Broken> {
-        let (line, mut text, mut extent) = (self.line, Vec::new(), Extent::default());
         loop {
             let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(line, error))?;
             let length = buffer.iter().take_while(|byte| extent.includes(**byte)).count();
             let has_ended = length < buffer.len() || buffer.is_empty();
-            self.line += buffer[..length].iter().filter(|byte| **byte == b'\n').count() as u64;
+
+            let chunk = &buffer[..length];
+            self.line += chunk.iter().filter(|byte| **byte == b'\n').count() as u64;
             if text.len() <= self.bytes_max {
-                text.extend_from_slice(&buffer[..length]);
+                text.extend_from_slice(chunk);
             }
             self.source.consume(length);
+
             if text.len() > length_max {
                 return Err(Broken { line, what: format!("the record is too long: the limit is {length_max} bytes") });
             }
+
             if has_ended {
-                // A number at the end of a file that is cut off may lack digits.
-                return self.peek().map(|_| text);
+                // Fail if the file is cut off here. A number that has lost its last digits would still be valid JSON.
+                self.peek()?;
+                return Ok(text);
             }
         }
     }
 
-    /// Returns the next byte that is no white space. The file may end only between two documents.
+    /// Skips white space, and returns the next byte without consuming it. The file may end only between documents.
     fn peek(&mut self) -> Result<Option<u8>, Broken> {
+        let is_between_documents = self.open.is_empty();
+
         loop {
-            match self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?.first().copied() {
-                Some(byte) if byte.is_ascii_whitespace() => self.line += u64::from(byte == b'\n'),
-                Some(byte) if self.open.is_empty() && BYTE_ORDER_MARK.contains(&byte) => {}
-                None if !self.open.is_empty() => {
-                    return Err(self.broken("the file is cut off: a bracket is not closed"));
-                }
-                other => return Ok(other),
+            let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
+
+            match buffer.first().copied() {
+                Some(b'\n') => self.line += 1,
+                Some(byte) if byte.is_ascii_whitespace() => {}
+                // In concatenated files, each document can have a byte order mark.
+                Some(byte) if is_between_documents && BYTE_ORDER_MARK.contains(&byte) => {}
+                Some(byte) => return Ok(Some(byte)),
+                None if is_between_documents => return Ok(None),
+                None => return Err(self.broken("the file is cut off: a bracket is not closed")),
             }
+
             self.source.consume(1);
         }
     }
 
-    fn pass(&mut self, sign: u8) -> Result<(), Broken> {
-        if self.peek()? != Some(sign) {
-            return Err(self.broken(&format!("not JSON: `{}` is missing", char::from(sign))));
+    /// Consumes a comma or a colon, and fails if anything else follows.
+    fn expect(&mut self, separator: u8) -> Result<(), Broken> {
+        if self.peek()? != Some(separator) {
+            return Err(self.broken(&format!("not JSON: `{}` is missing", char::from(separator))));
         }
+
         self.source.consume(1);
         Ok(())
     }
@@ -134,67 +204,102 @@ impl Walker {
     }
 }
 
-/// Finds the end of one value.
+/// Tracks the brackets and strings of one value, to find its end.
 #[derive(Default)]
-struct Extent {
+struct ValueExtent {
+    /// The number of open brackets.
     depth: u64,
+
     in_string: bool,
+
+    /// Whether the previous byte was a backslash that escapes the next one.
     is_escaped: bool,
 }
 
-impl Extent {
+impl ValueExtent {
+    /// Takes the next byte, and returns whether it still belongs to the value.
     fn includes(&mut self, byte: u8) -> bool {
         match byte {
             _ if self.is_escaped => self.is_escaped = false,
-            _ if self.in_string => (self.in_string, self.is_escaped) = (byte != b'"', byte == b'\\'),
+            b'"' if self.in_string => self.in_string = false,
+            _ if self.in_string => self.is_escaped = byte == b'\\',
             _ if self.depth == 0 && (byte.is_ascii_whitespace() || b",:]}".contains(&byte)) => return false,
             b'"' => self.in_string = true,
             b'{' | b'[' => self.depth += 1,
             b'}' | b']' => self.depth -= 1,
             _ => {}
         }
+
         true
     }
 }
 
-/// The parts of the array or object at a pointer, in each document of a file.
-pub(crate) struct List {
-    walker: Walker,
-    pointer: String,
-    steps: Vec<String>,
-    /// The first line of the present document, until its list is found.
-    sought_since: Option<u64>,
+/// The text of a record, with its name if the record is a member of an object.
+pub(crate) struct NamedPiece {
+    pub(crate) name: Option<String>,
+    pub(crate) piece: Piece,
 }
 
-impl List {
+/// Reads the records in the *list* of each document: the array or object at a JSON Pointer.
+pub(crate) struct NestedRecords {
+    walker: Walker,
+
+    /// The pointer as the user typed it.
+    pointer: String,
+
+    /// The names and indexes along the pointer.
+    steps: Vec<String>,
+
+    /// The first line of the current document, as long as its list has not been found.
+    document_without_list: Option<u64>,
+}
+
+impl NestedRecords {
     pub(crate) fn new(walker: Walker, pointer: &str) -> Self {
-        Self { walker, pointer: pointer.into(), steps: pointer::steps(pointer), sought_since: None }
+        Self { walker, pointer: pointer.into(), steps: pointer::steps(pointer), document_without_list: None }
     }
 
-    /// Returns the next record, after its name if the list is an object.
-    pub(crate) fn next(&mut self) -> Result<Option<(Option<String>, Piece)>, Broken> {
-        while let Some(part) = self.walker.next()? {
+    /// Returns the next record, or `None` at the end of the file.
+    pub(crate) fn next(&mut self) -> Result<Option<NamedPiece>, Broken> {
+        let list_depth = self.steps.len();
+
+        while let Some(value) = self.walker.next()? {
             let line = self.walker.line;
-            if part.depth > self.steps.len() {
-                let piece = Piece { line, place: PiecePosition::InArray, text: self.walker.take()? };
-                return Ok(Some((part.is_member.then_some(part.name), piece)));
+
+            // Only containers along the pointer are entered, so a value at this depth is in the list.
+            if value.depth > list_depth {
+                let text = self.walker.take()?;
+                let piece = Piece { line, position: PiecePosition::InArray, text };
+                return Ok(Some(NamedPiece { name: value.is_member.then_some(value.name), piece }));
             }
-            if part.depth == 0 {
-                self.end_document()?;
-                self.sought_since = Some(line);
+
+            let is_document = value.depth == 0;
+            if is_document {
+                self.check_list_was_found()?;
+                self.document_without_list = Some(line);
             }
-            if part.has_parts() && (part.depth == 0 || part.name == self.steps[part.depth - 1]) {
-                self.walker.enter(&part);
-                self.sought_since.take_if(|_| part.depth == self.steps.len());
-            } else {
+
+            let is_along_pointer = is_document || value.name == self.steps[value.depth - 1];
+            if !is_along_pointer || !value.is_container() {
                 self.walker.skip()?;
+                continue;
+            }
+
+            self.walker.enter(&value);
+            if value.depth == list_depth {
+                self.document_without_list = None;
             }
         }
-        self.end_document().map(|()| None)
+
+        self.check_list_was_found()?;
+        Ok(None)
     }
 
-    fn end_document(&self) -> Result<(), Broken> {
-        let Some(line) = self.sought_since else { return Ok(()) };
-        Err(Broken { line, what: format!("there is no array or object at {:?}", self.pointer) })
+    /// Fails if the document that has just ended had no list.
+    fn check_list_was_found(&self) -> Result<(), Broken> {
+        match self.document_without_list {
+            Some(line) => Err(Broken { line, what: format!("there is no array or object at {:?}", self.pointer) }),
+            None => Ok(()),
+        }
     }
 }

@@ -1,5 +1,8 @@
-//! Finds flags for a file that was refused. They are guessed from its shape, and given only if the reader accepts the
-//! sample with them. A guess is never loaded by itself: only the user knows which field is the key.
+//! Suggests flags with which a rejected file would load.
+//!
+//! The search works on a *sample*, the start of the file. It guesses sets of flags from the sample's shape, and
+//! suggests the first one with which the reader accepts the sample. A guess is never used to load the file, because
+//! only the user knows which field is the key.
 
 mod lists;
 mod names;
@@ -7,176 +10,305 @@ mod names;
 use rondo_text::counted;
 
 use super::arguments::{Format, ReadOptions};
-use super::cassandra::{Python, Signs};
+use super::cassandra::{CqlshDetector, CqlshDialect};
 use super::lines::Lines;
 use super::record::EMPTY_KEY;
 use super::sample::{SAMPLE_ENDS, Sample};
-use super::table;
-use crate::bulk::input::fields::short;
+use super::table::detection::{self, HeaderGuess};
+use crate::bulk::input::fields::shortened;
 
-/// The search ends after it has read this much, so that a refusal stays quick.
+/// The search ends after it has read this much, so that a file is still rejected quickly.
 const SEARCH_BYTES_MAX: usize = 32 << 20;
 
-/// Returns a sentence that ends with the flags. They replace all given flags that say how the file is read.
+/// Returns a sentence that ends with the suggested flags. They replace all given flags that control parsing.
 pub(super) fn advise(sample: &Sample, given: &ReadOptions) -> Option<String> {
-    let mut search = Search { sample, given, bytes_read: 0 };
-    // Then the cause is damage, or something that the sample does not show.
-    if given.format == Some(Format::Dump) || search.attempt(given).is_some() {
+    // The user has said that the file is a dump, so the cause is damage.
+    if given.format == Some(Format::Dump) {
         return None;
     }
-    // The record needs a key. Any flag would give all other records another one.
+
+    let mut search = Search { sample, given, bytes_read: 0 };
+
+    // The given flags work on the sample, so the cause is something that the sample does not show.
+    if search.attempt(given).is_some() {
+        return None;
+    }
+
+    // One record lacks its key, and needs fixing. Any other flags would change the keys of all the good records.
     if search.finds_empty_key(given) {
         return None;
     }
-    search.candidates().iter().find_map(|options| search.attempt(options).filter(|_| !search.hides_empty_key(options)))
+
+    for options in search.candidates() {
+        if let Some(advice) = search.attempt(&options)
+            && !search.hides_empty_key(&options)
+        {
+            return Some(advice);
+        }
+    }
+
+    None
 }
 
 struct Search<'a> {
     sample: &'a Sample,
+
+    /// The flags with which the file was rejected.
     given: &'a ReadOptions,
+
+    /// The bytes that all attempts have read together.
     bytes_read: usize,
 }
 
+/// The result of reading only the first record of the sample.
+struct FirstRecord {
+    /// The reader, which now knows the format and the first record.
+    lines: Lines,
+
+    is_valid: bool,
+}
+
 impl Search<'_> {
-    /// Returns the advice for these options, if the sample has records and all are good.
+    /// Reads the sample with these options. Returns the advice to use them, if there are records and all are valid.
     fn attempt(&mut self, options: &ReadOptions) -> Option<String> {
         if self.bytes_read > SEARCH_BYTES_MAX {
             return None;
         }
-        let (mut lines, mut count, mut first) = (self.open(options), 0, None);
-        let end = lines.try_for_each(|record| {
-            record.map(|record| {
-                count += 1;
-                first.get_or_insert(record.key);
-            })
-        });
+
+        let mut lines = self.open(options);
+        let mut count = 0;
+        let mut first_key = None;
+        let mut is_valid = true;
+
+        for result in &mut lines {
+            match result {
+                Ok(record) => {
+                    count += 1;
+                    first_key.get_or_insert(record.key);
+                }
+                Err(bad_line) => {
+                    // A sample that is only a part of its file always ends with this error.
+                    is_valid = bad_line.what.ends_with(SAMPLE_ENDS);
+                    break;
+                }
+            }
+        }
         self.bytes_read += lines.recording().bytes();
-        let first = short(&first.filter(|_| end.err().is_none_or(|bad| bad.what.ends_with(SAMPLE_ENDS)))?);
+
+        if !is_valid {
+            return None;
+        }
+
+        let first = shortened(&first_key?);
         let part = if self.sample.is_whole { "the file" } else { "the start of the file" };
-        let (format, records) = (lines.reading().format.in_words(), counted(count, "record", "records"));
+        let format = lines.interpretation().format.in_words();
+        let records = counted(count, "record", "records");
         let flags = options.flags();
         let how = if flags.is_empty() { format!("leave out {}", self.given.flags()) } else { format!("use {flags}") };
+
         Some(format!("to read {part} as {format} ({records}, first key {first:?}), {how}"))
     }
 
+    /// Whether a record of the sample has an empty key with these options.
     fn finds_empty_key(&mut self, options: &ReadOptions) -> bool {
         let mut lines = self.open(options);
-        let is_found = lines.any(|record| record.is_err_and(|bad| bad.what.starts_with(EMPTY_KEY)));
+        let is_found = lines.any(|result| result.is_err_and(|bad_line| bad_line.what.starts_with(EMPTY_KEY)));
         self.bytes_read += lines.recording().bytes();
+
         is_found
     }
 
-    /// Whether a key of two parts is accepted only because the second one fills an empty first one.
+    /// Whether a key has two parts, and is empty in some record without its second part.
     fn hides_empty_key(&mut self, options: &ReadOptions) -> bool {
-        let [first, _] = &options.key[..] else { return false };
-        self.finds_empty_key(&ReadOptions { key: vec![first.clone()], ..options.clone() })
+        let [first_part, _] = &options.key[..] else { return false };
+
+        self.finds_empty_key(&ReadOptions { key: vec![first_part.clone()], ..options.clone() })
     }
 
     fn open(&self, options: &ReadOptions) -> Lines {
-        Lines::of_text("", self.sample.text(), options.clone())
+        Lines::from_text("", self.sample.text(), options.clone())
     }
 
-    /// Reads the first record, and tells whether it is good.
-    fn begin(&self, options: &ReadOptions) -> (Lines, bool) {
+    fn read_first(&self, options: &ReadOptions) -> FirstRecord {
         let mut lines = self.open(options);
-        let is_good = matches!(lines.next(), Some(Ok(_)));
-        (lines, is_good)
+        let is_valid = matches!(lines.next(), Some(Ok(_)));
+
+        FirstRecord { lines, is_valid }
     }
 
-    /// The options to try, the likeliest first.
+    /// Returns the options to try, the likeliest first.
     fn candidates(&self) -> Vec<ReadOptions> {
         let given = self.given;
-        let ReadOptions { bucket, value_bytes_max, .. } = given.clone();
-        let bare = ReadOptions { bucket, value_bytes_max, ..ReadOptions::default() };
-        let (lines, begins_well) = self.begin(given);
-        let format = if begins_well { lines.reading() } else { self.begin(&bare).0.reading() }.format;
+
+        // The options without any flag that controls parsing.
+        let bare = ReadOptions {
+            bucket: given.bucket.clone(),
+            value_bytes_max: given.value_bytes_max,
+            ..ReadOptions::default()
+        };
+
+        // If even the first record fails, the given flags may have forced the wrong format.
+        let first = self.read_first(given);
+        let format = if first.is_valid {
+            first.lines.interpretation().format
+        } else {
+            self.read_first(&bare).lines.interpretation().format
+        };
+
         match format {
-            Format::Csv | Format::Tsv | Format::Cassandra | Format::CassandraOld => self.for_table(),
-            // The file is what it was taken for. Another reading would only hide a damaged record.
-            _ if begins_well && given.key.is_empty() => self.for_consul(given),
-            _ if begins_well => with_keys(given, names::longer(&given.key, &names::of_json(&lines))),
+            Format::Csv | Format::Tsv | Format::Cassandra | Format::CassandraOld => self.table_candidates(),
+
+            // After a valid first record, a quite different interpretation would only hide a damaged later one. The
+            // records may still be Consul's, or their key may need another part.
+            _ if first.is_valid && given.key.is_empty() => self.consul_candidates(given),
+            _ if first.is_valid => {
+                let field_names = names::in_first_record(&first.lines);
+                with_each_key(given, names::extended_keys(&given.key, &field_names))
+            }
+
             Format::Dump | Format::Etcd => vec![bare],
             Format::Consul => vec![bare, ReadOptions { format: Some(Format::Json), ..given.clone() }],
-            Format::Json | Format::Dynamodb => [self.for_consul(&bare), self.for_json(&bare, format)].concat(),
+            Format::Json | Format::Dynamodb => {
+                [self.consul_candidates(&bare), self.json_candidates(&bare, format)].concat()
+            }
         }
     }
 
-    fn for_table(&self) -> Vec<ReadOptions> {
-        let mut given = ReadOptions { records: None, ..self.given.clone() };
-        if Python::of(given.format).is_none() && !self.begin(&given).1 {
-            given.format = None;
+    /// Combines each possible key with each way to split the rows.
+    fn table_candidates(&self) -> Vec<ReadOptions> {
+        let mut base = ReadOptions { records: None, ..self.given.clone() };
+
+        // Drop a `--format` that fails at the first record, unless it says that cqlsh wrote the file.
+        if CqlshDialect::of(base.format).is_none() && !self.read_first(&base).is_valid {
+            base.format = None;
         }
-        given.format = self.cqlsh().map(Python::format).or(given.format);
-        let (delimiter, mut columns) = table::likely_header(&self.sample.bytes, &given);
-        let has_key = given.key.iter().any(|key| columns.iter().any(|name| rondo_text::is_word(name, key)));
-        // A first row that is a record would be lost as a header.
-        if given.columns.is_empty() && !has_key && names::look_like_data(&columns) {
+        if let Some(dialect) = self.likely_cqlsh_dialect() {
+            base.format = Some(dialect.format());
+        }
+
+        let HeaderGuess { delimiter, names: mut columns } = detection::guess_header(&self.sample.bytes, &base);
+
+        // If the first row is a record, it would be lost as a header. Suggest `--columns c1,c2,…` instead.
+        let names_key = base.key.iter().any(|key| columns.iter().any(|name| rondo_text::is_word(name, key)));
+        if base.columns.is_empty() && !names_key && names::look_like_data(&columns) {
             columns = (1..=columns.len()).map(|number| format!("c{number}")).collect();
-            given.columns.clone_from(&columns);
+            base.columns.clone_from(&columns);
         }
-        let mut ways = vec![given.clone(), ReadOptions { trim: true, ..given.clone() }];
-        ways.push(ReadOptions { delimiter, ..given.clone() });
-        // In CSV, a stray quote is damage. Many programs write TSV without regard to quotes.
-        ways.extend((delimiter == Some(b'\t')).then(|| ReadOptions { no_quotes: true, ..given.clone() }));
-        let keys = match self.begin(&given).1 {
-            true => names::longer(&given.key_names(), &columns),
-            false => [names::likely(&columns), names::any(&columns)].concat(),
-        };
-        let keys = [given.key.clone()].into_iter().chain(keys);
-        keys.flat_map(|key| ways.iter().map(move |way| ReadOptions { key: key.clone(), ..way.clone() })).collect()
+
+        let mut ways_to_split =
+            vec![base.clone(), ReadOptions { trim: true, ..base.clone() }, ReadOptions { delimiter, ..base.clone() }];
+
+        // Many programs write TSV without regard to quotes. In CSV, a stray quote is damage.
+        if delimiter == Some(b'\t') {
+            ways_to_split.push(ReadOptions { no_quotes: true, ..base.clone() });
+        }
+
+        let mut keys = vec![base.key.clone()];
+        if self.read_first(&base).is_valid {
+            keys.extend(names::extended_keys(&base.key_names(), &columns));
+        } else {
+            keys.extend(names::likely_keys(&columns));
+            keys.extend(names::fallback_keys(&columns));
+        }
+
+        let mut candidates = Vec::new();
+        for key in keys {
+            for way in &ways_to_split {
+                candidates.push(ReadOptions { key: key.clone(), ..way.clone() });
+            }
+        }
+        candidates
     }
 
-    /// The cqlsh that explains all backslashes of the sample. `"C:\new"` alone is no reason to assume one.
-    fn cqlsh(&self) -> Option<Python> {
+    /// Returns the dialect of cqlsh, Cassandra's shell, if it explains all backslashes in the sample and there is
+    /// reason to assume that cqlsh wrote the table.
+    fn likely_cqlsh_dialect(&self) -> Option<CqlshDialect> {
         let rows = self.sample.bytes.split_inclusive(|byte| *byte == b'\n');
-        let rows = rows.filter(|row| self.sample.is_whole || row.ends_with(b"\n"));
-        self.given.delimiter.into_iter().chain(table::DELIMITERS).find_map(|delimiter| {
-            let mut signs = Signs::default();
-            rows.clone().for_each(|row| signs.see(row, delimiter));
-            let is_certain = signs.has_escaped_quote || Python::of(self.given.format).is_some();
-            let is_likely = |python| python == Python::Since3_10 && self.given.format.is_none();
-            signs.writer().filter(|python| is_certain || is_likely(*python))
-        })
+        let complete_rows = rows.filter(|row| self.sample.is_whole || row.ends_with(b"\n"));
+
+        for delimiter in self.given.delimiter.into_iter().chain(detection::DELIMITERS) {
+            let mut detector = CqlshDetector::default();
+            for row in complete_rows.clone() {
+                detector.observe(row, delimiter);
+            }
+            let Some(dialect) = detector.dialect() else { continue };
+
+            // Only cqlsh escapes a quote with a backslash. Or the user has said that it wrote the file.
+            if detector.has_escaped_quote || CqlshDialect::of(self.given.format).is_some() {
+                return Some(dialect);
+            }
+
+            // The newer dialect's doubled backslashes are a sign too. The older one also fits a mere `"C:\new"`.
+            if dialect == CqlshDialect::SincePython3_10 && self.given.format.is_none() {
+                return Some(dialect);
+            }
+        }
+
+        None
     }
 
-    /// Many words are valid base64, so only a field of Consul is a reason to decode them.
-    fn for_consul(&self, options: &ReadOptions) -> Vec<ReadOptions> {
+    fn consul_candidates(&self, options: &ReadOptions) -> Vec<ReadOptions> {
+        // Many ordinary words are valid base64, so only a field of Consul is a reason to decode the values.
         let text = String::from_utf8_lossy(&self.sample.bytes).to_ascii_lowercase();
         if !["\"flags\"", "\"namespace\""].iter().any(|name| text.contains(name)) {
             return Vec::new();
         }
-        let keys = ["", "namespace key", "partition namespace key"];
-        let keys = keys.map(|names| names.split_whitespace().map(String::from).collect());
-        with_keys(&ReadOptions { format: Some(Format::Consul), ..options.clone() }, keys.into())
+
+        let keys = vec![
+            Vec::new(),
+            vec!["namespace".into(), "key".into()],
+            vec!["partition".into(), "namespace".into(), "key".into()],
+        ];
+        with_each_key(&ReadOptions { format: Some(Format::Consul), ..options.clone() }, keys)
     }
 
-    /// Tries the user's key in every list, then the fields that are named like keys, and then all others.
-    fn for_json(&self, bare: &ReadOptions, recognised: Format) -> Vec<ReadOptions> {
+    /// Tries the user's key in every list of records, then the fields that are named like keys, and then all others.
+    fn json_candidates(&self, bare: &ReadOptions, detected_format: Format) -> Vec<ReadOptions> {
         let ReadOptions { key, value, allow_duplicates, records, .. } = self.given.clone();
-        let named = ReadOptions { key, value, allow_duplicates, ..bare.clone() };
-        let mut same = vec![ReadOptions { format: Some(Format::Json), records: records.clone(), ..named.clone() }];
-        let (mut likely, mut any) = (Vec::new(), Vec::new());
-        let lists = lists::find(self.sample, records.as_deref()).into_iter();
-        // The attributes of an item look like an object of records.
-        for list in lists.filter(|list| !list.is_object || recognised != Format::Dynamodb) {
+        let base = ReadOptions { key, value, allow_duplicates, ..bare.clone() };
+
+        let mut same_key = vec![ReadOptions { format: Some(Format::Json), records: records.clone(), ..base.clone() }];
+        let mut likely = Vec::new();
+        let mut fallbacks = Vec::new();
+
+        for list in lists::find(self.sample, records.as_deref()) {
+            // The attributes of a DynamoDB item look like an object of records.
+            if list.is_object && detected_format == Format::Dynamodb {
+                continue;
+            }
+
             for format in [None, Some(Format::Dynamodb)] {
-                let options = ReadOptions { format, records: list.pointer.clone(), ..named.clone() };
-                let names = names::of_json(&self.begin(&options).0);
+                let options = ReadOptions { format, records: list.pointer.clone(), ..base.clone() };
+
                 if list.is_object {
-                    any.push(ReadOptions { key: Vec::new(), ..options.clone() });
-                } else {
-                    likely.extend(with_keys(&options, names::longer(&named.key, &names)));
-                    let rank = if list.is_likely { &mut likely } else { &mut any };
-                    rank.extend(with_keys(&options, names::likely(&names)));
-                    any.extend(with_keys(&options, names::any(&names)));
+                    // Without `--key`, the names of the object's members are the keys.
+                    fallbacks.push(ReadOptions { key: Vec::new(), ..options.clone() });
+                    if !base.key.is_empty() {
+                        same_key.push(options);
+                    }
+                    continue;
                 }
-                same.extend((!list.is_object || !named.key.is_empty()).then_some(options));
+
+                let field_names = names::in_first_record(&self.read_first(&options).lines);
+                likely.extend(with_each_key(&options, names::extended_keys(&base.key, &field_names)));
+
+                let with_likely_keys = with_each_key(&options, names::likely_keys(&field_names));
+                if list.is_likely {
+                    likely.extend(with_likely_keys);
+                } else {
+                    fallbacks.extend(with_likely_keys);
+                }
+
+                fallbacks.extend(with_each_key(&options, names::fallback_keys(&field_names)));
+                same_key.push(options);
             }
         }
-        [same, vec![bare.clone()], likely, any].concat()
+
+        [same_key, vec![bare.clone()], likely, fallbacks].concat()
     }
 }
 
-fn with_keys(options: &ReadOptions, keys: Vec<Vec<String>>) -> Vec<ReadOptions> {
+/// Returns a copy of the options for each value of `--key`.
+fn with_each_key(options: &ReadOptions, keys: Vec<names::KeyNames>) -> Vec<ReadOptions> {
     keys.into_iter().map(|key| ReadOptions { key, ..options.clone() }).collect()
 }

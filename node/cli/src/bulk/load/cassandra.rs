@@ -1,116 +1,162 @@
-//! The rows that `COPY … TO` of cqlsh writes, for Cassandra and ScyllaDB.
+//! Parses the CSV rows that `COPY … TO` in cqlsh writes, for Cassandra and ScyllaDB. No CSV library reads them.
 //!
-//! A text is escaped twice. First cqlsh writes a backslash as `\\`, and a control character as `\n`, `\r`, `\t` or `\x00`
-//! (`format_value_text` in its `formatting.py`). So a row is one line. Then Python's CSV writer puts a backslash before each
-//! quote. From Python 3.10 on, it also doubles every backslash; before, it put quotes around such a cell. No CSV library
-//! reads either form.
+//! A text is escaped twice:
+//!
+//! 1. cqlsh writes a backslash as `\\`, and a control character as `\n`, `\r`, `\t` or `\x00` (`format_value_text` in
+//!    its `formatting.py`). So a row is always one line.
+//! 2. Python's CSV writer puts a backslash before each quote. From Python 3.10 on, it also doubles every backslash.
+//!    Earlier versions put quotes around a cell with a backslash instead.
 
 use csv::StringRecord;
 
 use super::arguments::Format;
 
-/// The version of Python that has run cqlsh.
+/// The way in which cqlsh escapes its rows, which depends on the version of Python that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Python {
-    Since3_10,
-    Before3_10,
+pub(super) enum CqlshDialect {
+    SincePython3_10,
+    BeforePython3_10,
 }
 
-impl Python {
+impl CqlshDialect {
+    /// Returns the dialect that `--format` selects, if any.
     pub(super) fn of(format: Option<Format>) -> Option<Self> {
-        [Self::Since3_10, Self::Before3_10].into_iter().find(|python| Some(python.format()) == format)
+        match format? {
+            Format::Cassandra => Some(Self::SincePython3_10),
+            Format::CassandraOld => Some(Self::BeforePython3_10),
+            _ => None,
+        }
     }
 
     pub(super) fn format(self) -> Format {
         match self {
-            Self::Since3_10 => Format::Cassandra,
-            Self::Before3_10 => Format::CassandraOld,
+            Self::SincePython3_10 => Format::Cassandra,
+            Self::BeforePython3_10 => Format::CassandraOld,
         }
     }
 
-    /// What a backslash of cqlsh's own has become in the file.
-    fn escape(self) -> &'static str {
+    /// Returns how a backslash that cqlsh wrote in the first step appears in the file.
+    fn backslash(self) -> &'static str {
         match self {
-            Self::Since3_10 => r"\\",
-            Self::Before3_10 => r"\",
+            Self::SincePython3_10 => r"\\",
+            Self::BeforePython3_10 => r"\",
         }
     }
 
-    /// Returns the texts of a row as they were in the table, or `None` if this version cannot have written it.
-    pub(super) fn cells(self, row: &str, delimiter: u8) -> Option<StringRecord> {
-        let (mut rest, mut cells) = (row.trim_end_matches(['\r', '\n']), StringRecord::new());
+    /// Returns the unescaped cells of a row, or `None` if this dialect cannot have produced the row.
+    pub(super) fn parse_row(self, row: &str, delimiter: u8) -> Option<StringRecord> {
+        let delimiter = char::from(delimiter);
+        let mut rest = row.trim_end_matches(['\r', '\n']);
+        let mut cells = StringRecord::new();
+
         loop {
-            cells.push_field(&self.take_cell(&mut rest, delimiter.into())?);
+            let cell = self.take_cell(&mut rest, delimiter)?;
+            cells.push_field(&cell);
+
             if rest.is_empty() {
                 return Some(cells);
             }
-            rest = rest.strip_prefix(char::from(delimiter))?;
+            rest = rest.strip_prefix(delimiter)?;
         }
     }
 
+    /// Removes one cell from the start of `rest`, and returns it unescaped.
     fn take_cell(self, rest: &mut &str, delimiter: char) -> Option<String> {
-        let is_quoted = take(rest, "\"");
-        let (mut text, mut has_escapes, mut has_delimiter) = (String::new(), false, false);
+        let is_quoted = take_prefix(rest, "\"");
+        let mut text = String::new();
+        let mut has_escapes = false;
+        let mut has_delimiter = false;
+
         loop {
-            let (plain, special) = rest.split_at(rest.find(['\\', '"', delimiter]).unwrap_or(rest.len()));
-            text.push_str(plain);
-            *rest = special;
-            if take(rest, "\\\"") {
+            let plain_length = rest.find(['\\', '"', delimiter]).unwrap_or(rest.len());
+            text.push_str(&rest[..plain_length]);
+            *rest = &rest[plain_length..];
+
+            if take_prefix(rest, "\\\"") {
                 text.push('"');
-            } else if take(rest, self.escape()) {
+            } else if take_prefix(rest, self.backslash()) {
                 text.push(self.take_escaped(rest)?);
                 has_escapes = true;
-            } else if let Some(after) = rest.strip_prefix(delimiter).filter(|_| is_quoted) {
+            } else if is_quoted && let Some(after) = rest.strip_prefix(delimiter) {
                 text.push(delimiter);
-                (*rest, has_delimiter) = (after, true);
+                *rest = after;
+                has_delimiter = true;
             } else {
                 break;
             }
         }
-        // Only its quotes tell whether `a\\nb` has a line end or a backslash.
-        let needs_quotes = has_delimiter || self == Self::Before3_10;
-        let is_closed = !is_quoted || take(rest, "\"");
-        (is_closed && (!has_escapes || is_quoted == needs_quotes)).then_some(text)
-    }
 
-    fn take_escaped(self, rest: &mut &str) -> Option<char> {
-        let named = [(self.escape(), '\\'), ("n", '\n'), ("r", '\r'), ("t", '\t')];
-        if let Some((_, character)) = named.into_iter().find(|(name, _)| take(rest, name)) {
-            return Some(character);
+        if is_quoted && !take_prefix(rest, "\"") {
+            return None;
         }
-        let (digits, after) = rest.strip_prefix('x')?.split_at_checked(2)?;
+
+        // `a\\nb` contains a line end in the newer dialect, and a backslash in the older one. Only the quotes tell the
+        // two apart, so a cell with escapes must be quoted exactly if this dialect would quote it.
+        let needs_quotes = has_delimiter || self == Self::BeforePython3_10;
+        if has_escapes && is_quoted != needs_quotes {
+            return None;
+        }
+
+        Some(text)
+    }
+
+    /// Removes the part of an escape that follows its backslash, and returns the character that it stands for.
+    fn take_escaped(self, rest: &mut &str) -> Option<char> {
+        for (name, character) in [(self.backslash(), '\\'), ("n", '\n'), ("r", '\r'), ("t", '\t')] {
+            if take_prefix(rest, name) {
+                return Some(character);
+            }
+        }
+
+        let (hex_digits, after) = rest.strip_prefix('x')?.split_at_checked(2)?;
         *rest = after;
-        digits.chars().try_fold(0, |code, digit| Some(16 * code + digit.to_digit(16)?)).and_then(char::from_u32)
+
+        let mut code = 0;
+        for digit in hex_digits.chars() {
+            code = 16 * code + digit.to_digit(16)?;
+        }
+        char::from_u32(code)
     }
 }
 
-fn take(rest: &mut &str, start: &str) -> bool {
-    rest.strip_prefix(start).map(|after| *rest = after).is_some()
+/// Removes `prefix` from the start of `rest`, and returns whether it was there.
+fn take_prefix(rest: &mut &str, prefix: &str) -> bool {
+    let Some(after) = rest.strip_prefix(prefix) else { return false };
+
+    *rest = after;
+    true
 }
 
-/// Which versions of cqlsh can have written the backslashes of a table.
+/// Finds out from the backslashes in a table whether cqlsh can have written it.
 #[derive(Default)]
-pub(super) struct Signs {
-    /// `None` before the first backslash.
-    possible: Option<Vec<Python>>,
-    /// Whether they explain a backslash before a quote, which no other usual writer puts there.
+pub(super) struct CqlshDetector {
+    /// The dialects that can parse every row with a backslash, newest first. `None` before the first backslash.
+    possible: Option<Vec<CqlshDialect>>,
+
+    /// Whether a dialect is still possible, and a row had a backslash before a quote. No other common CSV writer
+    /// escapes quotes like that.
     pub(super) has_escaped_quote: bool,
 }
 
-impl Signs {
-    pub(super) fn see(&mut self, row: &[u8], delimiter: u8) {
-        if row.contains(&b'\\') {
-            let row = String::from_utf8_lossy(row);
-            let possible = self.possible.get_or_insert_with(|| vec![Python::Since3_10, Python::Before3_10]);
-            possible.retain(|python| python.cells(&row, delimiter).is_some());
-            let cells = possible.first().and_then(|python| python.cells(&row, delimiter));
-            let has_quote = |cells: StringRecord| cells.as_slice().contains('"');
-            self.has_escaped_quote = cells.is_some_and(|cells| self.has_escaped_quote || has_quote(cells));
+impl CqlshDetector {
+    pub(super) fn observe(&mut self, row: &[u8], delimiter: u8) {
+        if !row.contains(&b'\\') {
+            return;
+        }
+
+        let row = String::from_utf8_lossy(row);
+        let all_dialects = || vec![CqlshDialect::SincePython3_10, CqlshDialect::BeforePython3_10];
+        let possible = self.possible.get_or_insert_with(all_dialects);
+        possible.retain(|dialect| dialect.parse_row(&row, delimiter).is_some());
+
+        match possible.first().and_then(|dialect| dialect.parse_row(&row, delimiter)) {
+            Some(cells) => self.has_escaped_quote |= cells.as_slice().contains('"'),
+            None => self.has_escaped_quote = false,
         }
     }
 
-    /// The latest version that explains every backslash, if there was one.
-    pub(super) fn writer(&self) -> Option<Python> {
+    /// Returns the newest dialect that explains every backslash. Returns `None` if there were no backslashes.
+    pub(super) fn dialect(&self) -> Option<CqlshDialect> {
         self.possible.as_ref()?.first().copied()
     }
 }

@@ -1,4 +1,7 @@
-//! Recognises the exports of other stores, and reads those of etcd and Consul.
+//! Recognises the JSON exports of other stores, and converts the records of etcd and Consul.
+//!
+//! etcd and DynamoDB wrap each page of records in an *envelope*, such as `{"kvs":[…],"count":2}`. Consul writes a bare
+//! array. `dynamodb.rs` converts DynamoDB's items.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,103 +9,172 @@ use serde_json::value::RawValue;
 
 use super::arguments::Format;
 use super::dynamodb;
-use super::record::Entry;
-use crate::bulk::input::fields::{Fields, object, quoted, short};
+use super::record::RawRecord;
+use crate::bulk::input::fields::{Fields, json_object, json_string, shortened};
 use crate::bulk::input::scanner::PiecePosition;
 
-const ETCD_ENVELOPE: [&str; 4] = ["header", "kvs", "more", "count"];
-const ETCD: [&str; 6] = ["key", "value", "create_revision", "mod_revision", "version", "lease"];
-const DYNAMODB_ENVELOPE: [&str; 7] =
+const ETCD_ENVELOPE_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
+
+const ETCD_FIELDS: [&str; 6] = ["key", "value", "create_revision", "mod_revision", "version", "lease"];
+
+const DYNAMODB_ENVELOPE_FIELDS: [&str; 7] =
     ["Items", "Count", "ScannedCount", "ConsumedCapacity", "LastEvaluatedKey", "NextToken", "ResponseMetadata"];
+
 /// The fields of `consul kv export`, and those that the HTTP API and Consul Enterprise add.
-const CONSUL: [&str; 9] =
+const CONSUL_FIELDS: [&str; 9] =
     ["key", "flags", "value", "CreateIndex", "ModifyIndex", "LockIndex", "Session", "namespace", "partition"];
 
 /// What an envelope says about its records.
 pub(super) struct Page {
+    /// The number of records that the page should have, if it is known.
     pub(super) count: Option<u64>,
+
+    /// Whether another page should follow.
     pub(super) has_next: bool,
 }
 
-/// Tells by the text of an object up to a `[` whose records follow.
-pub(super) fn begun_envelope(start: &[u8]) -> Option<Format> {
+/// Returns the store whose envelope begins with `start`, which is the text of an object up to and including a `[`.
+pub(super) fn recognise_envelope(start: &[u8]) -> Option<Format> {
     let start = std::str::from_utf8(start).ok()?;
-    let (format, known) = match start.rsplit('"').nth(1)? {
-        "kvs" => (Format::Etcd, &ETCD_ENVELOPE[..]),
-        "Items" => (Format::Dynamodb, &DYNAMODB_ENVELOPE[..]),
+
+    // The name of the array is the last quoted text.
+    let array_name = start.rsplit('"').nth(1)?;
+    let (format, known_fields) = match array_name {
+        "kvs" => (Format::Etcd, &ETCD_ENVELOPE_FIELDS[..]),
+        "Items" => (Format::Dynamodb, &DYNAMODB_ENVELOPE_FIELDS[..]),
         _ => return None,
     };
-    Fields::parse(&format!("{start}]}}")).ok()?.only(known).is_ok().then_some(format)
+
+    // An ordinary record can have an array of that name too, so the fields before the array must fit as well.
+    let closed = format!("{start}]}}");
+    let fields = Fields::parse(&closed).ok()?;
+    fields.allow_only(known_fields).ok()?;
+
+    Some(format)
 }
 
-/// Tells by its fields which store has exported an object.
-pub(super) fn recognise(fields: &Fields<'_>, place: PiecePosition) -> Option<Format> {
-    let has = |name: &str, known: &[&str]| fields.has(name) && fields.only(known).is_ok();
-    let has_revision = || matches!(fields.read::<Fields<'_>>("header"), Ok(Some(header)) if header.has("revision"));
-    if has("mod_revision", &ETCD) || (has("header", &ETCD_ENVELOPE) && has_revision()) {
-        Some(Format::Etcd)
-    } else if place == PiecePosition::InArray && has("flags", &CONSUL) && fields.has("key") {
-        Some(Format::Consul)
-    } else {
-        dynamodb::wrapped(fields).map(|_| Format::Dynamodb)
+/// Returns the store that has exported an object, judging by its fields.
+pub(super) fn recognise(fields: &Fields<'_>, position: PiecePosition) -> Option<Format> {
+    let has_only = |known: &[&str]| fields.allow_only(known).is_ok();
+
+    if fields.has("mod_revision") && has_only(&ETCD_FIELDS) {
+        return Some(Format::Etcd);
     }
+
+    // An etcd envelope without records has no array, so the scanner has not recognised it.
+    if has_only(&ETCD_ENVELOPE_FIELDS)
+        && let Ok(Some(header)) = fields.read::<Fields<'_>>("header")
+        && header.has("revision")
+    {
+        return Some(Format::Etcd);
+    }
+
+    if position == PiecePosition::InArray && fields.has("flags") && fields.has("key") && has_only(&CONSUL_FIELDS) {
+        return Some(Format::Consul);
+    }
+
+    if dynamodb::wrapped_item(fields).is_some() {
+        return Some(Format::Dynamodb);
+    }
+
+    None
 }
 
-/// Whether `consul kv import` would take a plain record, and decode its value.
+/// Whether `consul kv import` would accept a plain record, and decode its value as base64.
 pub(super) fn may_be_consul(fields: &Fields<'_>) -> bool {
-    fields.only(&CONSUL).is_ok() && decoded(fields, "value", "Consul").is_ok()
+    fields.allow_only(&CONSUL_FIELDS).is_ok() && decode_base64(fields, "value", "Consul").is_ok()
 }
 
+/// Reads an envelope of etcd or DynamoDB.
 pub(super) fn page(envelope: &Fields<'_>) -> Result<Page, String> {
-    let known = if envelope.has("Items") { &DYNAMODB_ENVELOPE[..] } else { &ETCD_ENVELOPE[..] };
-    envelope.only(known).map_err(|why| format!("not an export: {why}; --format json reads plain objects"))?;
+    let known = if envelope.has("Items") { &DYNAMODB_ENVELOPE_FIELDS[..] } else { &ETCD_ENVELOPE_FIELDS[..] };
+    envelope.allow_only(known).map_err(|why| format!("not an export: {why}; --format json reads plain objects"))?;
+
     let is_set = |name: &str| envelope.get(name).is_some_and(|value| !["null", "false"].contains(&value.get()));
     let has_next = ["more", "LastEvaluatedKey", "NextToken"].into_iter().any(is_set);
-    // The count of a page that is not the last one can include later pages.
-    let count = number(envelope, "count")?.and_then(|count| count.try_into().ok()).filter(|_| !has_next);
+    let stated_count = integer(envelope, "count")?.and_then(|count| count.try_into().ok());
+
+    // On any page but the last, the count can include the records of later pages.
+    let count = if has_next { None } else { stated_count };
+
     Ok(Page { count, has_next })
 }
 
-pub(super) fn etcd(fields: &Fields<'_>) -> Result<Entry, String> {
-    fields.only(&ETCD).map_err(|why| format!("not an etcd key: {why}"))?;
-    let key = String::from_utf8(decoded(fields, "key", "etcd")?);
-    let key =
-        key.map_err(|key| format!("the key {} is not UTF-8", short(&key.as_bytes().escape_ascii().to_string())))?;
-    Ok(entry(key, &decoded(fields, "value", "etcd")?, &[("etcd-lease", unless_zero(fields, "lease")?)]))
+/// Converts a key of etcd.
+pub(super) fn etcd_record(fields: &Fields<'_>) -> Result<RawRecord, String> {
+    fields.allow_only(&ETCD_FIELDS).map_err(|why| format!("not an etcd key: {why}"))?;
+
+    let key_bytes = decode_base64(fields, "key", "etcd")?;
+    let key = String::from_utf8(key_bytes).map_err(|error| {
+        let escaped = error.as_bytes().escape_ascii().to_string();
+        format!("the key {} is not UTF-8", shortened(&escaped))
+    })?;
+
+    let value = decode_base64(fields, "value", "etcd")?;
+    let meta = [("etcd-lease", unless_zero(fields, "lease")?)];
+
+    Ok(record_with_meta(key, &value, &meta))
 }
 
-pub(super) fn consul(fields: &Fields<'_>) -> Result<Entry, String> {
-    fields.only(&CONSUL).map_err(|why| format!("not a Consul key: {why}"))?;
+/// Converts a key of Consul.
+pub(super) fn consul_record(fields: &Fields<'_>) -> Result<RawRecord, String> {
+    fields.allow_only(&CONSUL_FIELDS).map_err(|why| format!("not a Consul key: {why}"))?;
+
     let key = fields.read("key")?.unwrap_or_default();
-    let scope = |name| fields.read::<String>(name).map(|text| text.filter(|text| !["", "default"].contains(&&**text)));
     let meta = [
         ("consul-flags", unless_zero(fields, "flags")?),
-        ("consul-namespace", scope("namespace")?),
-        ("consul-partition", scope("partition")?),
+        ("consul-namespace", unless_default(fields, "namespace")?),
+        ("consul-partition", unless_default(fields, "partition")?),
     ];
-    Ok(entry(key, &decoded(fields, "value", "Consul")?, &meta))
+    let value = decode_base64(fields, "value", "Consul")?;
+
+    Ok(record_with_meta(key, &value, &meta))
 }
 
-/// What Rondo has no place for becomes metadata.
-fn entry(key: String, value: &[u8], meta: &[(&str, Option<String>)]) -> Entry {
-    let mut entry = Entry::bytes(key, value);
-    let meta: Vec<_> = meta.iter().filter_map(|(name, text)| Some((name, quoted(text.as_ref()?)))).collect();
-    entry.content.extend((!meta.is_empty()).then(|| ("meta", object(meta))));
-    entry
+/// Makes a record. `meta` has the attributes for which Rondo has no equivalent. Those that are set become metadata.
+fn record_with_meta(key: String, value: &[u8], meta: &[(&str, Option<String>)]) -> RawRecord {
+    let mut record = RawRecord::bytes(key, value);
+
+    let mut meta_fields = Vec::new();
+    for (name, text) in meta {
+        if let Some(text) = text {
+            meta_fields.push((name, json_string(text)));
+        }
+    }
+
+    if !meta_fields.is_empty() {
+        record.content.push(("meta", json_object(meta_fields)));
+    }
+
+    record
 }
 
+/// Returns an integer field as text, unless it is absent or 0.
 fn unless_zero(fields: &Fields<'_>, name: &str) -> Result<Option<String>, String> {
-    Ok(number(fields, name)?.filter(|number| *number != 0).map(|number| number.to_string()))
+    match integer(fields, name)? {
+        None | Some(0) => Ok(None),
+        Some(number) => Ok(Some(number.to_string())),
+    }
 }
 
-/// Both stores can leave an empty value out.
-fn decoded(fields: &Fields<'_>, name: &str, store: &str) -> Result<Vec<u8>, String> {
-    let bytes = fields.read::<String>(name).ok().and_then(|text| STANDARD.decode(text.unwrap_or_default()).ok());
-    bytes.ok_or_else(|| format!("`{name}` is not base64, as it would be in an export from {store}"))
+/// Returns a namespace or partition of Consul, unless it is the default one.
+fn unless_default(fields: &Fields<'_>, name: &str) -> Result<Option<String>, String> {
+    let text = fields.read::<String>(name)?;
+    Ok(text.filter(|text| !matches!(text.as_str(), "" | "default")))
 }
 
-/// The HTTP gateway of etcd puts numbers in quotes.
-fn number(fields: &Fields<'_>, name: &str) -> Result<Option<i128>, String> {
-    let number = fields.read::<&RawValue>(name)?.map(|value| value.get().trim_matches('"').parse());
-    number.transpose().map_err(|_| format!("`{name}` is not an integer"))
+/// Decodes a field. If it is absent, the result is empty, because both stores can leave an empty value out.
+fn decode_base64(fields: &Fields<'_>, name: &str, store: &str) -> Result<Vec<u8>, String> {
+    let not_base64 = || format!("`{name}` is not base64, as it would be in an export from {store}");
+
+    let text = fields.read::<String>(name).map_err(|_| not_base64())?;
+    STANDARD.decode(text.unwrap_or_default()).map_err(|_| not_base64())
+}
+
+fn integer(fields: &Fields<'_>, name: &str) -> Result<Option<i128>, String> {
+    let Some(value) = fields.read::<&RawValue>(name)? else { return Ok(None) };
+
+    // The HTTP gateway of etcd puts numbers in quotes.
+    let digits = value.get().trim_matches('"');
+    digits.parse().map(Some).map_err(|_| format!("`{name}` is not an integer"))
 }

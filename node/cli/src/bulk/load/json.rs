@@ -1,272 +1,321 @@
-//! Tells by its first record what a JSON file is, and at its end whether a dump or an export is complete.
+//! Reads the records of a JSON file: plain objects, a dump, or an export from etcd, Consul or DynamoDB.
+//!
+//! Unless `--format` is given, the first record decides the format of the whole file. If each record had its own, only
+//! some values of a file would be decoded.
+//!
+//! Two kinds of object are not records, but say how many records there should be: the *end line* of a dump, and the
+//! *envelope* around a page of an export, such as `{"kvs":[…],"count":2}`.
 
-use rondo_text::counted;
-use serde_json::value::RawValue;
+mod completeness;
+mod native;
 
+use self::completeness::Completeness;
 use super::arguments::{Format, ReadOptions};
 use super::key_parts::KeyParts;
-use super::record::{Entry, Found, NOT_UTF8, RECORD_BYTES_MAX, Reading};
+use super::record::{Interpretation, NOT_UTF8, ParsedLine, RECORD_BYTES_MAX, RawRecord};
 use super::{dynamodb, exports, keys};
-use crate::bulk::input::fields::{Fields, short};
+use crate::bulk::input::fields::Fields;
 use crate::bulk::input::scanner::{Piece, PiecePosition, Scanner};
-use crate::bulk::input::walker::{List, Walker};
+use crate::bulk::input::walker::{NamedPiece, NestedRecords, Walker};
 use crate::bulk::input::{Broken, Text, pointer};
 
-/// The fields of a record, and of a line of a dump. The first three say where the others go.
-const FIELDS: [&str; 11] = [
-    "op",
-    "bucket",
-    "key",
-    "value",
-    "text",
-    "base64",
-    "content_type",
-    "content_encoding",
-    "meta",
-    "expires",
-    "siblings",
-];
+/// The end of an error message about an object that is not a record.
 const SCHEMA: &str = "a record is {\"key\": text, \"value\": any JSON}, or any object with --key FIELD";
-/// What an error shows of a record that is too long, in bytes. A line of a dump names its key there.
-const START_BYTES: usize = 200;
+
+/// An error message shows this many bytes of a record that is too long. A line of a dump has its key there.
+const SHOWN_BYTES: usize = 200;
+
 const MAY_BE_CONSUL: &str = "all values look like base64, but are not decoded; use --format consul if the file is a \
      Consul export, or --format json to hide this note";
 
-enum Source {
-    Whole(Scanner),
-    List(List),
+/// Splits the file into *pieces*: the unparsed texts of records, end lines and envelopes.
+enum PieceSource {
+    /// The whole file consists of records.
+    WholeFile(Scanner),
+
+    /// The records are in the array or object that `--records` points to.
+    Nested(NestedRecords),
 }
 
-pub(super) struct Objects {
-    source: Source,
-    key_parts: KeyParts,
-    /// `None` until `--format` or the first record has decided it.
-    format: Option<Format>,
-    /// The first record as plain JSON, for advice on its key.
-    pub(super) first: Option<String>,
-    /// Whether all records so far could also be those of Consul.
-    may_be_consul: bool,
-    /// Whether a key of Consul has named its namespace or partition. Two of those can have the same key.
-    pub(super) has_namespaces: bool,
-    /// Records since the last end line or envelope, and how many of them are lines of a dump.
-    records: u64,
-    dump_lines: u64,
-    /// Why records are missing: for certain, and unless another page follows.
-    missing: Option<String>,
-    unfinished: Option<&'static str>,
-}
-
-impl Source {
-    /// Returns the next piece, after its name if it has one.
-    fn next(&mut self) -> Result<Option<(Option<String>, Piece)>, Broken> {
-        match self {
-            Self::Whole(scanner) => Ok(scanner.next()?.map(|piece| (None, piece))),
-            Self::List(list) => list.next(),
+impl PieceSource {
+    fn new(text: Text, options: &ReadOptions) -> Self {
+        if let Some(pointer) = &options.records {
+            let walker = Walker::new(text, RECORD_BYTES_MAX);
+            return Self::Nested(NestedRecords::new(walker, pointer));
         }
-    }
-}
 
-impl Objects {
-    pub(super) fn new(text: Text, key_parts: KeyParts, options: &ReadOptions) -> Self {
         let is_envelope: fn(&[u8]) -> bool = match options.format {
-            None | Some(Format::Etcd | Format::Dynamodb) => |start| exports::begun_envelope(start).is_some(),
+            None | Some(Format::Etcd | Format::Dynamodb) => |start| exports::recognise_envelope(start).is_some(),
             Some(_) => |_| false,
         };
-        let unfinished = (options.format == Some(Format::Dump)).then_some("the dump has no end line");
-        let source = match &options.records {
-            Some(pointer) => Source::List(List::new(Walker::new(text, RECORD_BYTES_MAX), pointer)),
-            None => Source::Whole(Scanner::new(text, RECORD_BYTES_MAX, is_envelope)),
-        };
-        let (format, may_be_consul) = (options.format, options.format.is_none() && !options.names_fields());
-        let (first, has_namespaces, records, dump_lines, missing) = Default::default();
+        Self::WholeFile(Scanner::new(text, RECORD_BYTES_MAX, is_envelope))
+    }
+
+    fn next(&mut self) -> Result<Option<NamedPiece>, Broken> {
+        match self {
+            Self::WholeFile(scanner) => Ok(scanner.next()?.map(|piece| NamedPiece { name: None, piece })),
+            Self::Nested(records) => records.next(),
+        }
+    }
+}
+
+/// Reads the records of a JSON file, one at a time.
+pub(super) struct JsonReader {
+    source: PieceSource,
+
+    key_parts: KeyParts,
+
+    /// The format of the file. `None` until `--format` or the first record has decided it.
+    format: Option<Format>,
+
+    /// The first record as plain JSON. If the file is rejected, its fields are the candidates for a suggested `--key`.
+    pub(super) first_record: Option<String>,
+
+    /// Whether all records so far could also be Consul's. Without `flags`, those look like plain records.
+    may_be_consul: bool,
+
+    /// Whether a record of Consul has named its namespace or partition. The same key can occur in several of those.
+    pub(super) has_namespaces: bool,
+
+    completeness: Completeness,
+}
+
+impl JsonReader {
+    pub(super) fn new(text: Text, key_parts: KeyParts, options: &ReadOptions) -> Self {
         Self {
-            source,
+            source: PieceSource::new(text, options),
             key_parts,
-            format,
-            first,
-            may_be_consul,
-            has_namespaces,
-            records,
-            dump_lines,
-            missing,
-            unfinished,
+            format: options.format,
+            first_record: None,
+            may_be_consul: options.format.is_none() && !options.has_key_or_value(),
+            has_namespaces: false,
+            completeness: Completeness::new(options.format),
         }
     }
 
-    pub(super) fn reading(&self) -> Reading {
-        let note = (self.may_be_consul && self.format == Some(Format::Json)).then_some(MAY_BE_CONSUL);
-        let notes = note.map(String::from).into_iter().chain(self.key_parts.notes()).collect();
-        Reading { format: self.format.unwrap_or_default(), notes }
+    /// Returns the format and the notes for the user, judging by the records so far.
+    pub(super) fn interpretation(&self) -> Interpretation {
+        let mut notes = Vec::new();
+        if self.may_be_consul && self.format == Some(Format::Json) {
+            notes.push(MAY_BE_CONSUL.into());
+        }
+        notes.extend(self.key_parts.notes());
+
+        Interpretation { format: self.format.unwrap_or_default(), notes }
     }
 
-    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
-        while let Some((name, piece)) = self.source.next()? {
-            if let Some(entry) = self.read(name, &piece, options).transpose() {
-                self.records += 1;
-                return Ok(Some((piece.line, entry)));
+    /// Returns the next record, or `None` at the end of the file.
+    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, Broken> {
+        while let Some(NamedPiece { name, piece }) = self.source.next()? {
+            if let Some(record) = self.read_piece(name, &piece, options).transpose() {
+                self.completeness.count_record();
+                return Ok(Some(ParsedLine { line: piece.line, record }));
             }
         }
+
         Ok(None)
     }
 
-    /// Says why records are missing, after the last one was read.
+    /// Returns the reason why a dump or an export is incomplete. Call it after the last record.
     pub(super) fn incomplete(&self) -> Option<String> {
-        self.missing.clone().or(self.unfinished.map(String::from))
+        self.completeness.why_incomplete()
     }
 
-    /// Returns `None` for an end line or an envelope.
-    fn read(&mut self, name: Option<String>, piece: &Piece, options: &ReadOptions) -> Result<Option<Entry>, String> {
-        if piece.text.len() > RECORD_BYTES_MAX {
-            let start = String::from_utf8_lossy(&piece.text[..START_BYTES]);
-            return Err(format!("the line is too long: {start}… (at most {RECORD_BYTES_MAX} bytes are allowed)"));
-        }
-        let text = std::str::from_utf8(piece.text.trim_ascii_end()).map_err(|_| NOT_UTF8)?;
+    /// Parses a piece. Returns `None` for an end line or an envelope.
+    ///
+    /// The piece has a `name` if it is a member of the object that `--records` points to.
+    fn read_piece(
+        &mut self,
+        name: Option<String>,
+        piece: &Piece,
+        options: &ReadOptions,
+    ) -> Result<Option<RawRecord>, String> {
+        let text = checked_text(piece)?;
         let fields = match self.source {
-            Source::Whole(_) => Fields::parse(text).map_err(|why| format!("{why}; {SCHEMA}"))?,
-            Source::List(_) => Fields::parts(text)?,
+            PieceSource::WholeFile(_) => Fields::parse(text).map_err(|why| format!("{why}; {SCHEMA}"))?,
+            PieceSource::Nested(_) => Fields::parse_any(text)?,
         };
+
         let format = match options.format {
             Some(format) => format,
             None if name.is_some() => Format::Json,
-            None => self.decide(&fields, piece.place, options)?,
+            None => self.detect_format(&fields, piece.position, options)?,
         };
-        // etcd leaves an empty array out.
-        if piece.place == PiecePosition::Envelope || (format == Format::Etcd && fields.has("header")) {
-            return self.end_page(&fields).map(|()| None);
+
+        // etcd omits an empty array, so the scanner takes an envelope without records for a record.
+        let is_envelope = piece.position == PiecePosition::Envelope || (format == Format::Etcd && fields.has("header"));
+        if is_envelope {
+            self.completeness.end_page(&exports::page(&fields)?);
+            return Ok(None);
         }
-        self.has_namespaces |= format == Format::Consul && (fields.has("namespace") || fields.has("partition"));
-        self.may_be_consul =
-            self.may_be_consul && piece.place == PiecePosition::InArray && exports::may_be_consul(&fields);
-        match format {
+
+        if format == Format::Consul && (fields.has("namespace") || fields.has("partition")) {
+            self.has_namespaces = true;
+        }
+        if self.may_be_consul {
+            self.may_be_consul = piece.position == PiecePosition::InArray && exports::may_be_consul(&fields);
+        }
+
+        let record = match format {
+            // `--format consul --key namespace,key` keeps equal keys from different namespaces apart.
             Format::Consul if options.format.is_some() && !options.key.is_empty() && options.value.is_none() => {
-                let key = self.key_parts.join(&keys::named(&fields, &options.key_names())?)?;
-                Ok(Some(Entry { key, ..exports::consul(&fields)? }))
+                let key = self.build_key(&fields, options)?;
+                RawRecord { key, ..exports::consul_record(&fields)? }
             }
-            Format::Etcd | Format::Consul | Format::Dump if options.names_fields() => {
-                Err("an export has its own keys and values: omit --key and --value, or add --format json".into())
+            Format::Etcd | Format::Consul | Format::Dump if options.has_key_or_value() => {
+                return Err(
+                    "an export has its own keys and values: omit --key and --value, or add --format json".into()
+                );
             }
-            Format::Etcd => exports::etcd(&fields).map(Some),
-            Format::Consul => exports::consul(&fields).map(Some),
-            Format::Dynamodb => self.read_item(&dynamodb::item(&fields, piece.place)?, options).map(Some),
+            Format::Etcd => exports::etcd_record(&fields)?,
+            Format::Consul => exports::consul_record(&fields)?,
+            Format::Dynamodb => self.read_dynamodb_item(&fields, piece.position, options)?,
             _ => {
-                self.first.get_or_insert_with(|| text.into());
-                let is_own = name.is_none() && !options.names_fields();
-                if is_own {
-                    self.read_own(&fields, options)
-                } else {
-                    self.keyed(name, text, &fields, options).map(Some)
+                self.first_record.get_or_insert_with(|| text.into());
+                if name.is_none() && !options.has_key_or_value() {
+                    return self.read_native(&fields, options);
                 }
+                self.read_any_object(name, text, &fields, options)?
             }
-        }
+        };
+
+        Ok(Some(record))
     }
 
-    /// Returns the format of the first record. If each record had its own, only some values of a file would be decoded.
-    fn decide(&mut self, fields: &Fields<'_>, place: PiecePosition, options: &ReadOptions) -> Result<Format, String> {
+    /// Returns the format of the file. The first record sets it, and the later records of an export must match it.
+    fn detect_format(
+        &mut self,
+        fields: &Fields<'_>,
+        position: PiecePosition,
+        options: &ReadOptions,
+    ) -> Result<Format, String> {
         if let Some(plain @ (Format::Json | Format::Dump)) = self.format {
             return Ok(plain);
         }
-        let export = match (&self.source, place) {
-            (Source::Whole(scanner), PiecePosition::InEnvelope) => exports::begun_envelope(scanner.envelope()),
-            (_, PiecePosition::Envelope) => Some(if fields.has("Items") { Format::Dynamodb } else { Format::Etcd }),
-            // Consul does not need `flags` in each record.
-            (_, PiecePosition::InArray) if self.format == Some(Format::Consul) => self.format,
-            _ => exports::recognise(fields, place),
-        };
-        if let (None, None, Source::Whole(scanner)) = (self.format, export, &mut self.source) {
+
+        let export = self.recognise_export(fields, position);
+
+        // If the first record is not from an export, a later one that resembles an envelope is a record too.
+        if self.format.is_none()
+            && export.is_none()
+            && let PieceSource::WholeFile(scanner) = &mut self.source
+        {
             scanner.expect_no_envelope();
         }
-        let is_dump = !options.names_fields() && (fields.has("op") && check_names(fields).is_ok() || is_end(fields));
-        let found = export.unwrap_or(if is_dump { Format::Dump } else { Format::Json });
-        match *self.format.get_or_insert(found) {
-            first if first == found => Ok(first),
-            first => Err(format!("the file starts as {}, but this record is in a different format", first.in_words())),
+
+        let record_format = match export {
+            Some(format) => format,
+            None if !options.has_key_or_value() && native::is_dump_line(fields) => Format::Dump,
+            None => Format::Json,
+        };
+
+        let file_format = *self.format.get_or_insert(record_format);
+        if record_format != file_format {
+            let first = file_format.in_words();
+            return Err(format!("the file starts as {first}, but this record is in a different format"));
+        }
+
+        Ok(file_format)
+    }
+
+    /// Returns the store from whose export a piece comes, if any.
+    fn recognise_export(&self, fields: &Fields<'_>, position: PiecePosition) -> Option<Format> {
+        match (&self.source, position) {
+            (PieceSource::WholeFile(scanner), PiecePosition::InEnvelope) => {
+                exports::recognise_envelope(scanner.envelope())
+            }
+            (_, PiecePosition::Envelope) if fields.has("Items") => Some(Format::Dynamodb),
+            (_, PiecePosition::Envelope) => Some(Format::Etcd),
+            // Consul's records are recognised by their field `flags`, but the later ones need not have it.
+            (_, PiecePosition::InArray) if self.format == Some(Format::Consul) => Some(Format::Consul),
+            _ => exports::recognise(fields, position),
         }
     }
 
-    fn read_item(&mut self, item: &str, options: &ReadOptions) -> Result<Entry, String> {
-        self.first.get_or_insert_with(|| item.into());
+    fn read_dynamodb_item(
+        &mut self,
+        fields: &Fields<'_>,
+        position: PiecePosition,
+        options: &ReadOptions,
+    ) -> Result<RawRecord, String> {
+        let plain_json = dynamodb::convert_item(fields, position)?;
+        self.first_record.get_or_insert_with(|| plain_json.clone());
+
         if options.key.is_empty() {
             return Err("a DynamoDB export does not identify its key: add --key PARTITION_KEY[,SORT_KEY]".into());
         }
-        self.keyed(None, item, &Fields::parse(item)?, options)
+
+        let plain_fields = Fields::parse(&plain_json)?;
+        self.read_any_object(None, &plain_json, &plain_fields, options)
     }
 
-    /// Reads a record that has a name, or in which the user has named the key or the value.
-    fn keyed(
+    /// Reads a record of any shape. Its key is its `name` or comes from its fields. Its value is the field that
+    /// `--value` names, or else its whole text.
+    fn read_any_object(
         &mut self,
         name: Option<String>,
         text: &str,
         fields: &Fields<'_>,
         options: &ReadOptions,
-    ) -> Result<Entry, String> {
-        let joined = || self.key_parts.join(&keys::named(fields, &options.key_names())?);
-        let key = name.filter(|_| options.key.is_empty()).map_or_else(joined, Ok);
-        let key = key.map_err(|why| match !fields.0.is_empty() && dynamodb::is_typed(text) {
-            true => format!("{why}; DynamoDB items need --format dynamodb"),
-            false => why,
-        })?;
-        let value = options.value.as_deref().map(|name| pointer::find(fields, name)).transpose()?;
-        Ok(Entry::json(key, value.map_or(text, RawValue::get).into()))
+    ) -> Result<RawRecord, String> {
+        let key = match name {
+            Some(name) if options.key.is_empty() => name,
+            _ => self.build_key(fields, options).map_err(|why| with_dynamodb_advice(why, text, fields))?,
+        };
+
+        let value = match &options.value {
+            Some(value_name) => pointer::find(fields, value_name)?.get(),
+            None => text,
+        };
+
+        Ok(RawRecord::json(key, value.into()))
     }
 
-    /// Reads a record, or any line of a dump.
-    fn read_own(&mut self, fields: &Fields<'_>, options: &ReadOptions) -> Result<Option<Entry>, String> {
+    /// Builds a key from the fields that `--key` names.
+    fn build_key(&mut self, fields: &Fields<'_>, options: &ReadOptions) -> Result<String, String> {
+        let texts = keys::part_texts(fields, &options.key_names())?;
+        self.key_parts.join(&texts)
+    }
+
+    /// Reads an object in Rondo's own format: a plain record, or any line of a dump. Returns `None` for an end line.
+    fn read_native(&mut self, fields: &Fields<'_>, options: &ReadOptions) -> Result<Option<RawRecord>, String> {
         let must_be_dump = options.format == Some(Format::Dump);
-        if is_end(fields) {
-            let is_page = must_be_dump && fields.read::<String>("next")?.is_some();
-            self.unfinished = is_page.then_some("the end line points to another page");
-            self.compare(fields.read("count")?, "the end line");
+
+        if native::is_end_line(fields) {
+            let has_next_page = must_be_dump && fields.read::<String>("next")?.is_some();
+            self.completeness.see_end_line(has_next_page);
+            self.completeness.compare_count(fields.read("count")?, "the end line");
             return Ok(None);
         }
+
         if fields.has("op") {
-            self.dump_lines += 1;
-            self.unfinished = Some("the dump has no end line");
+            self.completeness.count_dump_line();
         } else if fields.has("error") && !fields.has("key") {
             return Err("the dump failed here: it is incomplete".into());
         } else if must_be_dump {
             return Err("not a line of a dump: missing field `op`".into());
         }
-        record(fields).map(Some)
-    }
 
-    fn end_page(&mut self, envelope: &Fields<'_>) -> Result<(), String> {
-        let page = exports::page(envelope)?;
-        self.unfinished = page.has_next.then_some("the export says that more records follow");
-        self.compare(page.count, "the export");
-        Ok(())
-    }
-
-    /// Compares the records with their stated number, and begins to count anew: files can be joined.
-    fn compare(&mut self, count: Option<u64>, counter: &str) {
-        let (records, dump_lines) = (std::mem::take(&mut self.records), std::mem::take(&mut self.dump_lines));
-        // Plain records may stand beside the lines of a dump.
-        if let Some(count) = count.filter(|count| *count != records && *count != dump_lines) {
-            let records = counted(records, "record", "records");
-            self.missing.get_or_insert(format!("the file has {records}, but {counter} counts {count}"));
-        }
+        native::parse_record(fields).map(Some)
     }
 }
 
-fn is_end(fields: &Fields<'_>) -> bool {
-    fields.only(&["end", "count", "next", "exact"]).is_ok() && fields.read("end") == Ok(Some(true))
+/// Returns the text of a piece, unless it is too long or not UTF-8.
+fn checked_text(piece: &Piece) -> Result<&str, String> {
+    if piece.text.len() > RECORD_BYTES_MAX {
+        let start = String::from_utf8_lossy(&piece.text[..SHOWN_BYTES]);
+        return Err(format!("the line is too long: {start}… (at most {RECORD_BYTES_MAX} bytes are allowed)"));
+    }
+
+    std::str::from_utf8(piece.text.trim_ascii_end()).map_err(|_| NOT_UTF8.into())
 }
 
-/// The hit of a listing also has the version that was found. As in a batch, that is no condition.
-fn check_names(fields: &Fields<'_>) -> Result<(), String> {
-    let is_hit = fields.has("op") && fields.has("etag");
-    if is_hit { fields.only(&[&FIELDS[..], &["etag", "context"]].concat()) } else { fields.only(&FIELDS) }
-}
+/// Extends an error about a record's key if the record is an item of DynamoDB. Without a wrapper or an envelope, such
+/// an item is not detected.
+fn with_dynamodb_advice(why: String, text: &str, fields: &Fields<'_>) -> String {
+    if !fields.entries.is_empty() && dynamodb::is_item(text) {
+        return format!("{why}; DynamoDB items need --format dynamodb");
+    }
 
-fn record(fields: &Fields<'_>) -> Result<Entry, String> {
-    let refused = |why: String| format!("not a record: {why}; {SCHEMA}");
-    check_names(fields).map_err(refused)?;
-    if let Some(op) = fields.read::<String>("op")?.filter(|op| !rondo_text::is_word(op, "put")) {
-        return Err(format!("the operation {:?} cannot be loaded: only put is supported", short(&op)));
-    }
-    let key = keys::own(fields.get("key").ok_or_else(|| refused("missing field `key`".into()))?)?;
-    let content: Vec<_> = FIELDS[3..].iter().filter_map(|name| Some((*name, fields.get(name)?.get().into()))).collect();
-    if content.is_empty() {
-        return Err(refused("missing field `value`".into()));
-    }
-    Ok(Entry { bucket: fields.read("bucket")?, key, content })
+    why
 }

@@ -1,67 +1,113 @@
-//! Makes a key of the fields of a JSON record.
+//! Converts the fields of a JSON record to the text of a key.
+//!
+//! A key can come from a string or a number. MongoDB's ids, such as `{"$oid":"65a1…"}`, are unwrapped first.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-use crate::bulk::input::fields::{Fields, short};
+use crate::bulk::input::fields::{Fields, shortened};
 use crate::bulk::input::pointer;
 
-/// MongoDB's Extended JSON wraps a text or a number in an object with one of these names.
-const WRAPPERS: [&str; 8] =
+/// MongoDB's Extended JSON wraps a string or a number in an object with one of these names.
+const MONGODB_WRAPPERS: [&str; 8] =
     ["$oid", "$uuid", "$date", "$symbol", "$numberInt", "$numberLong", "$numberDouble", "$numberDecimal"];
 
-/// Returns the texts of the fields that the user has named.
-pub(super) fn named(record: &Fields<'_>, names: &[&str]) -> Result<Vec<String>, String> {
-    let part = |name: &&str| {
-        let value = pointer::find(record, name)?;
-        text(value).ok_or_else(|| match value.get().starts_with(['{', '[']) {
-            true => format!(
-                "`{name}` is a nested value, so it cannot be a key; use a JSON Pointer to select one of its parts"
-            ),
-            false => format!("`{name}` is {}: a key must be a string or a number", short(value.get())),
-        })
-    };
-    names.iter().map(part).collect()
+/// The subtype of a binary value of MongoDB that is a UUID.
+const UUID_SUBTYPE: u8 = 4;
+
+/// Returns the text of each part of a key. `names` are the fields or JSON Pointers of `--key`.
+pub(super) fn part_texts(record: &Fields<'_>, names: &[&str]) -> Result<Vec<String>, String> {
+    names.iter().map(|name| part_text(record, name)).collect()
 }
 
-/// Reads the field `key` of Rondo's own records. A fraction there is most likely a mistake.
-pub(super) fn own(value: &RawValue) -> Result<String, String> {
-    let is_whole = value.get().bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-    let key = plain(value).filter(|_| is_whole || value.get().starts_with('"'));
-    key.ok_or_else(|| format!("`key` is {}: a key must be a string or an integer", short(value.get())))
+fn part_text(record: &Fields<'_>, name: &str) -> Result<String, String> {
+    let value = pointer::find(record, name)?;
+    if let Some(text) = key_text(value) {
+        return Ok(text);
+    }
+
+    if value.get().starts_with(['{', '[']) {
+        return Err(format!(
+            "`{name}` is a nested value, so it cannot be a key; use a JSON Pointer to select one of its parts"
+        ));
+    }
+
+    Err(format!("`{name}` is {}: a key must be a string or a number", shortened(value.get())))
 }
 
-/// Returns the text that a value has as a key, if it can be one.
-pub(super) fn text(value: &RawValue) -> Option<String> {
-    // A date can wrap a wrapped number.
-    let inner = unwrapped(unwrapped(value));
-    plain(inner).or_else(|| binary(&Fields::parse(inner.get()).ok()?))
-}
+/// Reads the field `key` of a record in Rondo's own format. Unlike `--key`, it rejects a fraction, which is most likely
+/// a mistake there.
+pub(super) fn native_key(value: &RawValue) -> Result<String, String> {
+    let is_integer = value.get().bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    let is_string = value.get().starts_with('"');
 
-/// A number keeps its spelling.
-fn plain(value: &RawValue) -> Option<String> {
-    let is_number = value.get().starts_with(|first: char| first.is_ascii_digit() || first == '-');
-    if is_number { Some(value.get().into()) } else { serde_json::from_str(value.get()).ok() }
-}
-
-fn unwrapped(value: &RawValue) -> &RawValue {
-    let fields = value.get().starts_with('{').then(|| Fields::parse(value.get()).ok()).flatten();
-    match fields.as_ref().map(|fields| &fields.0[..]) {
-        Some([(name, inner)]) if WRAPPERS.contains(&name.as_str()) => inner,
-        _ => value,
+    match scalar_text(value) {
+        Some(key) if is_integer || is_string => Ok(key),
+        _ => Err(format!("`key` is {}: a key must be a string or an integer", shortened(value.get()))),
     }
 }
 
-/// MongoDB's bytes stay base64, but those of subtype 4 are a UUID. Version 1 of Extended JSON has no inner object.
-fn binary(outer: &Fields<'_>) -> Option<String> {
-    let (base64, subtype) = match Fields::parse(outer.get("$binary")?.get()) {
-        Ok(inner) => (plain(inner.get("base64")?)?, plain(inner.get("subType")?)?),
-        Err(_) => (plain(outer.get("$binary")?)?, plain(outer.get("$type")?)?),
+/// Returns the text that a value has as a key, or `None` if it cannot be a key.
+pub(super) fn key_text(value: &RawValue) -> Option<String> {
+    // A date can have two wrappers: `{"$date":{"$numberLong":"5"}}`.
+    let inner = unwrap_mongodb(unwrap_mongodb(value));
+    if let Some(text) = scalar_text(inner) {
+        return Some(text);
+    }
+
+    let fields = Fields::parse(inner.get()).ok()?;
+    mongodb_binary_text(&fields)
+}
+
+/// Returns the content of a string, or a number as it is written.
+fn scalar_text(value: &RawValue) -> Option<String> {
+    let is_number = value.get().starts_with(|first: char| first.is_ascii_digit() || first == '-');
+    if is_number {
+        return Some(value.get().into());
+    }
+
+    serde_json::from_str(value.get()).ok()
+}
+
+/// Removes one of the [`MONGODB_WRAPPERS`]. Any other value is returned unchanged.
+fn unwrap_mongodb(value: &RawValue) -> &RawValue {
+    if value.get().starts_with('{')
+        && let Ok(fields) = Fields::parse(value.get())
+        && let [(name, inner)] = &fields.entries[..]
+        && MONGODB_WRAPPERS.contains(&name.as_str())
+    {
+        return inner;
+    }
+
+    value
+}
+
+/// Returns the key for a binary value of MongoDB. A UUID gets its usual form, and other bytes stay base64.
+fn mongodb_binary_text(outer: &Fields<'_>) -> Option<String> {
+    let binary = outer.get("$binary")?;
+    let (base64, subtype) = match Fields::parse(binary.get()) {
+        // Version 2 of Extended JSON: `{"$binary":{"base64":"…","subType":"04"}}`.
+        Ok(inner) => (inner.get("base64")?, inner.get("subType")?),
+        // Version 1: `{"$binary":"…","$type":"04"}`.
+        Err(_) => (binary, outer.get("$type")?),
     };
-    let bytes = STANDARD.decode(&base64).ok()?.try_into().ok().filter(|_| subtype.parse() == Ok(4_u8));
-    Some(bytes.map_or(base64, |uuid| {
-        let hex = format!("{:032x}", u128::from_be_bytes(uuid));
-        [0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &hex[group]).join("-")
-    }))
+
+    let base64 = scalar_text(base64)?;
+    let subtype = scalar_text(subtype)?;
+    let bytes = STANDARD.decode(&base64).ok()?;
+
+    if subtype.parse() == Ok(UUID_SUBTYPE)
+        && let Ok(uuid) = bytes.try_into()
+    {
+        return Some(format_uuid(uuid));
+    }
+
+    Some(base64)
+}
+
+fn format_uuid(bytes: [u8; 16]) -> String {
+    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
+    let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|range| &hex[range]);
+    groups.join("-")
 }

@@ -1,4 +1,7 @@
-//! Reads and checks the records of a file in any format. `--check`, the load and a restore all read through [`Lines`].
+//! Reads and checks the records of a file in any format.
+//!
+//! [`Lines`] picks the JSON reader or the table reader by the first characters, and checks each record that it returns.
+//! Both passes of a load, `--check` and the demo read through it.
 
 use std::collections::HashSet;
 use std::io::{self, BufRead, Cursor, Read};
@@ -7,22 +10,24 @@ use rondo_text::counted;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::{Format, ReadOptions};
-use super::json::Objects;
+use super::json::JsonReader;
 use super::key_parts::KeyParts;
-use super::record::{Reading, Record};
+use super::record::{Interpretation, ParsedLine, RawRecord, Record};
 use super::sample::Recording;
-use super::table::Table;
+use super::table::TableReader;
 use crate::bulk::input::{self, Broken, Text};
 use crate::terminal::failure::Failure;
 
-/// Number of bad lines that are reported. Further ones are only counted.
-const NAMED_MAX: usize = 20;
-/// Number of keys that later ones are compared with. Their hashes take 9 MiB.
-const REMEMBERED_MAX: usize = 900_000;
-/// Most bytes of white space before the first record.
+/// The number of bad lines that are reported. Further ones are only counted.
+const REPORTED_LINES_MAX: usize = 20;
+
+/// The number of keys that are remembered to detect duplicates. Their hashes take 9 MiB.
+const REMEMBERED_KEYS_MAX: usize = 900_000;
+
+/// The limit for the white space before the first record.
 const SPACE_BYTES_MAX: u64 = 1 << 20;
 
-/// Number of records, and total size of their values in bytes.
+/// A number of records, and the total size of their values in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) records: u64,
@@ -36,73 +41,115 @@ impl Totals {
     }
 }
 
-/// An invalid line: what is wrong with it, and what is allowed.
+/// An invalid record, or the place at which a file became unreadable.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{file}:{line}: {what}{}", .record.map(|number| format!(" (record {number})")).unwrap_or_default())]
 pub(crate) struct BadLine {
     file: String,
+
     line: u64,
-    /// The number of the record in the file, if its line has several.
+
+    /// The number of the record in the file, if an earlier record begins on the same line.
     record: Option<u64>,
+
+    /// What is wrong, and what is allowed.
     pub(super) what: String,
 }
 
 enum Reader {
-    Json(Box<Objects>),
-    Table(Box<Table>),
-    /// With the error that is still to be reported.
-    Stopped(Option<Broken>, Format),
+    Json(Box<JsonReader>),
+
+    Table(Box<TableReader>),
+
+    /// The file cannot be read any further.
+    Stopped {
+        /// The reason, until the iterator has returned it.
+        unreported: Option<Broken>,
+        format: Format,
+    },
 }
 
-/// Iterates over the records of a file in their order.
+/// Iterates over the records of a file, in their order.
 pub(crate) struct Lines {
+    /// The name of the file in error messages.
     name: String,
+
     options: ReadOptions,
+
     reader: Reader,
+
+    /// A copy of the start of the file, on which other flags can be tried if the file is rejected.
     recording: Recording,
-    /// Number of records so far, and the line of the last one.
-    count: u64,
-    line: u64,
+
+    /// The number of records so far, including invalid ones.
+    records_read: u64,
+
+    /// The line on which the last record began.
+    last_line: u64,
+
+    /// The hashes of the first keys, to detect duplicates.
     key_hashes: HashSet<u64>,
-    /// The part of the checked records that has expired.
+
+    /// The expired records that [`check`](Self::check) has found.
     pub(super) expired: Totals,
 }
 
 impl Lines {
+    /// Reads a source that may be compressed, or in UTF-16.
     pub(super) fn open(name: &str, source: impl Read + Send + 'static, options: ReadOptions) -> io::Result<Self> {
-        Ok(Self::of_text(name, input::text(source)?, options))
+        let text = input::text(source)?;
+        Ok(Self::from_text(name, text, options))
     }
 
-    pub(super) fn of_text(name: &str, text: Text, options: ReadOptions) -> Self {
+    /// Reads a text that is already decoded. If it cannot be read at all, the iterator's only item says why.
+    pub(super) fn from_text(name: &str, text: Text, options: ReadOptions) -> Self {
         let recording = Recording::default();
-        let reader = Reader::open(recording.of(text), &options);
-        let reader = reader.unwrap_or_else(|why| Reader::Stopped(Some(why), Format::Json));
-        let (key_hashes, expired) = Default::default();
-        Self { name: name.into(), options, reader, recording, count: 0, line: 0, key_hashes, expired }
+        let reader = match Reader::open(recording.attach(text), &options) {
+            Ok(reader) => reader,
+            Err(error) => Reader::Stopped { unreported: Some(error), format: Format::Json },
+        };
+
+        Self {
+            name: name.into(),
+            options,
+            reader,
+            recording,
+            records_read: 0,
+            last_line: 0,
+            key_hashes: HashSet::new(),
+            expired: Totals::default(),
+        }
     }
 
-    /// Reads lines that Rondo has written. `bucket` replaces the buckets in them.
+    /// Reads JSON records in Rondo's own format. `bucket` replaces the buckets that they name.
     pub(crate) fn over(
         name: &str,
         source: Box<dyn Read + Send>,
         bucket: Option<&str>,
         value_bytes_max: u64,
     ) -> io::Result<Self> {
-        let (bucket, format) = (bucket.map(String::from), Some(Format::Json));
-        Self::open(name, source, ReadOptions { bucket, format, value_bytes_max, ..ReadOptions::default() })
+        let options = ReadOptions {
+            bucket: bucket.map(String::from),
+            format: Some(Format::Json),
+            value_bytes_max,
+            ..ReadOptions::default()
+        };
+
+        Self::open(name, source, options)
     }
 
-    /// Says why records of a dump or an export are missing. Call it after the last one was read.
+    /// Returns the reason why a dump or an export is incomplete. Call it after the last record.
     pub(crate) fn incomplete(&self) -> Option<String> {
-        if let Reader::Json(objects) = &self.reader { objects.incomplete() } else { None }
+        let Reader::Json(reader) = &self.reader else { return None };
+        reader.incomplete()
     }
 
-    /// Says what the file was taken for, by the records so far.
-    pub(super) fn reading(&self) -> Reading {
+    /// Returns the format and the notes for the user, judging by the records so far.
+    pub(super) fn interpretation(&self) -> Interpretation {
         match &self.reader {
-            Reader::Json(objects) => objects.reading(),
-            Reader::Table(table) => table.reading(&self.options),
-            Reader::Stopped(_, format) => Reading { format: *format, notes: Vec::new() },
+            Reader::Json(reader) => reader.interpretation(),
+            Reader::Table(reader) => reader.interpretation(&self.options),
+            Reader::Stopped { format, .. } => Interpretation { format: *format, notes: Vec::new() },
         }
     }
 
@@ -110,62 +157,77 @@ impl Lines {
         self.recording.clone()
     }
 
-    /// The first record of a JSON file, once it was read.
+    /// Returns the first record of a JSON file, once it has been read.
     pub(super) fn first_record(&self) -> Option<&str> {
-        if let Reader::Json(objects) = &self.reader { objects.first.as_deref() } else { None }
+        let Reader::Json(reader) = &self.reader else { return None };
+        reader.first_record.as_deref()
     }
 
     /// Reads to the end and checks every record. The error names the first line for each cause.
     pub(crate) fn check(&mut self) -> Result<Totals, Failure> {
-        let (mut totals, mut bad, mut named) = (Totals::default(), 0usize, Vec::<BadLine>::new());
-        while let Some(line) = self.next() {
-            match line {
+        let mut totals = Totals::default();
+        let mut bad_lines = BadLines::default();
+
+        while let Some(result) = self.next() {
+            match result {
                 Ok(record) => {
                     totals.add(&record);
                     if record.has_expired {
                         self.expired.add(&record);
                     }
                 }
-                Err(error) => {
-                    bad += 1;
-                    if named.len() < NAMED_MAX && named.iter().all(|earlier| earlier.what != error.what) {
-                        named.push(error);
-                    }
-                }
+                Err(bad_line) => bad_lines.add(bad_line),
             }
         }
-        if bad == 0 {
-            return Ok(totals);
+
+        if bad_lines.count > 0 {
+            return Err(Failure::Failed(bad_lines.message(totals.records)));
         }
-        let mut message: Vec<_> = named.iter().map(BadLine::to_string).collect();
-        if bad > named.len() {
-            message.push(format!("… and {} more", bad - named.len()));
-        }
-        message.push(format!(
-            "nothing was written: {bad}, {}",
-            counted(totals.records, "good one", "good ones"),
-            bad = counted(bad, "bad line", "bad lines")
-        ));
-        Err(Failure::Failed(message.join("\n")))
+
+        Ok(totals)
     }
 
-    /// Refuses a second row with the same key. Most likely a part of the key is missing, and a row would be lost.
-    fn unique(&mut self, record: Record) -> Result<Record, String> {
-        let is_named = !self.options.key.is_empty() || self.options.records.is_some();
-        let has_rows = is_named || !matches!(&self.reader, Reader::Json(objects) if !objects.has_namespaces);
-        if !has_rows || self.options.allow_duplicates {
-            return Ok(record);
+    fn check_record(&mut self, line: u64, raw: RawRecord) -> Result<Record, String> {
+        let record = raw.check(line, &self.options)?;
+        if self.rejects_duplicates() {
+            self.check_key_is_new(&record.key)?;
         }
-        let hash = xxh3_64(record.key.as_bytes());
+
+        Ok(record)
+    }
+
+    /// Whether a second record with the same key is an error.
+    fn rejects_duplicates(&self) -> bool {
+        if self.options.allow_duplicates {
+            return false;
+        }
+
+        // If the user has chosen the key, a duplicate most likely means that a part of it is missing. The second record
+        // would overwrite the first.
+        if !self.options.key.is_empty() || self.options.records.is_some() {
+            return true;
+        }
+
+        match &self.reader {
+            // Records that name their own key may repeat it, unless they come from different namespaces of Consul.
+            Reader::Json(reader) => reader.has_namespaces,
+            Reader::Table(_) | Reader::Stopped { .. } => true,
+        }
+    }
+
+    fn check_key_is_new(&mut self, key: &str) -> Result<(), String> {
+        let hash = xxh3_64(key.as_bytes());
         if self.key_hashes.contains(&hash) {
             let advice = "use --key A,B to build the key from several parts, or --allow-duplicates to write both \
                  records in order";
             return Err(format!("an earlier record has the same key; {advice}"));
         }
-        if self.key_hashes.len() < REMEMBERED_MAX {
+
+        if self.key_hashes.len() < REMEMBERED_KEYS_MAX {
             self.key_hashes.insert(hash);
         }
-        Ok(record)
+
+        Ok(())
     }
 }
 
@@ -173,63 +235,140 @@ impl Iterator for Lines {
     type Item = Result<Record, BadLine>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let found = match &mut self.reader {
-            Reader::Json(objects) => objects.next(&self.options),
-            Reader::Table(table) => table.next(&self.options),
-            Reader::Stopped(why, _) => Err(why.take()?),
+        let next = match &mut self.reader {
+            Reader::Json(reader) => reader.next(&self.options),
+            Reader::Table(reader) => reader.next(&self.options),
+            Reader::Stopped { unreported, .. } => Err(unreported.take()?),
         };
-        let is_last = found.is_err();
-        if is_last {
-            self.reader = Reader::Stopped(None, self.reading().format);
-        }
-        let (line, entry) = found.transpose()?.unwrap_or_else(|Broken { line, what }| (line, Err(what)));
+
+        let ParsedLine { line, record } = match next {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => return None,
+            Err(Broken { line, what }) => {
+                self.reader = Reader::Stopped { unreported: None, format: self.interpretation().format };
+                return Some(Err(BadLine { file: self.name.clone(), line, record: None, what }));
+            }
+        };
+
+        self.records_read += 1;
+        let shares_line = line == self.last_line;
+        self.last_line = line;
+        let number = shares_line.then_some(self.records_read);
+
+        let checked = record.and_then(|raw| self.check_record(line, raw));
+        Some(checked.map_err(|what| BadLine { file: self.name.clone(), line, record: number, what }))
+    }
+}
+
+/// The bad lines that a check has found.
+#[derive(Default)]
+struct BadLines {
+    count: usize,
+
+    /// The first line for each distinct error message.
+    reported: Vec<BadLine>,
+}
+
+impl BadLines {
+    fn add(&mut self, bad_line: BadLine) {
         self.count += 1;
-        let record = (std::mem::replace(&mut self.line, line) == line && !is_last).then_some(self.count);
-        let checked = entry.and_then(|entry| entry.check(line, &self.options)).and_then(|record| self.unique(record));
-        Some(checked.map_err(|what| BadLine { file: self.name.clone(), line, record, what }))
+
+        let has_room = self.reported.len() < REPORTED_LINES_MAX;
+        if has_room && self.reported.iter().all(|earlier| earlier.what != bad_line.what) {
+            self.reported.push(bad_line);
+        }
+    }
+
+    fn message(&self, good_records: u64) -> String {
+        let mut message: Vec<_> = self.reported.iter().map(BadLine::to_string).collect();
+
+        let unreported = self.count - self.reported.len();
+        if unreported > 0 {
+            message.push(format!("… and {unreported} more"));
+        }
+
+        let bad = counted(self.count, "bad line", "bad lines");
+        let good = counted(good_records, "good one", "good ones");
+        message.push(format!("nothing was written: {bad}, {good}"));
+
+        message.join("\n")
     }
 }
 
 impl Reader {
-    /// Chooses by the first characters. Lines of JSON from a slow pipe are then stored as they come.
+    /// Chooses the reader. It looks only at the first characters, so that JSON lines from a slow pipe can be stored as
+    /// they arrive.
     fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
-        let mut next = || up_to_first_character(&mut text).map_err(|error| Broken::unreadable(1, error));
-        let mut start = next()?;
-        if start.ends_with(b"[") {
-            start.extend(next()?);
+        let start = read_start(&mut text).map_err(|error| Broken::unreadable(1, error))?;
+
+        // The command that wrote an empty file has usually failed. Success would look as if everything had been loaded.
+        if start.trim_ascii().is_empty() {
+            return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() });
         }
-        let is_table = match (start.trim_ascii(), options.format) {
-            // The command that wrote the file has failed. Success would look as if everything was loaded.
-            ([], _) => return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() }),
-            (_, Some(format)) => format.is_table(),
-            _ if options.records.is_some() => false,
-            _ if !options.columns.is_empty() => true,
-            // An array begins with a record, unlike the title `[Draft] Prices`.
-            ([b'{' | b'['] | [b'[', .., b'{' | b'[' | b']' | b'"'], None) => options.delimiter.is_some(),
-            (_, None) => true,
-        };
+
+        let is_table = is_table(start.trim_ascii(), options);
         if (is_table && options.records.is_some()) || (!is_table && !options.columns.is_empty()) {
             return Err(Broken { line: 1, what: "--records is only for JSON, and --columns only for tables".into() });
         }
         if !is_table && !options.types.is_empty() {
             return Err(Broken { line: 1, what: "--types is only for tables; JSON has its own types".into() });
         }
+
         let key_parts = KeyParts::new(options).map_err(|what| Broken { line: 1, what })?;
         let text = Box::new(Cursor::new(start).chain(text));
-        Ok(if is_table {
-            let table = Table::open(text, key_parts, options);
-            table.map_or_else(|why| Self::Stopped(Some(why), Format::Csv), |table| Self::Table(table.into()))
-        } else {
-            Self::Json(Objects::new(text, key_parts, options).into())
-        })
+
+        if !is_table {
+            return Ok(Self::Json(Box::new(JsonReader::new(text, key_parts, options))));
+        }
+
+        match TableReader::open(text, key_parts, options) {
+            Ok(reader) => Ok(Self::Table(Box::new(reader))),
+            // The advice for a rejected file depends on its format, so remember that this one is a table.
+            Err(error) => Ok(Self::Stopped { unreported: Some(error), format: Format::Csv }),
+        }
     }
 }
 
-fn up_to_first_character(text: impl BufRead) -> io::Result<Vec<u8>> {
-    let (mut start, mut bytes) = (Vec::new(), text.take(SPACE_BYTES_MAX).bytes());
-    while start.last().is_none_or(u8::is_ascii_whitespace) {
-        let Some(byte) = bytes.next() else { break };
-        start.push(byte?);
+/// Whether a file is a table and not JSON. `start` is the result of [`read_start`], without surrounding white space.
+fn is_table(start: &[u8], options: &ReadOptions) -> bool {
+    if let Some(format) = options.format {
+        return format.is_table();
     }
+
+    if options.records.is_some() {
+        return false;
+    }
+
+    if !options.columns.is_empty() || options.delimiter.is_some() {
+        return true;
+    }
+
+    // The character after a `[` tells an array from the title of a table, such as `[Draft] Prices`.
+    let looks_like_json = matches!(start, [b'{' | b'['] | [b'[', .., b'{' | b'[' | b']' | b'"']);
+    !looks_like_json
+}
+
+/// Reads up to and including the first character that is not white space. After a `[`, it reads one more.
+fn read_start(text: &mut Text) -> io::Result<Vec<u8>> {
+    let mut start = read_through_next_character(&mut *text)?;
+    if start.ends_with(b"[") {
+        start.extend(read_through_next_character(text)?);
+    }
+
     Ok(start)
+}
+
+/// Reads white space and the byte after it.
+fn read_through_next_character(text: impl BufRead) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+
+    for byte in text.take(SPACE_BYTES_MAX).bytes() {
+        let byte = byte?;
+        bytes.push(byte);
+        if !byte.is_ascii_whitespace() {
+            break;
+        }
+    }
+
+    Ok(bytes)
 }

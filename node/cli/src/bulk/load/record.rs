@@ -1,4 +1,6 @@
-//! What the readers of all formats produce, and its check with the rules of the nodes.
+//! Defines the records that the readers of all formats produce, and checks them with the rules that the nodes apply.
+//!
+//! A reader returns a [`RawRecord`]. Its check turns it into a [`Record`], which is ready to be sent.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -7,120 +9,190 @@ use rondo_lines::batch::{CheckedValue, check_put};
 use rondo_storage::Key;
 
 use super::arguments::{Format, ReadOptions};
-use crate::bulk::input::fields::{Fields, object, quoted};
+use crate::bulk::input::fields::{Fields, json_object, json_string};
 use crate::bulk::ttl::NewTtl;
 
 /// The bucket of records that name none.
 pub(crate) const DEFAULT_BUCKET: &str = "default";
-/// Longest text of a record, which can have several values: the limit of a batch.
+
+/// The size limit of a record's text. It is that of a batch, because a record can have several siblings.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
-/// How the error for an empty key begins, here and in the nodes.
+
+/// The start of the error message for an empty key, both in the loader and in the nodes.
 pub(super) const EMPTY_KEY: &str = "the key is empty";
+
 pub(super) const NOT_UTF8: &str = "not UTF-8; save the file as UTF-8 or UTF-16";
 
-/// The line on which a record begins, and the record or what is wrong with it.
-pub(super) type Found = (u64, Result<Entry, String>);
+/// The result of parsing one record.
+pub(super) struct ParsedLine {
+    /// The line on which the record begins, counted from 1.
+    pub(super) line: u64,
 
-/// What a reader has taken its file for.
+    /// The record, or what is wrong with it.
+    pub(super) record: Result<RawRecord, String>,
+}
+
+/// How a reader has interpreted its file.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reading {
+pub(crate) struct Interpretation {
     pub(super) format: Format,
+
     /// Assumptions that the user should check.
     pub(super) notes: Vec<String>,
 }
 
-/// A record that is not checked yet.
-pub(super) struct Entry {
+/// A record that has been parsed, but not checked.
+pub(super) struct RawRecord {
+    /// The bucket, if the record itself names one.
     pub(super) bucket: Option<String>,
+
     pub(super) key: String,
-    /// What is stored: fields of a line of a batch, each with its JSON text.
+
+    /// What to store, as fields of a batch's `put` operation (`value`, `text`, `expires` …), each with its JSON text.
     pub(super) content: Vec<(&'static str, String)>,
 }
 
 /// A record that is ready to be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// Line number, counted from 1.
+    /// The line on which the record begins, counted from 1.
     pub(crate) line: u64,
-    /// The bucket of an operation.
+
+    /// The bucket, if the record is a [`RecordKind::Operation`].
     pub(crate) bucket: Option<String>,
+
     pub(crate) key: String,
-    /// The value's JSON text, exactly as in the file, or the operation.
+
+    /// The JSON text of the value or of the operation, depending on `kind`.
     pub(crate) value: Bytes,
-    /// Size of the value, or of all versions, in bytes.
+
+    /// The size of the value, or of all siblings together, in bytes.
     pub(crate) bytes: u64,
+
     pub(crate) kind: RecordKind,
-    /// Whether all its values have expired, by the clock of this machine.
+
+    /// Whether all of the record's values have expired, by the clock of this machine.
     pub(crate) has_expired: bool,
 }
 
-/// How a record is stored.
+/// What [`Record::value`] contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    /// With a PUT of its value.
+    /// A JSON value, exactly as it is in the file. The record has no bucket, metadata or expiry of its own.
     Value,
-    /// As a line of a batch.
+
+    /// A complete `put` operation, as one line of a batch.
     Operation,
 }
 
-impl Entry {
+impl RawRecord {
+    /// Makes a record with a JSON value.
     pub(super) fn json(key: String, value: String) -> Self {
         Self { bucket: None, key, content: vec![("value", value)] }
     }
 
-    /// The value is a text if it is UTF-8 without other control characters than white space.
+    /// Makes a record from bytes. They are stored as text if they are UTF-8, and their only control characters are
+    /// white space.
     pub(super) fn bytes(key: String, value: &[u8]) -> Self {
         let is_binary = value.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
         let form = if is_binary { ValueForm::Base64(value) } else { ValueForm::readable(value, "") };
+
         Self { bucket: None, key, content: vec![(form.name(), serde_json::json!(form).to_string())] }
     }
 
+    /// Applies `--bucket` and `--ttl`, and checks the record as far as that is possible without a node.
     pub(super) fn check(self, line: u64, options: &ReadOptions) -> Result<Record, String> {
-        let Self { bucket: named, key, mut content } = self;
-        let bucket = options.bucket.as_deref().or(named.as_deref()).unwrap_or(DEFAULT_BUCKET);
+        let Self { bucket: own_bucket, key, mut content } = self;
+
+        let bucket = options.bucket.as_deref().or(own_bucket.as_deref()).unwrap_or(DEFAULT_BUCKET);
         Key::new(bucket, &key).map_err(|error| error.to_string())?;
+
         if let Some(ttl) = options.ttl {
             replace_expiry(&mut content, ttl)?;
         }
-        let (kind, bucket, values, value) = match (&mut content[..], &named) {
-            ([("value", json)], None) => {
-                let value = CheckedValue { bytes: json.len() as u64, has_expired: false };
-                (RecordKind::Value, None, vec![value], std::mem::take(json))
-            }
-            _ => {
-                let names = [("op", "put"), ("bucket", bucket), ("key", &key)].map(|(name, text)| (name, quoted(text)));
-                // In valid JSON, a line end is white space. In a batch, it would end the operation.
-                let operation = object(names.into_iter().chain(content)).replace('\n', " ");
-                let now_us = Timestamp::now().as_microsecond().try_into().unwrap_or_default();
-                let values = check_put(operation.as_bytes(), now_us).map_err(|error| error.to_string())?;
-                (RecordKind::Operation, Some(bucket.into()), values, operation)
-            }
-        };
-        let max = options.value_bytes_max;
-        let sizes = values.iter().map(|value| value.bytes);
-        if let Some(size) = sizes.clone().find(|size| *size > max) {
-            return Err(format!("the value is {size} bytes: the limit is {max} (--value-bytes-max)"));
+
+        if own_bucket.is_none()
+            && let [("value", json)] = &mut content[..]
+        {
+            let bytes = json.len() as u64;
+            check_value_size(bytes, options.value_bytes_max)?;
+
+            let value = std::mem::take(json).into();
+            return Ok(Record { line, bucket: None, key, value, bytes, kind: RecordKind::Value, has_expired: false });
         }
-        let has_expired = !values.is_empty() && values.iter().all(|value| value.has_expired);
-        Ok(Record { line, bucket, key, value: value.into(), bytes: sizes.sum(), kind, has_expired })
+
+        let operation = put_operation(bucket, &key, content);
+        let values = check_operation(&operation, options.value_bytes_max)?;
+
+        Ok(Record {
+            line,
+            bucket: Some(bucket.into()),
+            key,
+            value: operation.into(),
+            bytes: values.iter().map(|value| value.bytes).sum(),
+            kind: RecordKind::Operation,
+            has_expired: !values.is_empty() && values.iter().all(|value| value.has_expired),
+        })
     }
 }
 
-/// Gives a value, or each of its siblings, the expiry of this TTL.
+/// Returns the line of a batch that stores this content.
+fn put_operation(bucket: &str, key: &str, content: Vec<(&'static str, String)>) -> String {
+    let target = [("op", json_string("put")), ("bucket", json_string(bucket)), ("key", json_string(key))];
+    let operation = json_object(target.into_iter().chain(content));
+
+    // In a batch, a line end would end the operation. In valid JSON it can only be white space, so a space will do.
+    operation.replace('\n', " ")
+}
+
+/// Checks an operation, and returns its value or its siblings.
+fn check_operation(operation: &str, value_bytes_max: u64) -> Result<Vec<CheckedValue>, String> {
+    let now_us = Timestamp::now().as_microsecond().try_into().unwrap_or_default();
+    let values = check_put(operation.as_bytes(), now_us).map_err(|error| error.to_string())?;
+
+    for value in &values {
+        check_value_size(value.bytes, value_bytes_max)?;
+    }
+
+    Ok(values)
+}
+
+fn check_value_size(size: u64, max: u64) -> Result<(), String> {
+    if size > max {
+        return Err(format!("the value is {size} bytes: the limit is {max} (--value-bytes-max)"));
+    }
+
+    Ok(())
+}
+
+/// Gives a value, or each of its siblings, the expiry time that follows from this TTL.
 fn replace_expiry(content: &mut Vec<(&'static str, String)>, ttl: NewTtl) -> Result<(), String> {
-    let expires = serde_json::json!(Some(ttl.expires_us()).filter(|at_us| *at_us != 0).map(rfc3339)).to_string();
-    let Some((_, siblings)) = content.iter_mut().find(|(name, _)| *name == "siblings") else {
+    let expiry_time = match ttl.expires_us() {
+        0 => None,
+        expires_us => Some(rfc3339(expires_us)),
+    };
+    let expires = serde_json::json!(expiry_time).to_string();
+
+    if let Some((_, siblings)) = content.iter_mut().find(|(name, _)| *name == "siblings") {
+        *siblings = siblings_with_expiry(siblings, &expires)?;
+    } else {
         content.retain(|(name, _)| *name != "expires");
         content.push(("expires", expires));
-        return Ok(());
-    };
-    let mut versions = Vec::new();
-    for (_, version) in Fields::parts(siblings)?.0 {
-        let fields = Fields::parse(version.get())?;
-        let kept =
-            fields.0.iter().filter(|(name, _)| name != "expires").map(|(name, it)| (&name[..], it.get().to_owned()));
-        versions.push(object(kept.chain([("expires", expires.clone())])));
     }
-    *siblings = format!("[{}]", versions.join(","));
+
     Ok(())
+}
+
+/// Rewrites a JSON array of siblings, so that each has this JSON text in its field `expires`.
+fn siblings_with_expiry(siblings: &str, expires: &str) -> Result<String, String> {
+    let mut rewritten = Vec::new();
+
+    for (_, sibling) in Fields::parse_any(siblings)?.entries {
+        let fields = Fields::parse(sibling.get())?;
+        let texts = fields.entries.iter().map(|(name, value)| (name.as_str(), value.get()));
+        let other_fields = texts.filter(|(name, _)| *name != "expires");
+        rewritten.push(json_object(other_fields.chain([("expires", expires)])));
+    }
+
+    Ok(format!("[{}]", rewritten.join(",")))
 }

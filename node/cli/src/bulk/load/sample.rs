@@ -1,4 +1,6 @@
-//! Keeps the beginning of a file while it is read, so that other flags can be tried on it, even if it came from a pipe.
+//! Keeps the start of a file as a *sample*, on which `advice.rs` tries other flags after the file was rejected.
+//!
+//! A regular file can simply be read again. A pipe cannot, so its start is recorded while it is read.
 
 use std::io::{self, BufReader, Cursor, Read};
 use std::sync::Arc;
@@ -9,25 +11,35 @@ use parking_lot::Mutex;
 use crate::bulk::input::Text;
 
 const SAMPLE_BYTES_MAX: usize = 2 << 20;
+
 /// The error at the end of a sample that is not the whole file.
 pub(super) const SAMPLE_ENDS: &str = "the sample ends here";
 
-/// The text that a reader has consumed so far, and whether that is the whole file.
+/// A shared handle to the start of the text that a reader has consumed.
 #[derive(Clone, Default)]
-pub(super) struct Recording(Arc<Mutex<(Vec<u8>, bool)>>);
+pub(super) struct Recording(Arc<Mutex<Recorded>>);
+
+#[derive(Clone, Default)]
+struct Recorded {
+    bytes: Vec<u8>,
+
+    /// Whether `bytes` is the whole file.
+    is_whole: bool,
+}
 
 impl Recording {
-    /// Returns the text to read in place of `source`.
-    pub(super) fn of(&self, source: Text) -> Text {
+    /// Returns a text that reads from `source`, and adds what it reads to this recording.
+    pub(super) fn attach(&self, source: Text) -> Text {
         Box::new(BufReader::new(Recorder { source, recording: self.clone() }))
     }
 
+    /// Returns the number of bytes that have been recorded.
     pub(super) fn bytes(&self) -> usize {
-        self.0.lock().0.len()
+        self.0.lock().bytes.len()
     }
 
     pub(super) fn sample(&self) -> Sample {
-        let (bytes, is_whole) = self.0.lock().clone();
+        let Recorded { bytes, is_whole } = self.0.lock().clone();
         Sample { bytes: bytes.into(), is_whole }
     }
 }
@@ -40,37 +52,49 @@ struct Recorder {
 impl Read for Recorder {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.source.read(buffer)?;
-        let (bytes, is_whole) = &mut *self.recording.0.lock();
-        if bytes.len() < SAMPLE_BYTES_MAX {
-            bytes.extend_from_slice(&buffer[..length]);
-            *is_whole = length == 0;
+
+        let mut recorded = self.recording.0.lock();
+        if recorded.bytes.len() < SAMPLE_BYTES_MAX {
+            recorded.bytes.extend_from_slice(&buffer[..length]);
+            recorded.is_whole = length == 0;
         }
+
         Ok(length)
     }
 }
 
+/// The start of a file's text.
 pub(super) struct Sample {
     pub(super) bytes: Bytes,
+
+    /// Whether `bytes` is the whole file.
     pub(super) is_whole: bool,
 }
 
 impl Sample {
-    pub(super) fn of(source: Text) -> io::Result<Self> {
+    pub(super) fn read(source: Text) -> io::Result<Self> {
         let mut bytes = Vec::new();
         let length = source.take(SAMPLE_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+
         Ok(Self { bytes: bytes.into(), is_whole: length < SAMPLE_BYTES_MAX })
     }
 
-    /// A part of a file ends with an error. Otherwise its last row would pass for a complete one.
+    /// Returns a reader of the sample.
     pub(super) fn text(&self) -> Text {
         let start = Cursor::new(self.bytes.clone());
-        if self.is_whole { Box::new(start) } else { Box::new(start.chain(BufReader::new(Unread))) }
+        if self.is_whole {
+            return Box::new(start);
+        }
+
+        // A part of a file ends with an error. Otherwise its last row, which may be cut off, would pass as complete.
+        Box::new(start.chain(BufReader::new(EndOfSample)))
     }
 }
 
-struct Unread;
+/// A reader that always fails with [`SAMPLE_ENDS`].
+struct EndOfSample;
 
-impl Read for Unread {
+impl Read for EndOfSample {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::Error::other(SAMPLE_ENDS))
     }

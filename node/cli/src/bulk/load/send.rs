@@ -1,4 +1,7 @@
-//! Sends the records of a load.
+//! Sends the records of a load to the cluster, and sums up the results.
+//!
+//! A thread reads the records and queues them. `bulk/sender.rs` spreads them over *lanes*, each of which has one batch
+//! in flight, and calls back here to store each batch.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -12,34 +15,69 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::lines::{Lines, Totals};
-use super::record::{Reading, Record, RecordKind};
+use super::record::{Interpretation, Record, RecordKind};
 use crate::arguments::BulkWrite;
-use crate::bulk::input::fields::quoted;
+use crate::bulk::input::fields::json_string;
 use crate::bulk::nodes::Nodes;
 use crate::bulk::sender::{BATCH_BYTES_MAX, Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
-/// Result of a load.
+/// The result of a load.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     /// The records that were stored.
     pub(crate) totals: Totals,
-    /// Those that the nodes have left out, because they have expired.
+
+    /// The records that the nodes did not store because they had expired.
     pub(crate) expired: Totals,
+
     pub(crate) duration: Duration,
+
     pub(crate) retries: u64,
-    /// Why records of a dump or an export were missing.
+
+    /// The reason why a dump or an export is incomplete.
     pub(crate) incomplete: Option<String>,
-    pub(crate) reading: Reading,
-    /// Whether a record went to another bucket than plain records do.
+
+    /// The format in which the file was read, and the reader's notes.
+    pub(crate) interpretation: Interpretation,
+
+    /// Whether a record named a bucket other than the one that was passed to [`send`].
     pub(crate) has_other_buckets: bool,
 }
 
-/// Sends every record. The run ends at the first record that is not acknowledged in time, and at the first one that is
-/// refused. Records that were acknowledged stay stored, and so may those that were on their way.
+impl Summary {
+    /// Returns all records that were sent, whether stored or expired.
+    pub(crate) fn sent(&self) -> Totals {
+        Totals { records: self.totals.records + self.expired.records, bytes: self.totals.bytes + self.expired.bytes }
+    }
+
+    fn count_stored(&mut self, record: &Record, default_bucket: &str) {
+        self.totals.add(record);
+
+        if record.bucket.as_ref().is_some_and(|bucket| bucket != default_bucket) {
+            self.has_other_buckets = true;
+        }
+    }
+}
+
+/// What the nodes have done with a record that they accepted.
+enum Outcome {
+    Stored,
+    Expired,
+}
+
+/// The results so far, which all lanes share.
+struct Tally {
+    summary: Summary,
+    progress: Progress,
+}
+
+/// Sends every record. The load ends at the first record that is rejected, or is not acknowledged in time. Records that
+/// were acknowledged stay stored, and so may those that were in flight.
 ///
-/// `expected` is `None` if the lines cannot be read twice. `bucket` is that of plain records. The others name theirs.
+/// `expected` is the result of the first pass over the file, if there was one. `bucket` is for the records that do not
+/// name their own.
 pub(crate) async fn send(
     lines: Lines,
     expected: Option<Totals>,
@@ -47,72 +85,99 @@ pub(crate) async fn send(
     endpoints: &[Endpoint],
     options: &BulkWrite,
 ) -> Result<Summary, Failure> {
-    let (started, nodes) = (Instant::now(), Nodes::new(endpoints, options)?);
-    let so_far = RefCell::new((Summary::default(), Progress::new(expected.map(|all| all.records), "records")));
-    let write = async |lane: &Lane, records: Vec<Record>| {
-        let began = Instant::now();
-        let results = store(lane, &records, bucket, options.w.as_deref()).await;
-        let results = results.map_err(|error| not_stored(&records[0], &error, began.elapsed()))?;
-        let (summary, progress) = &mut *so_far.borrow_mut();
-        let mut first_failure = None;
-        for (record, result) in records.iter().zip(results) {
-            match result {
-                Ok(Stored::Yes) => summary.count(record, bucket),
-                Ok(Stored::Expired) => summary.expired.add(record),
-                Err(error) => {
-                    first_failure.get_or_insert_with(|| not_stored(record, &error, began.elapsed()));
-                }
-            }
-        }
-        progress.set(summary.sent().records, Some(summary.totals.bytes));
-        first_failure.map_or(Ok(()), Err)
-    };
-    let done = in_batches(&nodes, async |queue| read(lines, queue).await, write).await;
-    let (summary, progress) = so_far.into_inner();
+    let started = Instant::now();
+    let nodes = Nodes::new(endpoints, options)?;
+    let progress = Progress::new(expected.map(|all| all.records), "records");
+    let tally = RefCell::new(Tally { summary: Summary::default(), progress });
+
+    let w = options.w.as_deref();
+    let feed = async |queue| read_in_thread(lines, queue).await;
+    let write = async |lane: &Lane, records: Vec<Record>| write_batch(lane, &records, bucket, w, &tally).await;
+    let result = in_batches(&nodes, feed, write).await;
+
+    let Tally { summary, progress } = tally.into_inner();
     progress.finish();
-    let acknowledged = summary.totals.records;
-    let stopped = format!(
-        "stopped after {acknowledged} acknowledged; others may have been stored too",
-        acknowledged = counted(acknowledged, "record was", "records were")
-    );
-    let lines = done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
-    let (incomplete, reading) = (lines.incomplete(), lines.reading());
-    Ok(Summary { duration: started.elapsed(), retries: nodes.retries(), incomplete, reading, ..summary })
+    let lines = result.map_err(|failure| with_acknowledged_count(&failure, summary.totals.records))?;
+
+    Ok(Summary {
+        incomplete: lines.incomplete(),
+        interpretation: lines.interpretation(),
+        duration: started.elapsed(),
+        retries: nodes.retries(),
+        ..summary
+    })
 }
 
-/// What the nodes have done with a record that they do not refuse.
-enum Stored {
-    Yes,
-    Expired,
+fn with_acknowledged_count(failure: &Failure, records: u64) -> Failure {
+    let acknowledged = counted(records, "record was", "records were");
+    let stopped = format!("stopped after {acknowledged} acknowledged; others may have been stored too");
+
+    Failure::Failed(format!("{}\n{stopped}", failure.message()))
 }
 
-impl Summary {
-    /// All records that were sent.
-    pub(crate) fn sent(&self) -> Totals {
-        Totals { records: self.totals.records + self.expired.records, bytes: self.totals.bytes + self.expired.bytes }
+/// Queues the records from a separate thread, because reading stdin can block. Returns `lines` after the last record.
+async fn read_in_thread(lines: Lines, queue: Queue<Record>) -> Result<Lines, Failure> {
+    let runtime = Handle::current();
+    let (sender, receiver) = oneshot::channel();
+
+    std::thread::spawn(move || {
+        let result = queue_records(lines, queue, &runtime);
+
+        // The receiver is gone if a write has failed.
+        drop(sender.send(result));
+    });
+
+    receiver.await.unwrap_or_else(|_| Err(Failure::Failed("the record reader crashed".into())))
+}
+
+fn queue_records(mut lines: Lines, queue: Queue<Record>, runtime: &Handle) -> Result<Lines, Failure> {
+    for record in &mut lines {
+        let record = record.map_err(|error| Failure::Failed(error.to_string()))?;
+        let key = record.key.clone();
+        let bytes = record.value.len() as u64;
+
+        // The queue closes once a write has failed.
+        let is_queued = runtime.block_on(queue.push(&key, bytes, record));
+        if !is_queued {
+            break;
+        }
     }
 
-    fn count(&mut self, record: &Record, plain_bucket: &str) {
-        self.totals.add(record);
-        self.has_other_buckets |= record.bucket.as_ref().is_some_and(|named| named != plain_bucket);
-    }
+    Ok(lines)
 }
 
-/// Queues the records from a thread of its own, because stdin can make it wait. Returns the lines at their end.
-async fn read(mut lines: Lines, queue: Queue<Record>) -> Result<Lines, Failure> {
-    let (runtime, (ended, end)) = (Handle::current(), oneshot::channel());
-    let read_all = move || {
-        for record in &mut lines {
-            let record = record.map_err(|error| Failure::Failed(error.to_string()))?;
-            let (key, bytes) = (record.key.clone(), record.value.len() as u64);
-            if !runtime.block_on(queue.push(&key, bytes, record)) {
-                break;
+/// Stores one batch, and counts its results. Fails with the first record that was not stored.
+async fn write_batch(
+    lane: &Lane,
+    records: &[Record],
+    bucket: &str,
+    w: Option<&str>,
+    tally: &RefCell<Tally>,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    let results = match store(lane, records, bucket, w).await {
+        Ok(results) => results,
+        Err(error) => return Err(not_stored(&records[0], &error, began.elapsed())),
+    };
+
+    // The records after a failed one are counted too, because the error message says how many were acknowledged.
+    let Tally { summary, progress } = &mut *tally.borrow_mut();
+    let mut first_failure = None;
+    for (record, result) in records.iter().zip(results) {
+        match result {
+            Ok(Outcome::Stored) => summary.count_stored(record, bucket),
+            Ok(Outcome::Expired) => summary.expired.add(record),
+            Err(error) => {
+                first_failure.get_or_insert_with(|| not_stored(record, &error, began.elapsed()));
             }
         }
-        Ok(lines)
-    };
-    std::thread::spawn(move || drop(ended.send(read_all())));
-    end.await.unwrap_or_else(|_| Err(Failure::Failed("the record reader crashed".into())))
+    }
+    progress.set(summary.sent().records, Some(summary.totals.bytes));
+
+    match first_failure {
+        Some(failure) => Err(failure),
+        None => Ok(()),
+    }
 }
 
 /// Returns the result of each record. Fails if the request as a whole does.
@@ -121,56 +186,77 @@ async fn store(
     records: &[Record],
     bucket: &str,
     w: Option<&str>,
-) -> Result<Vec<Result<Stored, Error>>, Error> {
-    // A line is longer than its value, so the largest values that a node or a proxy accepts fit only into a PUT.
+) -> Result<Vec<Result<Outcome, Error>>, Error> {
+    // A line of a batch is longer than its value, so the largest values that a node or a proxy accepts fit only into a
+    // PUT. A record of this size is always alone in its batch.
     if let [Record { kind: RecordKind::Value, key, value, .. }] = records
         && value.len() as u64 > BATCH_BYTES_MAX
     {
-        let request = Request::object(Method::PUT, bucket, key).optional("Rondo-W", w);
-        let request = request.header("Content-Type", "application/json").body(value.clone());
-        return Ok(vec![lane.client.send(&request).await?.successful().map(|_| Stored::Yes)]);
+        let request = Request::object(Method::PUT, bucket, key)
+            .optional("Rondo-W", w)
+            .header("Content-Type", "application/json")
+            .body(value.clone());
+        let response = lane.client.send(&request).await?;
+        return Ok(vec![response.successful().map(|_| Outcome::Stored)]);
     }
-    let lines = Vec::from_iter(records.iter().map(|record| with_w(&line(record, bucket), w)));
-    let stored = |result: Result<Entry, Error>| match result {
-        // A put that has expired succeeds without a version if the key has no value.
-        Ok(entry) if entry.version.context.is_none() => Ok(Stored::Expired),
-        Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(Stored::Expired),
-        result => result.map(|_| Stored::Yes),
-    };
-    Ok(lane.send(&lines).await?.into_iter().map(stored).collect())
+
+    let lines: Vec<_> = records.iter().map(|record| with_w(&batch_line(record, bucket), w)).collect();
+    let results = lane.send(&lines).await?;
+
+    Ok(results.into_iter().map(outcome_of_line).collect())
 }
 
-/// The line of a batch that stores a record byte for byte.
-fn line(record: &Record, bucket: &str) -> Bytes {
+fn outcome_of_line(result: Result<Entry, Error>) -> Result<Outcome, Error> {
+    match result {
+        // An expired put succeeds without a version if the key has no value.
+        Ok(entry) if entry.version.context.is_none() => Ok(Outcome::Expired),
+        Ok(_) => Ok(Outcome::Stored),
+        Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(Outcome::Expired),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the line of a batch that stores a record byte for byte.
+fn batch_line(record: &Record, bucket: &str) -> Bytes {
     if record.kind == RecordKind::Operation {
         return record.value.clone();
     }
-    let (bucket, key, json) = (quoted(bucket), quoted(&record.key), String::from_utf8_lossy(&record.value));
-    // The field `value` cannot have a line feed, and loses the white space around it.
-    if json.contains('\n') || json.trim_ascii() != json {
-        let text = quoted(&json);
+
+    let bucket = json_string(bucket);
+    let key = json_string(&record.key);
+    let json = String::from_utf8_lossy(&record.value);
+
+    // The field `value` cannot contain a line feed, and loses the white space around it. Such JSON is sent as text.
+    let line = if json.contains('\n') || json.trim_ascii() != json {
+        let text = json_string(&json);
         format!(r#"{{"op":"put","bucket":{bucket},"key":{key},"text":{text},"content_type":"application/json"}}"#)
-            .into()
     } else {
-        format!(r#"{{"op":"put","bucket":{bucket},"key":{key},"value":{json}}}"#).into()
-    }
+        format!(r#"{{"op":"put","bucket":{bucket},"key":{key},"value":{json}}}"#)
+    };
+
+    line.into()
+}
+
+/// Adds W as the first field to a line of a batch.
+fn with_w(line: &Bytes, w: Option<&str>) -> Bytes {
+    let Some(w) = w else { return line.clone() };
+    let Some((b'{', other_fields)) = line.split_first() else { return line.clone() };
+
+    let start = format!("{{\"w\":{},", serde_json::json!(w));
+    [start.as_bytes(), other_fields].concat().into()
 }
 
 fn not_stored(record: &Record, error: &Error, took: Duration) -> Failure {
     let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
-    let given_up = format!("gave up after {:.0} s; last error: {error}", took.as_secs_f32());
-    let why = if error.may_pass() { &given_up } else { error.message() };
-    Failure::Failed(format!("line {}: key {:?}{place}: {why}", record.line, record.key))
-}
 
-/// Adds W to a line of a batch.
-fn with_w(line: &Bytes, w: Option<&str>) -> Bytes {
-    match (w, line.split_first()) {
-        (Some(w), Some((b'{', rest))) => {
-            [format!("{{\"w\":{},", serde_json::json!(w)).as_bytes(), rest].concat().into()
-        }
-        _ => line.clone(),
-    }
+    // The client has already retried a transient error, for as long as `--retry-for` allows.
+    let why = if error.may_pass() {
+        &format!("gave up after {:.0} s; last error: {error}", took.as_secs_f32())
+    } else {
+        error.message()
+    };
+
+    Failure::Failed(format!("line {}: key {:?}{place}: {why}", record.line, record.key))
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ fn a_sort_key_that_loses_its_order_gets_a_note() {
     let notes = |ids: [&str; 2], flags| {
         let mut lines = lines(ids.map(|id| format!(r#"{{"c":"ann","id":{id}}}"#)).concat(), flags);
         lines.check().unwrap();
-        lines.reading().notes.concat()
+        lines.interpretation().notes.concat()
     };
     assert!(notes(["9", "10"], "--key c,id").ends_with("add --pad 'id=10'"));
     assert!(notes(["-1", "-2"], "--key c,id").contains("negative"));
@@ -397,7 +397,7 @@ fn a_number_is_read_only_if_it_has_one_meaning() {
 fn notes(text: &str, flags: &str) -> String {
     let mut lines = lines(text, flags);
     lines.check().unwrap();
-    lines.reading().notes.join("\n")
+    lines.interpretation().notes.join("\n")
 }
 
 #[test]

@@ -1,22 +1,23 @@
-//! The types of a table's columns. A cell is a text unless `--types` says otherwise: `007` is not the number 7.
+//! Applies `--types` to the cells of a table. A cell is text unless it has another type: `007` is not the number 7.
 
 use clap::ValueEnum;
 use rondo_text::{is_word, trim};
 use serde::de::IgnoredAny;
 
-use super::arguments::ReadOptions;
-use super::numbers::{self, Decimal};
-use crate::bulk::input::fields::{explain, listed, position, quoted, short};
+use super::arguments::{ReadOptions, separator_before};
+use super::numbers::{self, NumberStyle};
+use crate::bulk::input::fields::{explain, index_of, json_string, name_list, shortened};
 use crate::terminal::output::shell_word;
 
 /// How spreadsheets, R and databases write that a cell has no value.
-const ABSENT: [&str; 5] = ["", "null", "NA", "N/A", r"\N"];
-/// The note names this many columns in its flag.
-const NOTED_MAX: usize = 50;
+const NULL_SPELLINGS: [&str; 5] = ["", "null", "NA", "N/A", r"\N"];
+
+/// The `--types` flag that [`untyped_numbers_note`] suggests names at most this many columns.
+const SUGGESTED_COLUMNS_MAX: usize = 50;
 
 /// What the cells of a column become in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Type {
+enum ColumnType {
     #[value(alias = "string")]
     Text,
     Number,
@@ -25,117 +26,157 @@ enum Type {
     Json,
 }
 
-/// The value of one `--types`.
+/// The value of one `--types` flag, such as `amount=number,paid=boolean`.
 #[derive(Clone, Debug)]
-pub(super) struct Types {
+pub(super) struct ColumnTypes {
+    /// The value as the user typed it.
     pub(super) as_typed: String,
-    columns: Vec<(String, Type)>,
+
+    columns: Vec<(String, ColumnType)>,
 }
 
-impl Types {
-    /// A name can have commas, because only a comma after a type ends it.
+impl ColumnTypes {
+    /// Parses the flag. A column's name can contain commas, because only a comma after a type separates two pairs.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let (mut columns, mut pending) = (Vec::new(), String::new());
+        let mut columns = Vec::new();
+
+        // The text since the last complete pair.
+        let mut pending = String::new();
+
         for piece in text.split(',') {
             pending.push_str(piece);
-            match pending.rsplit_once(['=', ':']).map(|(name, kind)| (name, Type::from_str(trim(kind), true))) {
-                Some((name, Ok(kind))) => {
-                    columns.push((trim(name).to_owned(), kind));
-                    pending.clear();
-                }
-                _ if piece.contains('=') => return Err("the types are number, boolean, json and text"),
-                _ => pending.push(','),
+
+            if let Some((name, type_name)) = pending.rsplit_once(['=', ':'])
+                && let Ok(column_type) = ColumnType::from_str(trim(type_name), true)
+            {
+                columns.push((trim(name).to_owned(), column_type));
+                pending.clear();
+            } else if piece.contains('=') {
+                return Err("the types are number, boolean, json and text");
+            } else {
+                pending.push(',');
             }
         }
+
         if !pending.is_empty() || columns.iter().any(|(name, _)| name.is_empty()) {
             return Err("expected NAME=TYPE, such as amount=number; the types are number, boolean, json and text");
         }
+
         Ok(Self { as_typed: text.into(), columns })
     }
 }
 
-/// A column whose cells are stored.
+/// A column of a table.
 pub(super) struct Column {
     pub(super) name: String,
-    /// Its place in a row.
-    pub(super) at: usize,
-    given: Option<Type>,
-    seen: Seen,
+
+    /// The index of the column's cell in a row.
+    pub(super) index: usize,
+
+    /// The type that `--types` gives it.
+    declared_type: Option<ColumnType>,
+
+    seen: SeenCells,
 }
 
-/// What the cells of a column without a type have been so far.
+/// What the cells of a column without a declared type have looked like so far. Null cells do not count.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Seen {
+enum SeenCells {
     Nothing,
-    Numbers,
-    Texts,
+    OnlyNumbers,
+    SomeText,
 }
 
 impl Column {
-    /// Returns the columns of a header.
-    pub(super) fn all<'a>(
+    /// Returns a column for each name of a header, with its declared type.
+    pub(super) fn from_header<'a>(
         names: impl Iterator<Item = &'a str> + Clone,
         options: &ReadOptions,
     ) -> Result<Vec<Self>, String> {
-        let column = |(at, name): (usize, &str)| Self { name: name.into(), at, given: None, seen: Seen::Nothing };
-        let mut columns: Vec<_> = names.clone().enumerate().map(column).collect();
-        for (name, kind) in options.types.iter().flat_map(|types| &types.columns) {
-            let at = position(names.clone(), name).map_err(|what| format!("--types: {what}"))?;
-            if columns[at].given.replace(*kind).is_some_and(|earlier| earlier != *kind) {
+        let mut columns = Vec::new();
+        for (index, name) in names.clone().enumerate() {
+            columns.push(Self { name: name.into(), index, declared_type: None, seen: SeenCells::Nothing });
+        }
+
+        for (name, column_type) in options.types.iter().flat_map(|types| &types.columns) {
+            let index = index_of(names.clone(), name).map_err(|what| format!("--types: {what}"))?;
+            let column = &mut columns[index];
+
+            if column.declared_type.is_some_and(|earlier| earlier != *column_type) {
                 return Err(format!("--types: the column {name:?} has two types"));
             }
+            column.declared_type = Some(*column_type);
         }
+
         Ok(columns)
     }
 
-    /// Returns the JSON of a cell, or `None` if it is a text.
-    pub(super) fn read(&mut self, cell: &str, decimal: Decimal) -> Result<Option<String>, String> {
-        let json = match self.given {
-            None => {
-                self.see(trim(cell));
-                return Ok(None);
-            }
-            Some(Type::Text) => return Ok(None),
-            Some(_) if is_absent(cell) => Ok("null".into()),
-            Some(Type::Number) => numbers::json(trim(cell), decimal).map_err(String::from),
-            Some(Type::Boolean) => boolean(cell),
-            Some(Type::Json) => json(trim(cell)),
+    /// Converts a cell to the JSON of the column's type. Returns `None` if the cell stays text.
+    pub(super) fn convert(&mut self, cell: &str, number_style: NumberStyle) -> Result<Option<String>, String> {
+        let Some(column_type) = self.declared_type else {
+            self.observe(trim(cell));
+            return Ok(None);
         };
-        json.map(Some).map_err(|what| format!("the column {} has {:?}, {what}", quoted(&self.name), short(cell)))
-    }
 
-    fn see(&mut self, cell: &str) {
-        if self.seen != Seen::Texts && !is_absent(cell) {
-            self.seen = if numbers::looks_like_one(cell) { Seen::Numbers } else { Seen::Texts };
+        let converted = match column_type {
+            ColumnType::Text => return Ok(None),
+            _ if is_null(cell) => Ok("null".into()),
+            ColumnType::Number => numbers::to_json(trim(cell), number_style).map_err(String::from),
+            ColumnType::Boolean => convert_boolean(cell),
+            ColumnType::Json => validate_json(trim(cell)),
+        };
+
+        match converted {
+            Ok(json) => Ok(Some(json)),
+            Err(what) => Err(format!("the column {} has {:?}, {what}", json_string(&self.name), shortened(cell))),
         }
     }
+
+    fn observe(&mut self, cell: &str) {
+        if self.seen == SeenCells::SomeText || is_null(cell) {
+            return;
+        }
+
+        self.seen = if numbers::looks_like_quantity(cell) { SeenCells::OnlyNumbers } else { SeenCells::SomeText };
+    }
 }
 
-fn is_absent(cell: &str) -> bool {
-    ABSENT.iter().any(|word| trim(cell).eq_ignore_ascii_case(word))
+fn is_null(cell: &str) -> bool {
+    NULL_SPELLINGS.iter().any(|spelling| trim(cell).eq_ignore_ascii_case(spelling))
 }
 
-/// PostgreSQL writes `t` and `f`.
-fn boolean(cell: &str) -> Result<String, String> {
-    let letter = [("t", true), ("f", false)].into_iter().find(|(letter, _)| is_word(cell, letter));
-    let truth = rondo_text::boolean(cell).or(letter.map(|(_, truth)| truth));
-    truth.map(|truth| truth.to_string()).ok_or_else(|| "which is neither true nor false".into())
+fn convert_boolean(cell: &str) -> Result<String, String> {
+    let value = match rondo_text::boolean(cell) {
+        Some(value) => value,
+        // PostgreSQL writes `t` and `f`.
+        None if is_word(cell, "t") => true,
+        None if is_word(cell, "f") => false,
+        None => return Err("which is neither true nor false".into()),
+    };
+
+    Ok(value.to_string())
 }
 
-fn json(cell: &str) -> Result<String, String> {
-    let checked = serde_json::from_str::<IgnoredAny>(cell);
-    checked.map(|_| cell.into()).map_err(|error| format!("which is not JSON: {}", explain(&error)))
+fn validate_json(cell: &str) -> Result<String, String> {
+    match serde_json::from_str::<IgnoredAny>(cell) {
+        Ok(_) => Ok(cell.into()),
+        Err(error) => Err(format!("which is not JSON: {}", explain(&error))),
+    }
 }
 
-/// Names those of the columns that have only had numbers, but are stored as texts.
-pub(super) fn note<'a>(columns: impl Iterator<Item = &'a Column>) -> Option<String> {
-    let numbers = columns.filter(|column| column.seen == Seen::Numbers);
-    let names: Vec<_> = numbers.map(|column| column.name.as_str()).take(NOTED_MAX).collect();
-    let flag = shell_word(&names.iter().map(|name| format!("{name}=number")).collect::<Vec<_>>().join(","));
-    let space = if names.first()?.starts_with('-') { '=' } else { ' ' };
+/// Returns a note for the user if some of these columns have contained only numbers, but are stored as text.
+pub(super) fn untyped_numbers_note<'a>(columns: impl Iterator<Item = &'a Column>) -> Option<String> {
+    let numeric_columns = columns.filter(|column| column.seen == SeenCells::OnlyNumbers);
+    let names: Vec<_> = numeric_columns.map(|column| column.name.as_str()).take(SUGGESTED_COLUMNS_MAX).collect();
+    let first_name = names.first()?;
+
+    let pairs: Vec<_> = names.iter().map(|name| format!("{name}=number")).collect();
+    let flag = shell_word(&pairs.join(","));
+    let space = separator_before(first_name);
+
     Some(format!(
         "the numbers in {} are treated as strings, so a query sorts 100 before 25; to store numbers, add \
          --types{space}{flag}",
-        listed(names.into_iter())
+        name_list(names.into_iter())
     ))
 }

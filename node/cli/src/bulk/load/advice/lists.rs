@@ -1,109 +1,223 @@
-//! Guesses where the records of a JSON file are.
+//! Guesses where the records of a JSON file are, in order to suggest a `--records` for a rejected file.
+//!
+//! It measures the arrays and objects in a sample, the start of the file. A *list* is one in which every value looks
+//! like a record. A file can have several *documents*, or top-level values. If it has a single one that is an object
+//! without a key, that is taken for a *wrapper* around the records, as in `{"data":{"users":[…]}}`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::super::record::RECORD_BYTES_MAX;
-use super::super::sample::Sample;
-use super::names::{USUAL, is_typable};
-use crate::bulk::input::walker::Walker;
+use super::names::{USUAL_KEY_NAMES, is_typable};
+use crate::bulk::input::walker::{ValueStart, Walker};
 use crate::bulk::input::{Broken, pointer};
+use crate::bulk::load::record::RECORD_BYTES_MAX;
+use crate::bulk::load::sample::Sample;
 
+/// A list is sought in this many levels of nesting.
 const DEPTH_MAX: usize = 6;
-/// This many arrays and objects are measured, and this many of them are tried.
+
+/// This many arrays and objects are measured.
 const MEASURED_MAX: usize = 10_000;
-const TRIED_MAX: usize = 4;
-/// A list within an array is sought in this many of its elements.
+
+/// This many of the lists that were found are tried.
+const TRIED_LISTS_MAX: usize = 4;
+
+/// A list within an array is sought in this many of the array's elements.
 const ELEMENTS_MAX: usize = 4;
 
-/// A value for `--records`, or none.
-pub(super) struct List {
+/// A place where the records may be.
+pub(super) struct ListGuess {
+    /// The value for `--records`. `None` means that the file is read without that flag.
     pub(super) pointer: Option<String>,
-    /// Whether its records have names.
+
+    /// Whether the list is an object, so that its records have names.
     pub(super) is_object: bool,
-    /// False if it is more likely to be a part of a record, or to wrap the records.
+
+    /// False if this is more likely to be a part of a record, or to wrap the records.
     pub(super) is_likely: bool,
 }
 
-/// What stands at a pointer, in all documents together.
+impl ListGuess {
+    fn whole_file(is_likely: bool) -> Self {
+        Self { pointer: None, is_object: false, is_likely }
+    }
+
+    fn at(pointer: &str, shape: &Shape, is_likely: bool) -> Self {
+        Self { pointer: Some(pointer.into()), is_object: shape.is_object, is_likely }
+    }
+}
+
+/// The measurements of the array or object at one JSON Pointer, summed over all documents.
 #[derive(Default)]
 struct Shape {
     is_object: bool,
+
+    /// Whether an array surrounds it, at any level.
     is_in_array: bool,
-    /// Whether a plain value in it is named like a key, so that it is a record itself.
+
+    /// Whether a scalar in it is named like a key, which suggests that it is a record itself.
     has_key: bool,
+
     /// Whether its first member is named `0`, like a row number.
     is_numbered: bool,
+
+    /// How often the pointer occurs in the sample.
     occurrences: usize,
-    parts: usize,
-    /// The parts that look like records.
+
+    /// The number of values directly inside it.
+    values: usize,
+
+    /// How many of these values look like records.
     records: usize,
-    /// About the length of all values in it.
+
+    /// The approximate length of all values in it.
     bytes: usize,
 }
 
-/// Returns the places to try, the likeliest first. If the user has named a list that exists, it is the only one.
-pub(super) fn find(sample: &Sample, given: Option<&str>) -> Vec<List> {
-    let mut shapes = BTreeMap::new();
-    // A sample can end anywhere. Damage makes the attempts fail later.
-    let _ = measure(Walker::new(sample.text(), RECORD_BYTES_MAX), &mut shapes);
-    let whole = List { pointer: None, is_object: false, is_likely: true };
-    let Some(root) = shapes.get("") else { return vec![whole] };
-    let is_wrapper = root.is_object && root.occurrences == 1 && !root.has_key;
-    let list = |pointer: &str, shape: &Shape| List {
-        pointer: Some(pointer.into()),
-        is_object: shape.is_object,
-        is_likely: is_wrapper || given.is_some() || 4 * shape.bytes > 3 * root.bytes && shape.is_in_array,
-    };
-    let is_list = |shape: &Shape| shape.records > 0 && shape.records == shape.parts;
-    let is_given = |pointer: &str| given.is_some_and(|given| pointer::steps(given) == pointer::steps(pointer));
-    if let Some((pointer, shape)) = shapes.iter().find(|(pointer, shape)| is_list(shape) && is_given(pointer)) {
-        return vec![list(pointer, shape)];
+/// The shapes of a sample by their JSON Pointers. The empty pointer is the root: the documents themselves.
+type Shapes = BTreeMap<String, Shape>;
+
+impl Shape {
+    fn is_list(&self) -> bool {
+        self.records > 0 && self.records == self.values
     }
-    // pandas writes a table column by column. Any flags would make a record of each column.
-    let is_column = |(pointer, shape): &(&String, &Shape)| pointer.rfind('/') == Some(0) && shape.is_numbered;
-    if is_wrapper && root.parts > 1 && shapes.iter().filter(is_column).count() == root.parts {
-        return Vec::new();
+
+    /// Counts a value directly inside this array or object.
+    fn add(&mut self, value: &ValueStart) {
+        if self.values == 0 && value.is_member && value.name == "0" {
+            self.is_numbered = true;
+        }
+        self.values += 1;
+
+        // In an array, a record can be an array too, such as the cells of a row.
+        let looks_like_record = if value.is_member { value.is_object() } else { value.is_container() };
+        if looks_like_record {
+            self.records += 1;
+        }
+
+        if !value.is_container() && USUAL_KEY_NAMES.iter().any(|name| name.eq_ignore_ascii_case(&value.name)) {
+            self.has_key = true;
+        }
     }
-    let is_fit = |shape: &Shape| match (shape.is_object, shape.is_in_array) {
-        (true, is_in_array) => is_wrapper && !is_in_array,
-        // A list in one of many elements would leave the others out.
-        (false, is_in_array) => !is_in_array || 2 * shape.bytes > root.bytes,
-    };
-    let mut found: Vec<_> = shapes.iter().filter(|(_, shape)| is_list(shape) && is_fit(shape)).collect();
-    // The fields of a table's schema can outnumber its rows.
-    found.retain(|(pointer, _)| *pointer != "/schema/fields");
-    found.sort_by_key(|(_, shape)| (Reverse(shape.records), shape.is_object));
-    let whole = List { is_likely: !is_wrapper || found.iter().all(|(_, shape)| shape.records == 1), ..whole };
-    let found = found.into_iter().take(TRIED_MAX).map(|(pointer, shape)| list(pointer, shape));
-    if is_wrapper { found.chain([list("", root), whole]).collect() } else { [whole].into_iter().chain(found).collect() }
+
+    /// Whether this root is a wrapper around the records, and not a record or a list of them.
+    fn is_wrapper(&self) -> bool {
+        self.is_object && self.occurrences == 1 && !self.has_key
+    }
+
+    /// Whether this list may contain all records of the file.
+    fn may_hold_all_records(&self, root: &Shape) -> bool {
+        if self.is_object {
+            return root.is_wrapper() && !self.is_in_array;
+        }
+
+        // A list in one element of an array leaves out the other elements, so it must be more than half of the file.
+        !self.is_in_array || 2 * self.bytes > root.bytes
+    }
 }
 
-fn measure(mut walker: Walker, shapes: &mut BTreeMap<String, Shape>) -> Result<(), Broken> {
-    let mut open: Vec<String> = Vec::new();
-    while let Some(part) = walker.next()? {
-        open.truncate(part.depth);
-        let (mut is_in_array, mut is_wanted) = (false, part.has_parts() && part.depth < DEPTH_MAX);
-        if let Some(outer) = open.last().and_then(|pointer| shapes.get_mut(pointer)) {
-            outer.is_numbered |= outer.parts == 0 && part.is_member && part.name == "0";
-            outer.parts += 1;
-            outer.records += usize::from(if part.is_member { part.first == b'{' } else { part.has_parts() });
-            outer.has_key |= !part.has_parts() && USUAL.iter().any(|name| name.eq_ignore_ascii_case(&part.name));
-            is_in_array = outer.is_in_array || !part.is_member;
-            is_wanted &= is_typable(&part.name) && (part.is_member || outer.parts <= ELEMENTS_MAX);
-        }
-        if part.has_parts() && (part.depth == 0 || is_wanted && shapes.len() < MEASURED_MAX) {
-            let pointer = open.last().map(|outer| pointer::join(outer, &part.name)).unwrap_or_default();
-            let new = Shape { is_object: part.first == b'{', is_in_array, ..Shape::default() };
-            shapes.entry(pointer.clone()).or_insert(new).occurrences += 1;
-            open.push(pointer);
-            walker.enter(&part);
-            continue;
-        }
-        let bytes = walker.skip()?;
-        for pointer in &open {
-            shapes.get_mut(pointer).into_iter().for_each(|outer| outer.bytes += bytes);
+/// Returns the places to try, the likeliest first. `given` is the user's `--records`.
+pub(super) fn find(sample: &Sample, given: Option<&str>) -> Vec<ListGuess> {
+    // An error only ends the measuring, because a sample can end anywhere. Real damage shows when a guess is tried.
+    let mut shapes = Shapes::new();
+    let _ = measure(Walker::new(sample.text(), RECORD_BYTES_MAX), &mut shapes);
+
+    let Some(root) = shapes.get("") else { return vec![ListGuess::whole_file(true)] };
+
+    // If the user has named a list that exists, it is the only place to try.
+    if let Some(given) = given {
+        let given_steps = pointer::steps(given);
+        for (pointer, shape) in &shapes {
+            if shape.is_list() && pointer::steps(pointer) == given_steps {
+                return vec![ListGuess::at(pointer, shape, true)];
+            }
         }
     }
+
+    // Any flags would make a record of each column.
+    if is_table_by_columns(&shapes, root) {
+        return Vec::new();
+    }
+
+    let lists = ranked_lists(&shapes, root);
+    let mut guesses = Vec::new();
+    for (pointer, shape) in lists.iter().take(TRIED_LISTS_MAX) {
+        // A list inside an array that makes up more than three quarters of the file is hardly a part of a record.
+        let fills_the_file = shape.is_in_array && 4 * shape.bytes > 3 * root.bytes;
+        let is_likely = root.is_wrapper() || given.is_some() || fills_the_file;
+        guesses.push(ListGuess::at(pointer, shape, is_likely));
+    }
+
+    if root.is_wrapper() {
+        // The supposed wrapper may also map keys to values, or be a single record.
+        let has_only_short_lists = lists.iter().all(|(_, shape)| shape.records == 1);
+        guesses.push(ListGuess::at("", root, true));
+        guesses.push(ListGuess::whole_file(has_only_short_lists));
+    } else {
+        guesses.insert(0, ListGuess::whole_file(true));
+    }
+
+    guesses
+}
+
+/// Whether the file is a table that pandas has written column by column: `{"id":{"0":7},"name":{"0":"Ann"}}`.
+fn is_table_by_columns(shapes: &Shapes, root: &Shape) -> bool {
+    let is_top_level_field = |pointer: &str| pointer.rfind('/') == Some(0);
+    let columns = shapes.iter().filter(|(pointer, shape)| is_top_level_field(pointer) && shape.is_numbered);
+
+    root.is_wrapper() && root.values > 1 && columns.count() == root.values
+}
+
+/// Returns the lists that may contain the records. The longest comes first, and an array before an equally long object.
+fn ranked_lists<'a>(shapes: &'a Shapes, root: &Shape) -> Vec<(&'a String, &'a Shape)> {
+    let mut lists: Vec<_> =
+        shapes.iter().filter(|(_, shape)| shape.is_list() && shape.may_hold_all_records(root)).collect();
+
+    // The fields of a table's schema can outnumber its rows.
+    lists.retain(|(pointer, _)| *pointer != "/schema/fields");
+
+    lists.sort_by_key(|(_, shape)| (Reverse(shape.records), shape.is_object));
+    lists
+}
+
+/// Walks through a sample, and records the shape of each array and object that is within the limits.
+fn measure(mut walker: Walker, shapes: &mut Shapes) -> Result<(), Broken> {
+    // The pointers of the arrays and objects around the current value, outermost first.
+    let mut open: Vec<String> = Vec::new();
+
+    while let Some(value) = walker.next()? {
+        open.truncate(value.depth);
+
+        let mut is_in_array = false;
+        let mut is_within_limits = value.depth < DEPTH_MAX && shapes.len() < MEASURED_MAX;
+        if let Some(parent) = open.last().and_then(|pointer| shapes.get_mut(pointer)) {
+            parent.add(&value);
+            is_in_array = parent.is_in_array || !value.is_member;
+
+            let is_late_element = !value.is_member && parent.values > ELEMENTS_MAX;
+            if is_late_element || !is_typable(&value.name) {
+                is_within_limits = false;
+            }
+        }
+
+        let is_document = value.depth == 0;
+        if value.is_container() && (is_document || is_within_limits) {
+            let pointer = open.last().map(|parent| pointer::join(parent, &value.name)).unwrap_or_default();
+            let new_shape = Shape { is_object: value.is_object(), is_in_array, ..Shape::default() };
+            shapes.entry(pointer.clone()).or_insert(new_shape).occurrences += 1;
+
+            open.push(pointer);
+            walker.enter(&value);
+            continue;
+        }
+
+        let bytes = walker.skip()?;
+        for pointer in &open {
+            if let Some(outer) = shapes.get_mut(pointer) {
+                outer.bytes += bytes;
+            }
+        }
+    }
+
     Ok(())
 }

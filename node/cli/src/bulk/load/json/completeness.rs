@@ -1,0 +1,75 @@
+//! Finds out whether a dump or an export lacks records.
+//!
+//! The end line of a dump, and the envelope around a page of an export, say how many records preceded them and whether
+//! more follow. Files can be concatenated, so the counting starts again after each of them.
+
+use rondo_text::counted;
+
+use crate::bulk::load::arguments::Format;
+use crate::bulk::load::exports::Page;
+
+const NO_END_LINE: &str = "the dump has no end line";
+
+/// The evidence so far on whether a file is complete.
+pub(super) struct Completeness {
+    /// The number of records since the last end line or envelope, including invalid ones.
+    records: u64,
+
+    /// How many of these records are lines of a dump.
+    dump_lines: u64,
+
+    /// The message for the first count that was wrong. Nothing later in the file can make up for it.
+    wrong_count: Option<String>,
+
+    /// Why the file would be incomplete if it ended here.
+    unfinished: Option<&'static str>,
+}
+
+impl Completeness {
+    /// With `--format dump`, even a file without records needs an end line.
+    pub(super) fn new(given_format: Option<Format>) -> Self {
+        let unfinished = (given_format == Some(Format::Dump)).then_some(NO_END_LINE);
+        Self { records: 0, dump_lines: 0, wrong_count: None, unfinished }
+    }
+
+    pub(super) fn count_record(&mut self) {
+        self.records += 1;
+    }
+
+    /// Notes that a record is a line of a dump, which an end line must follow.
+    pub(super) fn count_dump_line(&mut self) {
+        self.dump_lines += 1;
+        self.unfinished = Some(NO_END_LINE);
+    }
+
+    /// Notes the end line of a dump. The caller then passes its count to [`compare_count`](Self::compare_count).
+    pub(super) fn see_end_line(&mut self, has_next_page: bool) {
+        self.unfinished = has_next_page.then_some("the end line points to another page");
+    }
+
+    /// Notes the envelope of an export, after its records.
+    pub(super) fn end_page(&mut self, page: &Page) {
+        self.unfinished = page.has_next.then_some("the export says that more records follow");
+        self.compare_count(page.count, "the export");
+    }
+
+    /// Compares the records with their stated number, and starts counting again. `counter` is what has stated it.
+    pub(super) fn compare_count(&mut self, stated_count: Option<u64>, counter: &str) {
+        let records = std::mem::take(&mut self.records);
+        let dump_lines = std::mem::take(&mut self.dump_lines);
+        let Some(count) = stated_count else { return };
+
+        // Plain records may be mixed with the lines of a dump, whose end line does not count them.
+        if count == records || count == dump_lines {
+            return;
+        }
+
+        let records = counted(records, "record", "records");
+        self.wrong_count.get_or_insert(format!("the file has {records}, but {counter} counts {count}"));
+    }
+
+    /// Returns the reason why the file is incomplete, assuming that it has ended.
+    pub(super) fn why_incomplete(&self) -> Option<String> {
+        self.wrong_count.clone().or(self.unfinished.map(String::from))
+    }
+}
