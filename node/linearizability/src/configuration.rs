@@ -1,4 +1,7 @@
-//! A point that an order of the operations can have reached.
+//! The nodes of the search, and its memory of those that it has visited.
+//!
+//! A *configuration* is the point that some order of the steps has reached. It omits how that point was reached, so
+//! many orders share one configuration, and the search continues from it only once.
 
 use std::collections::HashMap;
 
@@ -7,51 +10,71 @@ use smallvec::SmallVec;
 use crate::slots::Slots;
 use crate::step::State;
 
+/// A class of interchangeable *endless* steps: operations without a response that have the same guard and effect. It is
+/// the index of the first of these steps.
+pub(crate) type EndlessKind = u32;
+
 /// Everything that the rest of the search depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Configuration {
+    /// The state of the key.
     pub(crate) state: State,
-    /// The open certain steps that have happened, by their slots.
+
+    /// The slots of the steps that have happened, and whose end is still to come.
     pub(crate) done: Slots,
-    /// How many steps without an answer have happened.
-    pub(crate) spent: Spent,
+
+    /// The endless steps that have happened.
+    pub(crate) used_endless: EndlessCounts,
 }
 
-/// How many steps of each kind have happened that have no answer. Steps of one kind have the same guard and effect.
+/// A number of endless steps for each kind, sorted by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Spent(SmallVec<(u32, u32), 2>);
+pub(crate) struct EndlessCounts(SmallVec<(EndlessKind, u32), 2>);
 
-impl Spent {
-    pub(crate) fn of(&self, kind: u32) -> u32 {
-        self.0.iter().find(|(other, _)| *other == kind).map_or(0, |(_, count)| *count)
+impl EndlessCounts {
+    pub(crate) fn of(&self, kind: EndlessKind) -> u32 {
+        let entry = self.0.iter().find(|(other, _)| *other == kind);
+        entry.map_or(0, |(_, count)| *count)
     }
 
-    pub(crate) fn add(&mut self, kind: u32) {
+    pub(crate) fn add(&mut self, kind: EndlessKind) {
         match self.0.binary_search_by_key(&kind, |(other, _)| *other) {
             Ok(index) => self.0[index].1 += 1,
             Err(index) => self.0.insert(index, (kind, 1)),
         }
     }
 
-    fn is_within(&self, other: &Self) -> bool {
+    fn is_subset_of(&self, other: &Self) -> bool {
         self.0.iter().all(|(kind, count)| *count <= other.of(*kind))
     }
 }
 
-/// The configurations that were found, without those that are never better than another one.
+/// The configurations that the search has visited.
+///
+/// Of two configurations that differ only in their endless steps, one is *better* if it has used a subset of the
+/// other's: it can still do all that the other can (M5). Only the best ones are kept.
 #[derive(Default)]
-pub(crate) struct Found(HashMap<(usize, State, Slots), SmallVec<Spent, 1>>);
+pub(crate) struct Visited(HashMap<VisitedKey, SmallVec<EndlessCounts, 1>>);
 
-impl Found {
-    /// Returns false if an equal or a better configuration was found at the same event: one that differs only in that
-    /// it has spent less.
+/// A configuration without its endless steps, and the index of the event that it has reached.
+#[derive(PartialEq, Eq, Hash)]
+struct VisitedKey {
+    event: usize,
+    state: State,
+    done: Slots,
+}
+
+impl Visited {
+    /// Records a configuration. Returns false if an equal or a better one was visited at the same event.
     pub(crate) fn insert(&mut self, event: usize, new: &Configuration) -> bool {
-        let known = self.0.entry((event, new.state, new.done.clone())).or_default();
-        if known.iter().any(|spent| spent.is_within(&new.spent)) {
+        let key = VisitedKey { event, state: new.state, done: new.done.clone() };
+        let best = self.0.entry(key).or_default();
+        if best.iter().any(|used| used.is_subset_of(&new.used_endless)) {
             return false;
         }
-        known.retain(|spent| !new.spent.is_within(spent));
-        known.push(new.spent.clone());
+
+        best.retain(|used| !new.used_endless.is_subset_of(used));
+        best.push(new.used_endless.clone());
         true
     }
 }
@@ -62,11 +85,11 @@ mod tests {
 
     #[test]
     fn what_has_spent_less_is_better() {
-        let mut found = Found::default();
+        let mut found = Visited::default();
         let mut insert = |event, kinds: &[u32]| {
-            let mut spent = Spent::default();
+            let mut spent = EndlessCounts::default();
             kinds.iter().for_each(|kind| spent.add(*kind));
-            found.insert(event, &Configuration { state: State::Absent, done: Slots::default(), spent })
+            found.insert(event, &Configuration { state: State::Absent, done: Slots::default(), used_endless: spent })
         };
         assert!(insert(0, &[7, 7]) && insert(0, &[3, 7]));
         assert!(!insert(0, &[7, 7]) && !insert(0, &[7, 3, 7]));

@@ -1,60 +1,91 @@
-//! Finds the operations that contradict each other.
+//! Narrows a violation down to a few operations that contradict each other.
+//!
+//! `check` calls [`find`] when its search is stuck or has failed. `find` works on *parts*, which are excerpts of the
+//! history that are never stricter than the whole. So a part is *impossible*, that is, it has no valid order, only if
+//! the history is. There are three stages, each of which searches many parts:
+//!
+//! 1. Widen a window around the moment at which the search is stuck, until the part in it is impossible.
+//! 2. Tighten both ends of that window by bisection.
+//! 3. Make as many of its steps optional as the contradiction allows. The remaining steps are the result.
 
 use crate::part::Part;
 use crate::search::{Outcome, Search};
 use crate::step::{Moment, Step};
 
-/// Moments before and after the one where the search got stuck, in the first part that is looked at.
-const REACH: Moment = 8;
-/// Budget for leaving out what a contradiction does not need.
-const SHRINKING: u64 = 1_000_000;
+/// How many moments the first window extends to either side. A moment is the begin or the end of an operation.
+const FIRST_RADIUS: Moment = 8;
 
-/// Looks for a contradiction around a moment: a few steps that cannot all have happened as they say. Returns as few as
-/// [`SHRINKING`] allows, or `None` if none was found within the budget.
+/// The search budget of stages 2 and 3 together.
+const SHRINKING_BUDGET: u64 = 1_000_000;
+
+/// A time span in which a history is impossible.
+struct Window<'a> {
+    /// The history, or its simplified version.
+    history: &'a Part,
+
+    from: Moment,
+    until: Moment,
+}
+
+/// Looks for a contradiction around a moment: some steps that cannot all have happened with their responses. Returns as
+/// few as [`SHRINKING_BUDGET`] allows, or `None` if `budget` is not enough to find a contradiction.
 pub(crate) fn find(whole: &Part, around: Moment, budget: u64) -> Option<Vec<Step>> {
-    let simple = whole.simplified();
-    let (whole, from, until) = window([simple.as_ref(), Some(whole)], around, budget)?;
-    let budget = &mut SHRINKING.clone();
-    let until = first(from, until, |until| is_impossible(&whole.between(from, until), budget));
-    // The last possible begin is that of the shortest part.
-    let length = first(0, until - from, |length| is_impossible(&whole.between(until - length, until), budget));
-    let mut part = whole.between(until - length, until);
-    let mut size = part.steps.len().next_power_of_two();
-    while size > 0 {
-        let mut begin = 0;
-        while begin < part.steps.len() {
-            begin = doubt(&mut part, begin, size, budget);
-        }
-        size /= 2;
-    }
+    let simplified = whole.simplified();
+    let window = find_window(whole, simplified.as_ref(), around, budget)?;
+
+    let mut shrinking_budget = SHRINKING_BUDGET;
+    let mut part = tighten(&window, &mut shrinking_budget);
+    relax_steps(&mut part, &mut shrinking_budget);
+
     part.steps.retain(|step| step.is_certain);
     Some(part.steps)
 }
 
-/// Returns a window with a contradiction, and the version of the history that has it.
-fn window(versions: [Option<&Part>; 2], around: Moment, mut budget: u64) -> Option<(&Part, Moment, Moment)> {
-    let last = versions[1]?.steps.last()?.begin;
-    let mut reach = REACH;
+/// Doubles a window until it is impossible, or covers the whole history.
+fn find_window<'a>(
+    whole: &'a Part,
+    simplified: Option<&'a Part>,
+    around: Moment,
+    mut budget: u64,
+) -> Option<Window<'a>> {
+    let last_begin = whole.steps.last()?.begin;
+    let mut radius = FIRST_RADIUS;
+
     loop {
-        let (from, until) = (around.saturating_sub(reach), around.saturating_add(reach));
-        for version in versions.into_iter().flatten() {
+        let from = around.saturating_sub(radius);
+        let until = around.saturating_add(radius);
+
+        // The simplified history, which lacks some guards, comes first because it is much easier to search.
+        for history in simplified.into_iter().chain([whole]) {
+            // One search may use half of the budget, and gives back what it leaves.
             let mut share = budget / 2;
             budget -= share;
-            if is_impossible(&version.between(from, until), &mut share) {
-                return Some((version, from, until));
+            if is_impossible(&history.between(from, until), &mut share) {
+                return Some(Window { history, from, until });
             }
             budget += share;
         }
-        if from == 0 && until > last {
+
+        if from == 0 && until > last_begin {
             return None;
         }
-        reach = reach.saturating_mul(2);
+        radius = radius.saturating_mul(2);
     }
 }
 
-/// Returns the first number in a range for which the condition holds. It holds for the last one, and for all after the
-/// first.
-fn first(mut low: Moment, mut high: Moment, mut holds: impl FnMut(Moment) -> bool) -> Moment {
+/// Returns the shortest impossible part of a window, among those that end earliest.
+fn tighten(window: &Window<'_>, budget: &mut u64) -> Part {
+    let history = window.history;
+    let mut is_impossible_between = |from, until| is_impossible(&history.between(from, until), budget);
+
+    let until = bisect(window.from, window.until, |until| is_impossible_between(window.from, until));
+    let length = bisect(0, until - window.from, |length| is_impossible_between(until - length, until));
+    history.between(until - length, until)
+}
+
+/// Returns the lowest number from `low` to `high` for which a condition holds. The condition must hold for `high`, and
+/// for every number above one for which it holds.
+fn bisect(mut low: Moment, mut high: Moment, mut holds: impl FnMut(Moment) -> bool) -> Moment {
     while low < high {
         let middle = low + (high - low) / 2;
         if holds(middle) {
@@ -66,19 +97,40 @@ fn first(mut low: Moment, mut high: Moment, mut holds: impl FnMut(Moment) -> boo
     high
 }
 
-/// Leaves out the certainty of some steps, unless the contradiction needs it: as if a read had not been made, or as if
-/// a write may have failed. So nothing that the other operations did or did not do explains the steps that remain.
-/// Returns the index of the step after them.
-fn doubt(part: &mut Part, begin: usize, size: usize, budget: &mut u64) -> usize {
-    let end = part.steps.len().min(begin + size);
-    let doubted: Vec<Step> = part.steps[begin..end].iter().filter_map(|step| step.doubted()).collect();
-    let next = begin + doubted.len();
-    let certain: Vec<Step> = part.steps.splice(begin..end, doubted).collect();
-    if certain.iter().any(|step| step.is_certain) && !is_impossible(part, budget) {
-        part.steps.splice(begin..next, certain);
+/// Makes steps optional for as long as the part stays impossible: as if a read had not been made, or as if a write may
+/// have failed. It tries large chunks of steps first, and single steps last.
+///
+/// Writes stay in the part as optional steps. The steps that remain certain therefore contradict each other whatever
+/// the other operations did or did not do.
+fn relax_steps(part: &mut Part, budget: &mut u64) {
+    let mut chunk_size = part.steps.len().next_power_of_two();
+    while chunk_size > 0 {
+        let mut start = 0;
+        while start < part.steps.len() {
+            start = relax_chunk(part, start, chunk_size, budget);
+        }
+        chunk_size /= 2;
+    }
+}
+
+/// Makes up to `size` steps from `start` on optional, unless the contradiction needs one of them. Returns the index of
+/// the step after the chunk.
+fn relax_chunk(part: &mut Part, start: usize, size: usize, budget: &mut u64) -> usize {
+    let end = part.steps.len().min(start + size);
+
+    // Steps without an effect are removed, so the chunk may get shorter.
+    let relaxed: Vec<Step> = part.steps[start..end].iter().filter_map(|step| step.into_optional()).collect();
+    let relaxed_end = start + relaxed.len();
+    let original: Vec<Step> = part.steps.splice(start..end, relaxed).collect();
+
+    // Undo the change if it has removed the contradiction, or if the budget is too small to tell.
+    let has_changed = original.iter().any(|step| step.is_certain);
+    if has_changed && !is_impossible(part, budget) {
+        part.steps.splice(start..relaxed_end, original);
         return end;
     }
-    next
+
+    relaxed_end
 }
 
 fn is_impossible(part: &Part, budget: &mut u64) -> bool {

@@ -1,12 +1,12 @@
-//! Checks whether what clients saw of a key is possible with a single copy of it, on which one operation happens after
-//! the other: linearizability (Herlihy and Wing, 1990).
+//! Checks whether the responses that clients got for a key could have come from a single copy of it, on which one
+//! operation happens after the other: linearizability (Herlihy and Wing, 1990). `rondo check` and the tests use it.
 //!
-//! The input is a history: the [`Operation`]s of all clients on one key, each with the times at which it began and
-//! ended. A history is linearizable if there is an order of the operations in which every answer is right, and in which
-//! no operation comes after one that began only after its end. Linearizability is local: if it holds for every key, it
+//! The input is a *history*: the [`Operation`]s of all clients on one key, each with the times at which it began and
+//! ended. A history is linearizable if its operations have an order in which every response is right, and in which an
+//! operation that ended before another one began comes first. Linearizability is local: if it holds for every key, it
 //! holds for all of them together.
 //!
-//! The answers are those of a value that can be read, written, deleted, compared and set, and counted up.
+//! The key is a register that can be read, written, deleted, compared and set, and added to.
 //!
 //! ```
 //! use rondo_linearizability::{Action, Operation, Reason, STEPS_MAX, Verdict, check};
@@ -20,16 +20,23 @@
 //! assert_eq!(violation.reason, Some(Reason::LostWrite));
 //! ```
 //!
-//! How the search works, and why it may leave out most orders, is in `search.rs` (M1 to M6).
+//! # Where to start reading
 //!
-//! [`transactions`] checks histories in which a request has several keys.
+//! [`check`] runs these stages:
+//!
+//! 1. `step.rs` turns each operation into a *step*: a condition on the key's state, and an effect on it.
+//! 2. `search.rs` searches for an order of the steps. It states the rules M1 to M6, by which it may skip most orders.
+//!    `moves.rs` applies them, with facts that `lookahead.rs` and `visibility.rs` compute in advance.
+//! 3. If there is no order, `contradiction.rs` narrows the history down to a few steps that contradict each other.
+//! 4. `violation.rs` and `reason.rs` describe those steps to the user.
+//!
+//! [`transactions`] is a separate checker, for histories in which a request has several keys.
 
 mod configuration;
 mod contradiction;
-mod lives;
+mod lookahead;
 mod moves;
 mod operation;
-mod outlook;
 mod part;
 mod reason;
 mod search;
@@ -37,8 +44,9 @@ mod slots;
 mod step;
 pub mod transactions;
 mod violation;
+mod visibility;
 
-/// The generator of the tests in `tests`. It names this crate as they do.
+/// The history generator of the integration tests. It imports this crate by name, which the alias below allows.
 #[cfg(test)]
 #[path = "../tests/linearizability/support/mod.rs"]
 mod support;
@@ -51,55 +59,68 @@ pub use violation::{Culprit, Violation};
 
 use part::Part;
 use search::{Outcome, Search};
-use step::Step;
 
-/// A limit for [`check`] that takes some seconds at most.
+/// A limit for [`check`] with which it takes a few seconds at most.
 pub const STEPS_MAX: u64 = 2_000_000;
 
-/// Steps of the search before it first looks for a contradiction, in addition to [`PER_OPERATION`]. A search that is
-/// never stuck needs fewer.
-const PORTION: u64 = 20_000;
-/// Steps of the search for each operation before it first looks for a contradiction.
-const PER_OPERATION: u64 = 4;
+/// The fixed part of the first round's budget. With [`FIRST_BUDGET_PER_OPERATION`], it is enough for a search that
+/// never gets stuck.
+const FIRST_BUDGET_BASE: u64 = 20_000;
+
+/// What each operation of the history adds to the first round's budget.
+const FIRST_BUDGET_PER_OPERATION: u64 = 4;
+
+/// The factor by which the budget grows from one round of the search to the next.
+const BUDGET_GROWTH: u64 = 4;
 
 /// The result of [`check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order of the operations that explains every answer.
+    /// There is an order of the operations that explains every response.
     Linearizable,
+
     /// There is no such order.
     Violation(Violation),
+
     /// The search did not end within its limit.
     Undecided,
 }
 
 /// Checks the history of one key, which has no value at the beginning. The operations may be in any order.
 ///
-/// `steps_max` limits the search. To look for a contradiction, and for the few operations that show it, it can take
-/// twice as many steps.
+/// `steps_max` limits the work of the search, of which a unit takes about a microsecond. Looking for the few operations
+/// that contradict each other can take twice as much.
 #[must_use]
 pub fn check(history: &[Operation], steps_max: u64) -> Verdict {
     let whole = Part::whole(step::steps(history));
-    let violation = |steps: &[Step]| Verdict::Violation(Violation::new(steps, history));
-    let (mut search, mut left) = (Search::new(&whole), steps_max);
-    let mut portion = PORTION + PER_OPERATION * history.len() as u64;
-    while left > 0 {
-        portion = portion.min(left);
-        left -= portion;
-        let outcome = search.run(&mut portion.clone());
-        if outcome == Outcome::Possible {
-            return Verdict::Linearizable;
+    let mut search = Search::new(&whole);
+
+    // Ruling out every order takes long, but a contradiction near the moment at which the search is stuck is found
+    // quickly. The search therefore runs in rounds, and looks for such a contradiction after each.
+    let mut budget_left = steps_max;
+    let mut round_budget = FIRST_BUDGET_BASE + FIRST_BUDGET_PER_OPERATION * history.len() as u64;
+    while budget_left > 0 {
+        round_budget = round_budget.min(budget_left);
+        budget_left -= round_budget;
+
+        let mut search_budget = round_budget;
+        match search.run(&mut search_budget) {
+            Outcome::Possible => return Verdict::Linearizable,
+            Outcome::Impossible => {
+                // If the violation cannot be narrowed down, the whole history is reported.
+                let culprits = contradiction::find(&whole, search.furthest_moment(), steps_max);
+                let culprits = culprits.as_deref().unwrap_or(&whole.steps);
+                return Verdict::Violation(Violation::new(culprits, history));
+            }
+            Outcome::Undecided => {
+                if let Some(culprits) = contradiction::find(&whole, search.furthest_moment(), round_budget) {
+                    return Verdict::Violation(Violation::new(&culprits, history));
+                }
+            }
         }
-        // To try every order takes long. A contradiction around the place where the search is stuck is found soon.
-        let is_violated = outcome == Outcome::Impossible;
-        let budget = if is_violated { steps_max } else { portion };
-        if let Some(culprits) = contradiction::find(&whole, search.reached(), budget) {
-            return violation(&culprits);
-        }
-        if is_violated {
-            return violation(&whole.steps);
-        }
-        portion *= 4;
+
+        round_budget *= BUDGET_GROWTH;
     }
+
     Verdict::Undecided
 }

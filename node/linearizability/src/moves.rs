@@ -1,179 +1,333 @@
-//! What can happen next. The rules M1 to M6 are in `search.rs`.
+//! Computes the configurations that the search tries next.
+//!
+//! The search calls [`successors`] when it reaches the end of a step that has not happened yet, the *ending step*. That
+//! step must happen now, but other open steps may have to come before it. A *move* lets one open step with an effect
+//! happen. The rules M1 to M6 discard most moves; the header of `search.rs` says why each is safe.
+//!
+//! A *witness* of a state is a step without an effect whose guard accepts that state. An *optional* step need not
+//! happen. An *endless* step is an optional one that got no response, and so stays open.
 
 use std::collections::BTreeMap;
 
-use crate::configuration::Configuration;
-use crate::outlook::Outlook;
+use crate::configuration::{Configuration, EndlessKind};
+use crate::lookahead::Lookahead;
 use crate::slots::Slots;
 use crate::step::{Effect, Guard, Moment, State, Step};
 
-/// The open steps at a moment.
-pub(crate) struct Now<'a> {
+/// The steps that have begun and not ended, whether or not they have happened.
+pub(crate) struct OpenSteps {
+    /// The index of the step in each slot. Only steps with an end have a slot.
+    pub(crate) by_slot: Vec<Option<usize>>,
+
+    /// The number of endless steps of each kind. Steps of one kind have the same guard and effect.
+    pub(crate) endless: BTreeMap<EndlessKind, u32>,
+}
+
+/// The point in the history at which the search makes a choice.
+pub(crate) struct Position<'a> {
     pub(crate) steps: &'a [Step],
-    pub(crate) outlook: &'a Outlook,
+    pub(crate) lookahead: &'a Lookahead,
+    pub(crate) open: &'a OpenSteps,
+
+    /// The end of the ending step.
     pub(crate) moment: Moment,
-    /// The steps that have an end, by slot.
-    pub(crate) open: &'a [Option<usize>],
-    /// How many steps without an end there are, by the first step of each kind.
-    pub(crate) endless: &'a BTreeMap<u32, u32>,
+
+    /// The index of the ending step.
+    pub(crate) ending_step: usize,
 }
 
-/// A step with an end that is open and has not happened.
+/// An open step that has an end, and has not happened.
 #[derive(Clone, Copy)]
-struct Waiting<'a> {
+struct WaitingStep<'a> {
     slot: usize,
+
+    /// The index of the step in [`Position::steps`].
     index: usize,
+
     step: &'a Step,
-    /// Whether it rides along (M3).
-    is_finished: bool,
+
+    /// Whether it is a *finished write*: it has no guard, every step that can see its value has begun, and no step with
+    /// a guard can replace that value. Such a write *rides along* with any other write without a guard: it happens
+    /// directly before that one, which hides it (M3).
+    is_finished_write: bool,
 }
 
-/// Lets one step with an effect happen, in each way that could lead to the end of the step in the slot `ending`.
-pub(crate) fn successors(now: &Now<'_>, from: &Configuration, ending: usize) -> Vec<Configuration> {
-    let moves = Moves::new(now, from, ending);
-    let endless = moves.endless().filter(|(_, step)| moves.is_awaited(step)).filter_map(|(kind, step)| {
-        let mut next = moves.after(step, None)?;
-        next.spent.add(kind);
-        Some(next)
-    });
-    let waiting = moves.waiting.iter().filter(|one| moves.is_worth_trying(one)).filter_map(|one| {
-        let mut next = moves.after(one.step, one.is_finished.then_some(one.index))?;
-        next.done.insert(one.slot);
-        Some(next)
-    });
-    endless.chain(waiting).filter(|next| !moves.is_dead_end(next, from.state)).chain(moves.without()).collect()
+/// Returns the configuration after each move that could lead to the ending step.
+pub(crate) fn successors(position: &Position<'_>, from: &Configuration) -> Vec<Configuration> {
+    let moves = Moves::new(position, from);
+    let mut successors = Vec::new();
+
+    for (kind, step) in moves.unused_endless_steps() {
+        // M4: an optional step happens only if another step can use its state.
+        if moves.is_result_accepted(step)
+            && let Some(mut next) = moves.apply(step, None)
+        {
+            next.used_endless.add(kind);
+            if !moves.is_dead_end(&next, from.state) {
+                successors.push(next);
+            }
+        }
+    }
+
+    for waiting in &moves.waiting {
+        if !moves.is_worth_trying(waiting) {
+            continue;
+        }
+
+        // A finished write that makes the move does not also ride along with it.
+        let not_riding = waiting.is_finished_write.then_some(waiting.index);
+        if let Some(mut next) = moves.apply(waiting.step, not_riding) {
+            next.done.insert(waiting.slot);
+            if !moves.is_dead_end(&next, from.state) {
+                successors.push(next);
+            }
+        }
+    }
+
+    successors.extend(moves.skip_ending_step());
+    successors
 }
 
+/// What the moves from one configuration have in common.
 struct Moves<'a> {
-    now: &'a Now<'a>,
+    position: &'a Position<'a>,
     from: &'a Configuration,
-    /// The step that ends now.
-    ending: usize,
-    waiting: Vec<Waiting<'a>>,
-    /// What has happened after all finished writes have as well.
-    with_riders: Slots,
+    waiting: Vec<WaitingStep<'a>>,
+
+    /// The steps that are done once all finished writes have ridden along.
+    done_with_all_riders: Slots,
 }
 
 impl<'a> Moves<'a> {
-    fn new(now: &'a Now<'a>, from: &'a Configuration, ending: usize) -> Self {
-        let open = now.open.iter().enumerate().filter_map(|(slot, index)| Some((slot, (*index)?)));
-        let waiting = open.filter(|(slot, _)| !from.done.contains(*slot)).map(|(slot, index)| {
-            let is_finished = now.outlook.is_finished(index, now.moment);
-            Waiting { slot, index, step: &now.steps[index], is_finished }
-        });
-        let (waiting, ending) = (waiting.collect(), now.open[ending].expect("the step that ends is open"));
-        let mut moves = Self { now, from, ending, waiting, with_riders: Slots::default() };
-        moves.with_riders = moves.riding(None);
+    fn new(position: &'a Position<'a>, from: &'a Configuration) -> Self {
+        let mut waiting = Vec::new();
+        for (slot, index) in position.open.by_slot.iter().enumerate() {
+            if let Some(index) = *index
+                && !from.done.contains(slot)
+            {
+                let is_finished_write = position.lookahead.is_finished_write(index, position.moment);
+                waiting.push(WaitingStep { slot, index, step: &position.steps[index], is_finished_write });
+            }
+        }
+
+        let mut moves = Self { position, from, waiting, done_with_all_riders: Slots::default() };
+        moves.done_with_all_riders = moves.done_with_riders(None);
         moves
     }
 
-    /// Returns what has happened after the finished writes have as well, with their followers and witnesses: M3. The
-    /// leader is left out: it is the step that the others ride on.
-    fn riding(&self, leader: Option<usize>) -> Slots {
+    /// Returns the steps that are done once the finished writes, except `not_riding`, have ridden along (M3). Each
+    /// takes along its chain, the steps that must directly follow it, and the witnesses of their states.
+    fn done_with_riders(&self, not_riding: Option<usize>) -> Slots {
         let mut done = self.from.done.clone();
-        let riders = self.waiting.iter().filter(|one| one.is_finished && Some(one.index) != leader);
-        for rider in riders.flat_map(|one| self.now.outlook.chain(one.index)) {
-            self.waiting.iter().filter(|one| one.index == rider).for_each(|one| done.insert(one.slot));
-            if let Some(state) = self.now.steps[rider].target() {
-                self.witness(&mut done, state);
+
+        for write in &self.waiting {
+            if !write.is_finished_write || Some(write.index) == not_riding {
+                continue;
+            }
+
+            for rider in self.position.lookahead.chain(write.index) {
+                if let Some(waiting) = self.waiting_step(rider) {
+                    done.insert(waiting.slot);
+                }
+                if let Some(state) = self.position.steps[rider].written_state() {
+                    self.add_witnesses(&mut done, state);
+                }
             }
         }
+
         done
     }
 
-    /// Lets the steps happen that the state makes possible, and that do not change it: M1.
-    fn witness(&self, done: &mut Slots, state: State) {
-        let is_witness = |one: &&Waiting<'_>| one.step.effect == Effect::Keep && one.step.guard.accepts(state);
-        self.waiting.iter().filter(is_witness).for_each(|one| done.insert(one.slot));
+    /// Lets the waiting witnesses of a state happen (M1).
+    fn add_witnesses(&self, done: &mut Slots, state: State) {
+        for waiting in &self.waiting {
+            if waiting.step.is_witness_of(state) {
+                done.insert(waiting.slot);
+            }
+        }
     }
 
-    /// Returns the configuration after a step, without a note that it has happened.
-    fn after(&self, step: &Step, leader: Option<usize>) -> Option<Configuration> {
-        let state = step.apply(self.from.state).filter(|_| !self.is_preceded(step))?;
-        let mut done = match (step.guard, leader) {
-            (Guard::Anything, None) => self.with_riders.clone(),
-            (Guard::Anything, leader) => self.riding(leader),
+    /// Returns the configuration after a step, or `None` if the step is impossible or another one comes first. The
+    /// caller still has to record that the step itself has happened.
+    fn apply(&self, step: &Step, not_riding: Option<usize>) -> Option<Configuration> {
+        let state = step.apply(self.from.state)?;
+        if self.waiting.iter().any(|other| self.comes_first(other, step)) {
+            return None;
+        }
+
+        // Only a step without a guard takes riders, because they change the state before it.
+        let mut done = match (step.guard, not_riding) {
+            (Guard::Anything, None) => self.done_with_all_riders.clone(),
+            (Guard::Anything, Some(_)) => self.done_with_riders(not_riding),
             _ => self.from.done.clone(),
         };
-        self.witness(&mut done, state);
-        Some(Configuration { state, done, spent: self.from.spent.clone() })
+        self.add_witnesses(&mut done, state);
+
+        Some(Configuration { state, done, used_endless: self.from.used_endless.clone() })
     }
 
-    /// Returns true if another step should happen instead: M2.
-    fn is_preceded(&self, step: &Step) -> bool {
-        let state = self.from.state;
-        self.waiting.iter().any(|other| {
-            let is_alike = (other.step.guard, other.step.effect) == (step.guard, step.effect);
-            let leads_there = || other.step.guard == Guard::Is(state) && other.step.apply(state) == step.apply(state);
-            let is_earlier = !other.is_finished && other.step.end < step.end;
-            is_earlier && (other.step.is_certain || !step.is_certain) && (is_alike || leads_there())
-        })
-    }
-
-    /// Returns true if the rules M3 and M4 allow the step to happen by itself.
-    fn is_worth_trying(&self, one: &Waiting<'_>) -> bool {
-        match one.step.effect {
-            Effect::Keep => false,
-            _ if !one.step.is_certain => {
-                let is_last_chance = one.index == self.ending;
-                (is_last_chance && self.now.outlook.is_seen_later(one.index, self.now.moment))
-                    || self.is_awaited(one.step)
-            }
-            _ if one.is_finished => self.now.outlook.chain(one.index).any(|step| self.is_part_of_end(step)),
-            _ => true,
+    /// Returns true if `other` should happen now instead of `step`, which can take its place later (M2).
+    fn comes_first(&self, other: &WaitingStep<'_>, step: &Step) -> bool {
+        // A finished write falls under M3 instead.
+        if other.is_finished_write {
+            return false;
         }
+
+        // A step that ends later has more time to wait.
+        if other.step.end >= step.end {
+            return false;
+        }
+
+        // An optional step may have no later place that the certain step could take.
+        if step.is_certain && !other.step.is_certain {
+            return false;
+        }
+
+        // Equal steps are interchangeable.
+        if other.step.guard == step.guard && other.step.effect == step.effect {
+            return true;
+        }
+
+        // If `other` accepts only the current state, the key has that state again at its later place.
+        let state = self.from.state;
+        other.step.guard == Guard::Is(state) && other.step.apply(state) == step.apply(state)
     }
 
-    /// Returns true if the step ends now, or if its state is what the ending step waits for.
-    fn is_part_of_end(&self, step: usize) -> bool {
-        let ending = &self.now.steps[self.ending];
-        let is_witness = |state| ending.effect == Effect::Keep && ending.guard.accepts(state);
-        step == self.ending || self.now.steps[step].target().is_some_and(is_witness)
+    /// Returns true if a waiting step may make a move of its own.
+    fn is_worth_trying(&self, waiting: &WaitingStep<'_>) -> bool {
+        let Position { lookahead, moment, ending_step, .. } = *self.position;
+
+        // M1: a step without an effect happens together with the move that makes it possible.
+        if waiting.step.effect == Effect::Keep {
+            return false;
+        }
+
+        // M4: an optional step happens if an open step can use its state, or at its last chance if a later step can.
+        if !waiting.step.is_certain {
+            let is_last_chance = waiting.index == ending_step;
+            if is_last_chance && lookahead.is_seen_later(waiting.index, moment) {
+                return true;
+            }
+            return self.is_result_accepted(waiting.step);
+        }
+
+        // M3: a finished write waits to ride along, unless the ending step needs it or its chain now.
+        if waiting.is_finished_write {
+            return lookahead.chain(waiting.index).any(|index| self.completes_ending_step(index));
+        }
+
+        true
     }
 
-    /// Returns true if an open step with a condition accepts the state after this one.
-    fn is_awaited(&self, step: &Step) -> bool {
+    /// Returns true if the step with this index is the ending step, or if the ending step is a witness of its state.
+    fn completes_ending_step(&self, index: usize) -> bool {
+        let Position { steps, ending_step, .. } = *self.position;
+        if index == ending_step {
+            return true;
+        }
+
+        steps[index].written_state().is_some_and(|state| steps[ending_step].is_witness_of(state))
+    }
+
+    /// Returns true if the state after this step is accepted by the guard of an open step that has not happened.
+    fn is_result_accepted(&self, step: &Step) -> bool {
         let Some(state) = step.apply(self.from.state) else { return false };
-        let mut open = self.waiting.iter().map(|one| one.step).chain(self.endless().map(|(_, step)| step));
-        open.any(|other| other.guard != Guard::Anything && other.guard.accepts(state))
+
+        let waiting = self.waiting.iter().map(|waiting| waiting.step);
+        let endless = self.unused_endless_steps().map(|(_, step)| step);
+        waiting.chain(endless).any(|other| other.guard != Guard::Anything && other.guard.accepts(state))
     }
 
-    /// The steps without an end that can still happen, one of each kind.
-    fn endless(&self) -> impl Iterator<Item = (u32, &'a Step)> {
-        let left = self.now.endless.iter().filter(|(kind, begun)| self.from.spent.of(**kind) < **begun);
-        left.map(|(kind, _)| (*kind, &self.now.steps[*kind as usize]))
-    }
+    /// If the ending step is optional, returns the configuration in which it never happens. It counts as done there, so
+    /// that the search passes its end.
+    fn skip_ending_step(&self) -> Option<Configuration> {
+        let ending = self.waiting_step(self.position.ending_step)?;
+        if ending.step.is_certain {
+            return None;
+        }
 
-    /// If the ending step need not happen, returns the configuration without it. There it counts as done.
-    fn without(&self) -> Option<Configuration> {
-        let ending = self.waiting.iter().find(|one| one.index == self.ending && !one.step.is_certain)?;
         let mut next = self.from.clone();
         next.done.insert(ending.slot);
-        let is_lost = ending.step.target().is_some_and(|state| self.is_dead_end(&next, state));
-        (!is_lost).then_some(next)
+
+        // The step may have been the last way to a state that is required.
+        if let Some(state) = ending.step.written_state()
+            && self.is_dead_end(&next, state)
+        {
+            return None;
+        }
+
+        Some(next)
     }
 
-    /// Returns true if a certain step requires a state that cannot come back: M6. `left` is that state. On a counter
-    /// that only rises, it can be any lower number.
-    fn is_dead_end(&self, next: &Configuration, left: State) -> bool {
-        let (outlook, moment) = (self.now.outlook, self.now.moment);
-        let waiting = || self.waiting.iter().filter(|one| !next.done.contains(one.slot)).map(|one| one.step);
-        if outlook.is_rising(moment) {
-            let Some(number) = next.state.number() else { return false };
-            let required = waiting().filter(|step| step.is_certain).filter_map(|step| step.guard.number());
-            return required.chain(outlook.lowest_required_later(moment)).any(|required| required < number);
+    /// Returns true if a certain step requires a state that cannot come back after `next` (M6). `abandoned` is the
+    /// state that the move leaves, or that a skipped step would have written.
+    fn is_dead_end(&self, next: &Configuration, abandoned: State) -> bool {
+        let Position { lookahead, moment, .. } = *self.position;
+
+        // On a counter that only rises, every lower number is gone too.
+        if lookahead.only_rises(moment) {
+            return self.has_passed_required_number(next);
         }
-        let leads_back = |step: &Step| match step.effect {
-            Effect::Keep => false,
-            Effect::Set(state) => state == left,
-            Effect::Add(_) => left.number().is_some(),
-        };
-        let is_required = outlook.is_required_later(left, moment)
-            || waiting().any(|step| step.is_certain && step.guard == Guard::Is(left));
-        let can_come_back = || {
-            let mut open = waiting().chain(self.endless().map(|(_, step)| step));
-            outlook.is_produced_later(left, moment) || open.any(leads_back)
-        };
-        next.state != left && is_required && !can_come_back()
+
+        if next.state == abandoned {
+            return false;
+        }
+
+        self.is_required(abandoned, next) && !self.can_come_back(abandoned, next)
+    }
+
+    /// Returns true if a certain step that has not happened in `next` requires a lower number than `next` has.
+    fn has_passed_required_number(&self, next: &Configuration) -> bool {
+        let Some(number) = next.state.number() else { return false };
+
+        let certain = self.still_waiting(next).filter(|step| step.is_certain);
+        let required_now = certain.filter_map(|step| step.guard.required_number());
+        let required_later = self.position.lookahead.lowest_required_later(self.position.moment);
+        required_now.chain(required_later).any(|required| required < number)
+    }
+
+    /// Returns true if a certain step that has not happened in `next` accepts only this state.
+    fn is_required(&self, state: State, next: &Configuration) -> bool {
+        if self.position.lookahead.is_required_later(state, self.position.moment) {
+            return true;
+        }
+
+        self.still_waiting(next).any(|step| step.is_certain && step.guard == Guard::Is(state))
+    }
+
+    /// Returns true if a step that can still happen after `next` could lead to this state.
+    fn can_come_back(&self, state: State, next: &Configuration) -> bool {
+        if self.position.lookahead.is_written_later(state, self.position.moment) {
+            return true;
+        }
+
+        let endless = self.unused_endless_steps().map(|(_, step)| step);
+        self.still_waiting(next).chain(endless).any(|step| can_lead_to(step, state))
+    }
+
+    /// Returns the step with this index, if it is waiting.
+    fn waiting_step(&self, index: usize) -> Option<&WaitingStep<'a>> {
+        self.waiting.iter().find(|waiting| waiting.index == index)
+    }
+
+    /// Returns the waiting steps that have not happened in `next` either.
+    fn still_waiting(&self, next: &Configuration) -> impl Iterator<Item = &'a Step> {
+        self.waiting.iter().filter(|waiting| !next.done.contains(waiting.slot)).map(|waiting| waiting.step)
+    }
+
+    /// Returns one endless step of each kind of which more have begun than have happened.
+    fn unused_endless_steps(&self) -> impl Iterator<Item = (EndlessKind, &'a Step)> {
+        let begun = self.position.open.endless.iter();
+        let unused = begun.filter(|&(&kind, &count)| self.from.used_endless.of(kind) < count);
+        unused.map(|(&kind, _)| (kind, &self.position.steps[kind as usize]))
+    }
+}
+
+/// Returns true if a step's effect could change the key to this state.
+fn can_lead_to(step: &Step, state: State) -> bool {
+    match step.effect {
+        Effect::Keep => false,
+        Effect::Set(written) => written == state,
+        Effect::Add(_) => state.number().is_some(),
     }
 }

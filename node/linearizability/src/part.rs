@@ -1,78 +1,126 @@
-//! A part of a history, cut out at two moments.
+//! The input of a search: a whole history, or a smaller or simpler part of it.
+//!
+//! `contradiction.rs` searches parts to narrow down a violation. A part is never stricter than its history: if the
+//! history is *possible*, that is, if its steps have a valid order, then so is the part. A part without such an order
+//! therefore proves a violation.
 
 use std::collections::HashSet;
 
 use crate::step::{Effect, Guard, Moment, State, Step};
 
-/// Steps, and the states in which they can begin.
+/// Some steps of a history, and the states that the key can have before them.
 pub(crate) struct Part {
-    /// In the order of their begins.
+    /// The steps, in the order of their begins.
     pub(crate) steps: Vec<Step>,
-    pub(crate) starts: Vec<State>,
+
+    pub(crate) initial_states: Vec<State>,
 }
 
 impl Part {
-    /// Returns everything. At the beginning, the key has no value.
+    /// Returns the whole history as a part. At its beginning, the key has no value.
     pub(crate) fn whole(steps: Vec<Step>) -> Self {
-        Self { steps, starts: vec![State::Absent] }
+        Self { steps, initial_states: vec![State::Absent] }
     }
 
-    /// Returns the same part without conditions that many states fulfil, or `None` if there are none. If the part is
-    /// possible, so is the result, and it is much easier to search.
+    /// Returns this part without its broad guards ("exists" and "is not"), which makes it much easier to search.
+    /// Returns `None` if it has no such guards.
     pub(crate) fn simplified(&self) -> Option<Self> {
-        let simplify = |step: &Step| match step.effect {
-            _ if !step.is_vague() => Some(*step),
-            Effect::Keep => None,
-            _ => Some(Step { guard: Guard::Anything, ..*step }),
-        };
-        let steps = self.steps.iter().any(Step::is_vague).then(|| self.steps.iter().filter_map(simplify).collect())?;
-        Some(Self { steps, starts: self.starts.clone() })
+        if !self.steps.iter().any(Step::has_broad_guard) {
+            return None;
+        }
+
+        let steps = self.steps.iter().filter_map(without_broad_guard).collect();
+        Some(Self { steps, initial_states: self.initial_states.clone() })
     }
 
-    /// Cuts out the time between two moments. If the history is possible, so is the part: it can begin in every state
-    /// that the history can have then, and what began before it or ends after it need not happen in it.
+    /// Returns the part between two moments, both included.
     pub(crate) fn between(&self, from: Moment, until: Moment) -> Self {
-        let before = self.steps.partition_point(|step| step.begin < from);
-        let after = self.steps.partition_point(|step| step.begin <= until);
-        let cut = |step: &Step| match step {
-            step if step.end < from => None,
-            step if step.begin < from || step.end > until => step.doubted(),
-            step => Some(*step),
+        let begun_before = self.steps.partition_point(|step| step.begin < from);
+        let begun_by_end = self.steps.partition_point(|step| step.begin <= until);
+
+        let mut steps = Vec::new();
+        for step in &self.steps[..begun_by_end] {
+            if step.end < from {
+                continue;
+            }
+
+            // A step that reaches beyond the part may have happened outside it.
+            if step.begin < from || step.end > until {
+                steps.extend(step.into_optional());
+            } else {
+                steps.push(*step);
+            }
+        }
+        drop_unseen_optional_steps(&mut steps);
+
+        let initial_states = if begun_before == 0 {
+            self.initial_states.clone()
+        } else {
+            states_after(&self.steps[..begun_before], &steps)
         };
-        let mut steps: Vec<Step> = self.steps[..after].iter().filter_map(cut).collect();
-        drop_unseen(&mut steps);
-        let starts = if before == 0 { self.starts.clone() } else { starts(&self.steps[..before], &steps) };
-        Self { steps, starts }
+        Self { steps, initial_states }
     }
 }
 
-/// Returns the states that can be there after some steps, as far as later steps can tell them apart.
-fn starts(before: &[Step], steps: &[Step]) -> Vec<State> {
-    let is_counted = before.iter().chain(steps).any(|step| matches!(step.effect, Effect::Add(_)));
-    let left: HashSet<State> = before.iter().filter_map(Step::target).collect();
-    let named = steps.iter().filter_map(|step| match step.guard {
-        Guard::Is(state) | Guard::IsNot(state) => Some(state),
-        _ => None,
-    });
-    let named = named.filter(|state| left.contains(state) || (is_counted && state.number().is_some()));
-    let mut starts: Vec<State> = [State::Absent, State::Unseen].into_iter().chain(named).collect();
-    // An addition without an answer leads from a number that no step names to one that a step names. It may as well
-    // have happened before, unless the first number has witnesses.
-    if is_counted && steps.iter().any(Step::is_vague) {
-        starts.extend(left.into_iter().filter(|state| state.number().is_some()));
+/// Removes a step's guard if it is broad. Returns `None` if the step was nothing but that guard.
+fn without_broad_guard(step: &Step) -> Option<Step> {
+    if !step.has_broad_guard() {
+        return Some(*step);
     }
-    starts.sort_unstable();
-    starts.dedup();
-    starts
+
+    match step.effect {
+        Effect::Keep => None,
+        Effect::Set(_) | Effect::Add(_) => Some(Step { guard: Guard::Anything, ..*step }),
+    }
 }
 
-/// Removes steps that need not happen, and whose state no other step can see.
-fn drop_unseen(steps: &mut Vec<Step>) {
-    let guards: HashSet<Guard> = steps.iter().map(|step| step.guard).collect();
-    let (exact, others): (HashSet<Guard>, HashSet<Guard>) =
-        guards.into_iter().filter(|guard| *guard != Guard::Anything).partition(|guard| matches!(guard, Guard::Is(_)));
-    let is_seen = |state| exact.contains(&Guard::Is(state)) || others.iter().any(|guard| guard.accepts(state));
-    steps.retain(|step| step.is_certain || step.target().is_none_or(is_seen));
+/// Returns the states that the key can have after the `earlier` steps, as far as the `later` steps can tell them apart.
+fn states_after(earlier: &[Step], later: &[Step]) -> Vec<State> {
+    let written: HashSet<State> = earlier.iter().filter_map(Step::written_state).collect();
+    let has_unknown_sums = earlier.iter().chain(later).any(|step| matches!(step.effect, Effect::Add(_)));
+
+    // `Unseen` stands for every value that no later guard names.
+    let mut states = vec![State::Absent, State::Unseen];
+    for step in later {
+        let (Guard::Is(named) | Guard::IsNot(named)) = step.guard else { continue };
+
+        // An addition whose sum is unknown may have left any number.
+        let may_be_sum = has_unknown_sums && named.number().is_some();
+        if written.contains(&named) || may_be_sum {
+            states.push(named);
+        }
+    }
+
+    // A later addition can also lead from a number that no guard names to one that a guard names. Starting at the
+    // second number covers that, as if the addition had happened before the part. But a step with a broad guard may
+    // need the first number, as does a compare-and-set on the second number that was refused before the addition.
+    if has_unknown_sums && later.iter().any(Step::has_broad_guard) {
+        states.extend(written.into_iter().filter(|state| state.number().is_some()));
+    }
+
+    states.sort_unstable();
+    states.dedup();
+    states
+}
+
+/// Removes each optional step that writes a state that no guard of the part accepts, because no order needs it.
+fn drop_unseen_optional_steps(steps: &mut Vec<Step>) {
+    let mut required_states = HashSet::new();
+    let mut other_guards = HashSet::new();
+    for step in steps.iter() {
+        match step.guard {
+            Guard::Anything => {}
+            Guard::Is(state) => {
+                required_states.insert(state);
+            }
+            guard => {
+                other_guards.insert(guard);
+            }
+        }
+    }
+
+    let is_seen = |state| required_states.contains(&state) || other_guards.iter().any(|guard| guard.accepts(state));
+    steps.retain(|step| step.is_certain || step.written_state().is_none_or(is_seen));
 }
 
 #[cfg(test)]

@@ -1,26 +1,36 @@
-//! Says in words what is wrong, where that is plain.
+//! Names the anomaly that a violation shows, such as a stale read or a lost write.
+//!
+//! `violation.rs` calls [`explain`] with the *culprits*: the few operations that the search has proved to contradict
+//! each other. This file only matches them against common patterns, so it has no influence on the verdict.
 
 use std::fmt;
 
-use crate::operation::{Action, CasAnswer, Condition, Operation, Time, shown};
+use crate::operation::{Action, CasAnswer, Condition, Operation, Time, format_value};
 
-/// What is wrong with some operations.
+/// What is wrong with the operations of a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// An operation saw a value that had been replaced before it began.
     StaleRead,
+
     /// A write was acknowledged, and no later operation saw it.
     LostWrite,
+
     /// An operation saw a value that had been deleted before it began.
     ValueCameBack,
+
     /// An operation saw a value that was written only after it had ended.
     SeenBeforeItsWrite,
+
     /// An operation saw a value that no operation writes.
     NeverWritten,
+
     /// Two compare-and-set operations replaced the same value.
     ReplacedTwice,
+
     /// A compare-and-set was refused although its condition held.
     WronglyRefused,
+
     /// Two additions returned the same number.
     SameSum,
 }
@@ -42,131 +52,235 @@ impl fmt::Display for Reason {
 
 /// A reason, and a remark on the operation that shows it.
 #[derive(Debug)]
-pub(crate) struct Finding {
+pub(crate) struct Explanation {
     pub(crate) reason: Reason,
-    /// Index of the operation in the history.
-    pub(crate) at: usize,
+
+    /// The index of that operation in the history.
+    pub(crate) index: usize,
+
     pub(crate) remark: String,
 }
 
-type Value = Option<String>;
+/// What a key holds.
+#[derive(PartialEq, Eq)]
+enum Value {
+    Absent,
+    Present(String),
+}
 
-/// Returns the value that an operation found.
-fn seen(operation: &Operation) -> Option<Value> {
-    operation.end?;
+impl From<&Option<String>> for Value {
+    fn from(value: &Option<String>) -> Self {
+        match value {
+            Some(text) => Self::Present(text.clone()),
+            None => Self::Absent,
+        }
+    }
+}
+
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            Self::Present(text) => Some(text.as_str()),
+            Self::Absent => None,
+        };
+        f.write_str(&format_value(text))
+    }
+}
+
+/// Returns the value that an operation found, if its response shows that.
+fn seen_value(operation: &Operation) -> Option<Value> {
+    let has_response = operation.end.is_some();
+    if !has_response {
+        return None;
+    }
+
     match &operation.action {
-        Action::Read(value) => Some(value.clone()),
-        Action::Cas { condition: Condition::Is(value), answer: CasAnswer::Done, .. } => Some(value.clone()),
-        Action::Cas { condition: Condition::Exists, answer: CasAnswer::Refused, .. } => Some(None),
-        Action::Add { amount, sum } if amount != sum => Some(Some(sum.checked_sub(*amount)?.to_string())),
+        Action::Read(value) => Some(value.into()),
+        Action::Cas { condition: Condition::Is(value), answer: CasAnswer::Done, .. } => Some(value.into()),
+        Action::Cas { condition: Condition::Exists, answer: CasAnswer::Refused, .. } => Some(Value::Absent),
+
+        // If the sum equals the amount, the addition may have found 0 or no value.
+        Action::Add { amount, sum } if amount != sum => {
+            let before = sum.checked_sub(*amount)?;
+            Some(Value::Present(before.to_string()))
+        }
         _ => None,
     }
 }
 
-/// Returns the value that an operation leaves, if it happens.
-fn written(operation: &Operation) -> Option<Value> {
+/// Returns the value that an operation writes if it happens, or `None` if it writes nothing or the value is unknown.
+fn written_value(operation: &Operation) -> Option<Value> {
+    let has_response = operation.end.is_some();
+
     match &operation.action {
-        Action::Write(value) => Some(value.clone()),
-        Action::Cas { answer: CasAnswer::Refused, .. } if operation.end.is_some() => None,
-        Action::Cas { value, .. } => Some(value.clone()),
-        Action::Add { sum, .. } if operation.end.is_some() => Some(Some(sum.to_string())),
+        Action::Write(value) => Some(value.into()),
+        Action::Cas { answer: CasAnswer::Refused, .. } if has_response => None,
+        Action::Cas { value, .. } => Some(value.into()),
+        Action::Add { sum, .. } if has_response => Some(Value::Present(sum.to_string())),
         Action::Read(_) | Action::Add { .. } => None,
     }
 }
 
-/// Returns the write of the value that an operation saw: the last one that began before the operation ended, or else
-/// the next one. `None` for additions, because their numbers say enough.
-pub(crate) fn writer(operation: &Operation, history: &[Operation]) -> Option<usize> {
-    let (value, end) = (seen(operation)?, operation.end?);
-    let is_writer = |one: &Operation| {
-        value.is_some() && written(one).as_ref() == Some(&value) && !matches!(one.action, Action::Add { .. })
-    };
-    let writers = || (0..history.len()).filter(|&index| is_writer(&history[index]));
-    let before = writers().filter(|&index| history[index].begin <= end).max_by_key(|&index| history[index].begin);
-    before.or_else(|| writers().min_by_key(|&index| history[index].begin))
+/// Returns the value that the key has directly after an operation, if the operation shows that.
+fn value_after(operation: &Operation) -> Option<Value> {
+    written_value(operation).or_else(|| seen_value(operation))
 }
 
-/// Explains why some operations contradict each other. `shown` also has those that explain where a value comes from.
-pub(crate) fn explain(culprits: &[usize], shown: &[usize], history: &[Operation]) -> Option<Finding> {
-    let of_two = match culprits {
-        &[one, other] => exclude(&history[one], &history[other]),
-        _ => None,
-    };
-    let of_two = of_two.map(|(reason, remark)| Finding { reason, at: culprits[1], remark });
-    of_two.or_else(|| {
-        culprits.iter().rev().find_map(|&at| {
-            let (reason, remark) = compare(&history[at], shown, history)?;
-            Some(Finding { reason, at, remark })
-        })
-    })
+fn sees(operation: &Operation, value: &Value) -> bool {
+    seen_value(operation).as_ref() == Some(value)
 }
 
-/// Explains two operations that exclude each other. The second one began later.
-fn exclude(one: &Operation, other: &Operation) -> Option<(Reason, String)> {
-    match (&one.action, &other.action) {
-        (Action::Add { sum, .. }, Action::Add { sum: same, .. }) if sum == same => {
+fn writes(operation: &Operation, value: &Value) -> bool {
+    written_value(operation).as_ref() == Some(value)
+}
+
+fn is_addition(operation: &Operation) -> bool {
+    matches!(operation.action, Action::Add { .. })
+}
+
+fn ends_before(operation: &Operation, time: Time) -> bool {
+    operation.end.is_some_and(|end| end < time)
+}
+
+/// Returns the index of the write whose value an operation saw: the last one that began before the operation ended, or
+/// else the first one after that.
+pub(crate) fn find_writer(operation: &Operation, history: &[Operation]) -> Option<usize> {
+    let value = seen_value(operation)?;
+    let end = operation.end?;
+    if value == Value::Absent {
+        return None;
+    }
+
+    // Additions are left out, because the numbers already show where a sum comes from.
+    let is_writer = |index: &usize| writes(&history[*index], &value) && !is_addition(&history[*index]);
+    let writers = (0..history.len()).filter(is_writer);
+    let begin = |index: &usize| history[*index].begin;
+
+    let last_in_time = writers.clone().filter(|index| begin(index) <= end).max_by_key(begin);
+    last_in_time.or_else(|| writers.min_by_key(begin))
+}
+
+/// Explains why the culprits contradict each other, if they match a pattern.
+///
+/// `culprits` and `shown` are indices in the history, in the order of their begins. `shown` has the culprits, and the
+/// writes whose values they saw.
+pub(crate) fn explain(culprits: &[usize], shown: &[usize], history: &[Operation]) -> Option<Explanation> {
+    if let [first, second] = *culprits
+        && let Some((reason, remark)) = explain_pair(&history[first], &history[second])
+    {
+        return Some(Explanation { reason, index: second, remark });
+    }
+
+    for &index in culprits.iter().rev() {
+        if let Some((reason, remark)) = explain_seen_value(&history[index], shown, history) {
+            return Some(Explanation { reason, index, remark });
+        }
+    }
+
+    None
+}
+
+/// Explains two operations that exclude each other. The remark is on the second one, which began later.
+fn explain_pair(first: &Operation, second: &Operation) -> Option<(Reason, String)> {
+    match (&first.action, &second.action) {
+        (Action::Add { sum, .. }, Action::Add { sum: second_sum, .. }) if sum == second_sum => {
             Some((Reason::SameSum, format!("{sum} had been returned already")))
         }
+
         (
             Action::Cas { condition, answer: CasAnswer::Done, .. },
-            Action::Cas { condition: same, answer: CasAnswer::Done, .. },
-        ) if condition == same => Some((Reason::ReplacedTwice, format!("{condition} had been replaced already"))),
-        (_, Action::Cas { condition: Condition::Is(value), answer: CasAnswer::Refused, .. })
-            if one.end < Some(other.begin) && [written(one), seen(one)].contains(&Some(value.clone())) =>
-        {
-            Some((Reason::WronglyRefused, format!("{} was there", shown(value.as_deref()))))
+            Action::Cas { condition: second_condition, answer: CasAnswer::Done, .. },
+        ) if condition == second_condition => {
+            Some((Reason::ReplacedTwice, format!("{condition} had been replaced already")))
         }
+
+        (_, Action::Cas { condition: Condition::Is(expected), answer: CasAnswer::Refused, .. }) => {
+            if first.end.is_some_and(|end| end >= second.begin) {
+                return None;
+            }
+
+            let expected = Value::from(expected);
+            if !writes(first, &expected) && !sees(first, &expected) {
+                return None;
+            }
+
+            Some((Reason::WronglyRefused, format!("{expected} was there")))
+        }
+
         _ => None,
     }
 }
 
-/// Compares what an operation saw with what had happened before it.
-fn compare(culprit: &Operation, shown_too: &[usize], history: &[Operation]) -> Option<(Reason, String)> {
-    let value = seen(culprit)?;
-    let is_counted = history.iter().any(|one| one.end.is_none() && matches!(one.action, Action::Add { .. }));
-    let all: Vec<&Operation> = history.iter().filter(|one| written(one).as_ref() == Some(&value)).collect();
-    let writers: Vec<&Operation> = all.iter().copied().filter(|one| Some(one.begin) <= culprit.end).collect();
-    if value.is_some() && writers.is_empty() && !is_counted {
-        return Some(match all.is_empty() {
-            true => (Reason::NeverWritten, "no operation wrote this".into()),
-            false => (Reason::SeenBeforeItsWrite, "its write had not begun".into()),
-        });
+/// Explains why a culprit cannot have seen the value that it saw.
+fn explain_seen_value(culprit: &Operation, shown: &[usize], history: &[Operation]) -> Option<(Reason, String)> {
+    let value = seen_value(culprit)?;
+    let end = culprit.end?;
+
+    let all_writers: Vec<&Operation> = history.iter().filter(|operation| writes(operation, &value)).collect();
+    let timely_writers: Vec<&Operation> = all_writers.iter().copied().filter(|writer| writer.begin <= end).collect();
+
+    // A key starts without a value, and an addition without a response may have written any number. Every other value
+    // needs a write that began in time.
+    let has_unknown_sums = history.iter().any(|operation| operation.end.is_none() && is_addition(operation));
+    let needs_writer = value != Value::Absent && !has_unknown_sums;
+    if needs_writer && all_writers.is_empty() {
+        return Some((Reason::NeverWritten, "no operation wrote this".into()));
     }
-    let others: Vec<&Operation> = shown_too.iter().map(|&index| &history[index]).collect();
-    let newer = newer(culprit, &value, &others, &writers)?;
-    let what = written(newer).or_else(|| seen(newer))?;
-    let is_write = written(newer).is_some();
-    let was_seen = || history.iter().any(|one| seen(one).as_ref() == Some(&what));
-    let reason = match &what {
-        None => Reason::ValueCameBack,
-        Some(_) if is_write && !was_seen() => Reason::LostWrite,
-        Some(_) => Reason::StaleRead,
+    if needs_writer && timely_writers.is_empty() {
+        return Some((Reason::SeenBeforeItsWrite, "its write had not begun".into()));
+    }
+
+    let shown: Vec<&Operation> = shown.iter().map(|&index| &history[index]).collect();
+    let newer = find_newer(culprit, &value, &shown, &timely_writers)?;
+    explain_outdated_value(newer, history)
+}
+
+/// Explains a culprit that saw an outdated value, although `newer` had written or seen a later one.
+fn explain_outdated_value(newer: &Operation, history: &[Operation]) -> Option<(Reason, String)> {
+    let newer_value = value_after(newer)?;
+    let is_write = written_value(newer).is_some();
+
+    let reason = if newer_value == Value::Absent {
+        Reason::ValueCameBack
+    } else if is_write && !history.iter().any(|operation| sees(operation, &newer_value)) {
+        Reason::LostWrite
+    } else {
+        Reason::StaleRead
     };
-    let how = match (&what, is_write) {
-        (None, true) => "the key had been deleted".into(),
-        (None, false) => "the key had had no value".into(),
-        (Some(_), true) => format!("{} had been written", shown(what.as_deref())),
-        (Some(_), false) => format!("{} had been read", shown(what.as_deref())),
+
+    let how = match newer_value {
+        Value::Absent if is_write => "the key had been deleted".into(),
+        Value::Absent => "the key had had no value".into(),
+        Value::Present(_) if is_write => format!("{newer_value} had been written"),
+        Value::Present(_) => format!("{newer_value} had been read"),
     };
     Some((reason, format!("{how} before this began")))
 }
 
-/// Finds an operation that left or saw another value before the culprit began, and after every write of the value that
-/// the culprit saw.
-fn newer<'a>(
+/// Finds the last of the `shown` operations that proves the culprit's `value` outdated. Such an operation wrote or saw
+/// another value, and ran entirely between the `writers` of `value` and the culprit.
+fn find_newer<'a>(
     culprit: &Operation,
     value: &Value,
-    others: &[&'a Operation],
+    shown: &[&'a Operation],
     writers: &[&Operation],
 ) -> Option<&'a Operation> {
-    let is_old = |until: Time| {
-        let is_over = |one: &&Operation| one.end.is_some_and(|end| end < until);
-        let was_seen = || others.iter().any(|one| is_over(one) && seen(one).as_ref() == Some(value));
-        writers.iter().all(is_over) || (writers.len() == 1 && was_seen())
-    };
-    let is_newer = |one: &&&Operation| {
-        let is_other = written(one).or_else(|| seen(one)).is_some_and(|other| other != *value);
-        is_other && one.end.is_some_and(|end| end < culprit.begin) && is_old(one.begin)
-    };
-    others.iter().filter(is_newer).max_by_key(|one| one.end).copied()
+    let candidates = shown.iter().copied().filter(|operation| {
+        let has_other_value = value_after(operation).is_some_and(|other| other != *value);
+        has_other_value
+            && ends_before(operation, culprit.begin)
+            && is_written_before(operation.begin, value, shown, writers)
+    });
+
+    candidates.max_by_key(|operation| operation.end)
+}
+
+/// Returns true if all `writers` of a value have taken effect before this time.
+fn is_written_before(time: Time, value: &Value, shown: &[&Operation], writers: &[&Operation]) -> bool {
+    if writers.iter().all(|writer| ends_before(writer, time)) {
+        return true;
+    }
+
+    // A single writer has also taken effect once an operation has seen its value.
+    writers.len() == 1 && shown.iter().any(|operation| ends_before(operation, time) && sees(operation, value))
 }

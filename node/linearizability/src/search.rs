@@ -1,43 +1,56 @@
-//! Searches for an order of the steps in which every answer is right.
+//! Searches for an order of the operations in which every response is right.
 //!
-//! This is the search of Wing and Gong (1993) with the memory of Lowe, *Testing for linearizability* (2017): it tries
-//! one order after the other, and never continues twice from the same configuration, which is the state and the steps
-//! that have happened. It follows the history in time. A step happens only when it must, at its end, so that where no
-//! step is open only the state is left. A long history therefore costs no more than its parts.
+//! This is the search of Wing and Gong (1993), with the memoisation of Lowe, *Testing for linearizability* (2017). It
+//! tries one order after the other, and never continues twice from the same *configuration*: the key's state together
+//! with the operations that have happened.
 //!
-//! There can still be exponentially many configurations. Some rules leave out most of them. For each rule: if an order
-//! of the remaining steps exists from a configuration that is left out, one exists from a configuration that is kept.
+//! The search follows the history in time, and makes a choice only when it must: at the end of an operation that has
+//! not happened yet. At a moment when no operation is in progress, a configuration is little more than the state. A
+//! long history therefore costs no more than the sum of its parts.
+//!
+//! # Terms
+//!
+//! - A *step* is an operation, reduced to a *guard* (the states in which its response is right) and an *effect*.
+//! - A step is *open* from its begin to its end. A step without a response is *endless*, and stays open.
+//! - A *certain* step must happen. An *optional* one need not. Every endless step is optional.
+//! - A *witness* of a state is a step without an effect whose guard accepts that state, such as a read of it.
+//!
+//! # Rules
+//!
+//! There can still be exponentially many configurations. These rules skip most of them. Each rule is safe: if the
+//! remaining steps have an order from a configuration that it skips, they have one from a configuration that it keeps.
+//! `moves.rs` applies most of them.
 //!
 //! - **M1** *A step without an effect happens as soon as it can.* It changes nothing for the others, and everything
 //!   that must come before it has ended.
 //! - **M2** *Of two open steps that lead from this state to the same state, the one that ends first happens first.* The
-//!   other one can take its place later. For that it must be possible there: both have the same condition, or the first
-//!   one is possible only in this state, so that it is the state there as well.
-//! - **M3** *Finished writes ride along.* Take an open write without a condition. It is finished if every step that can
-//!   see its value has begun, and if no step can replace the value on a condition. Directly before another write
-//!   without a condition, the finished write and its witnesses can happen at once, and the next write hides them. A
-//!   later place is never needed: without them, the steps around that place notice nothing, because the next step with
-//!   an effect has no condition. So a finished write happens by itself only if it ends now, or if the ending step is
-//!   its witness. The same holds for a chain: a write, the only step that requires its value and replaces it, and so
-//!   on.
-//! - **M4** *A step that need not happen does so only if an open step with a condition accepts the new state.*
-//!   Otherwise the next step with an effect has no condition, and without the first step everything stays as it is. A
-//!   step with an end is also tried at its end, if a step that begins later can see its state.
-//! - **M5** *Of two configurations that differ only in the steps without an end that have happened, the one with fewer
-//!   is enough.* These steps can stay out for ever.
-//! - **M6** *A state that is still required is not left for good.* A certain step requires it, and no step can lead
-//!   back to it. On a counter that only rises, that holds for all lower numbers. Every addition returned its sum, so
-//!   hardly a choice is left.
+//!   other one can take its place later. It must be possible there, which holds in two cases: both have the same guard,
+//!   or the first one accepts only this state, so that the key has this state at that later place too.
+//! - **M3** *Finished writes ride along.* An open write without a guard is *finished* if every step that can see its
+//!   value has begun, and if no step with a guard can replace that value. Directly before another write without a
+//!   guard, the finished write and its witnesses can all happen at once, and the other write hides them. They never
+//!   need a later place: the steps around that place would not miss them, because the next step with an effect has no
+//!   guard. So a finished write happens on its own only if it ends now, or if the step that ends now is its witness.
+//!   The same holds for a *chain*: a write, then the only step that requires its value and replaces it, and so on.
+//! - **M4** *An optional step happens only if an open step with a guard accepts the new state.* Otherwise the next step
+//!   with an effect has no guard, and the optional step makes no difference. An optional step with an end is also tried
+//!   at its end, if a step that begins later can see its state.
+//! - **M5** *Of two configurations that differ only in the endless steps that have happened, the one with fewer is
+//!   enough.* The other endless steps may never happen.
+//! - **M6** *A state that is still required is not left for good.* That is a state that a certain step requires, and to
+//!   which no step can lead back. On a counter that only rises, no step leads back to any lower number. Every addition
+//!   with a response returned its sum, so hardly a choice is left.
 //!
-//! Why M1 to M5 hold together: take an order from a configuration to the end of the history that has as few effects as
-//! possible before the step that ends now, and sort it as in M2. Its first step that does not ride along is one that
-//! the search tries. From there the rest of the order is possible without the riders, and needs fewer effects.
+//! M1 to M5 are also safe in combination. Among the orders that lead from a configuration to the end of the history,
+//! take one with the fewest effects before the step that ends now, and sort it as in M2. The search tries its first
+//! step that does not ride along. From there, the rest of the order is possible without the steps that rode along, and
+//! it needs fewer effects, so the argument repeats.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::configuration::{Configuration, Found, Spent};
-use crate::moves::{Now, successors};
-use crate::outlook::Outlook;
+use crate::configuration::{Configuration, EndlessCounts, EndlessKind, Visited};
+use crate::lookahead::Lookahead;
+use crate::moves::{self, OpenSteps};
 use crate::part::Part;
 use crate::slots::Slots;
 use crate::step::{Effect, Guard, Moment, Step};
@@ -45,10 +58,12 @@ use crate::step::{Effect, Guard, Moment, Step};
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// There is an order.
+    /// The steps have a valid order.
     Possible,
-    /// There is none.
+
+    /// The steps have no valid order.
     Impossible,
+
     /// The budget is used up.
     Undecided,
 }
@@ -57,162 +72,238 @@ pub(crate) enum Outcome {
 #[derive(Clone, Copy)]
 struct Event {
     moment: Moment,
+
+    /// The index of the step.
     step: usize,
+
     is_end: bool,
 }
 
-/// A search through a part of a history.
+/// How configurations record that a step has happened.
+#[derive(Clone, Copy)]
+enum Tracking {
+    /// A step with an end has a slot in [`Configuration::done`], which no other step has while this one is open.
+    Slot(usize),
+
+    /// An endless step is counted with the others of its kind, which have the same guard and effect.
+    Endless(EndlessKind),
+}
+
+/// A depth-first search through a history, or a part of one.
 pub(crate) struct Search<'a> {
     steps: &'a [Step],
-    outlook: Outlook,
+
+    /// Facts about the steps that begin after any given moment, which M3, M4 and M6 need.
+    lookahead: Lookahead,
+
+    /// The begins and ends of the steps, in the order of time.
     events: Vec<Event>,
-    /// For each step its slot, or its kind if it has no end.
-    places: Vec<usize>,
-    /// The configurations to continue from, by the event that each has reached.
-    left: BTreeMap<usize, Vec<Configuration>>,
-    found: Found,
-    /// The last event that a configuration has reached.
-    furthest: usize,
-    /// Whether a configuration has reached the end.
+
+    /// The tracking of each step.
+    tracking: Vec<Tracking>,
+
+    /// The configurations to continue from, by the index of the event that each has reached.
+    pending: BTreeMap<usize, Vec<Configuration>>,
+
+    visited: Visited,
+
+    /// The index of the latest event that a configuration has reached.
+    furthest_event: usize,
+
+    /// Whether a configuration has passed the last event.
     is_possible: bool,
-    /// How many events have happened in `open` and `endless`.
-    past: usize,
-    /// The steps that have begun and not ended, by slot.
-    open: Vec<Option<usize>>,
-    /// How many steps without an end have begun, by the first step of each kind.
-    endless: BTreeMap<u32, u32>,
+
+    /// The steps that are open just before the event at `cursor`.
+    open: OpenSteps,
+
+    cursor: usize,
 }
 
 impl<'a> Search<'a> {
     pub(crate) fn new(part: &'a Part) -> Self {
         let steps = &part.steps[..];
         let events = events(steps);
-        let (places, slots) = places(steps, &events);
+        let (tracking, slot_count) = assign_tracking(steps, &events);
+
         let mut search = Self {
             steps,
-            outlook: Outlook::new(part),
+            lookahead: Lookahead::new(part),
             events,
-            places,
-            left: BTreeMap::new(),
-            found: Found::default(),
-            furthest: 0,
+            tracking,
+            pending: BTreeMap::new(),
+            visited: Visited::default(),
+            furthest_event: 0,
             is_possible: false,
-            past: 0,
-            open: vec![None; slots],
-            endless: BTreeMap::new(),
+            open: OpenSteps { by_slot: vec![None; slot_count], endless: BTreeMap::new() },
+            cursor: 0,
         };
-        for &state in &part.starts {
-            search.advance(0, Configuration { state, done: Slots::default(), spent: Spent::default() });
+
+        for &state in &part.initial_states {
+            let initial = Configuration { state, done: Slots::default(), used_endless: EndlessCounts::default() };
+            search.advance(0, initial);
         }
         search
     }
 
-    /// Returns the last moment that the search has reached.
-    pub(crate) fn reached(&self) -> Moment {
-        self.events.get(self.furthest).map_or(0, |event| event.moment)
+    /// Returns the latest moment that the search has reached.
+    pub(crate) fn furthest_moment(&self) -> Moment {
+        self.events.get(self.furthest_event).map_or(0, |event| event.moment)
     }
 
-    /// Searches on. Each configuration that is looked at costs 1 of the budget. After `Undecided`, the search can be
-    /// continued.
+    /// Runs the search until it is decided or the budget is used up. After `Undecided`, another call continues it.
+    ///
+    /// Each configuration that the search continues from costs 1 of the budget, and so does each of its successors.
     pub(crate) fn run(&mut self, budget: &mut u64) -> Outcome {
         while !self.is_possible {
-            let Some(mut last) = self.left.last_entry() else { return Outcome::Impossible };
+            // Continue with a configuration that has got furthest.
+            let Some(mut furthest) = self.pending.last_entry() else { return Outcome::Impossible };
             if *budget == 0 {
                 return Outcome::Undecided;
             }
-            let event = *last.key();
-            let Some(configuration) = last.get_mut().pop() else {
-                last.remove();
+
+            let event = *furthest.key();
+            let Some(configuration) = furthest.get_mut().pop() else {
+                furthest.remove();
                 continue;
             };
-            if self.found.insert(event, &configuration) {
-                let next = self.successors(event, &configuration);
-                *budget = budget.saturating_sub(1 + next.len() as u64);
-                next.into_iter().for_each(|next| self.advance(event, next));
+
+            let is_new = self.visited.insert(event, &configuration);
+            if !is_new {
+                continue;
+            }
+
+            let successors = self.successors(event, &configuration);
+            *budget = budget.saturating_sub(1 + successors.len() as u64);
+            for successor in successors {
+                self.advance(event, successor);
             }
         }
+
         Outcome::Possible
     }
 
+    /// Returns the configurations that can follow one that has reached `event`, the end of a step that has not
+    /// happened.
     fn successors(&mut self, event: usize, configuration: &Configuration) -> Vec<Configuration> {
-        self.go_to(event);
+        self.move_cursor(event);
+
         let Event { moment, step, .. } = self.events[event];
-        let now = Now { steps: self.steps, outlook: &self.outlook, moment, open: &self.open, endless: &self.endless };
-        successors(&now, configuration, self.places[step])
+        let position = moves::Position {
+            steps: self.steps,
+            lookahead: &self.lookahead,
+            open: &self.open,
+            moment,
+            ending_step: step,
+        };
+        moves::successors(&position, configuration)
     }
 
-    /// Goes on to the next end of a step that has not happened.
-    fn advance(&mut self, from: usize, mut configuration: Configuration) {
-        for (index, event) in self.events.iter().enumerate().skip(from) {
-            let (step, place) = (&self.steps[event.step], self.places[event.step]);
+    /// Takes a configuration through the events from `first_event` on, for as long as they need no choice. It becomes
+    /// pending at the first end of a step that has not happened.
+    fn advance(&mut self, first_event: usize, mut configuration: Configuration) {
+        for (index, event) in self.events.iter().enumerate().skip(first_event) {
+            // An endless step has no end, and always has an effect, so its begin changes nothing here.
+            let Tracking::Slot(slot) = self.tracking[event.step] else { continue };
+
             if !event.is_end {
-                if step.effect == Effect::Keep && step.guard.accepts(configuration.state) {
-                    configuration.done.insert(place);
+                // M1: a witness of the current state happens as soon as it begins.
+                if self.steps[event.step].is_witness_of(configuration.state) {
+                    configuration.done.insert(slot);
                 }
-            } else if configuration.done.contains(place) {
-                configuration.done.remove(place);
+            } else if configuration.done.contains(slot) {
+                // The step has happened in time, and frees its slot.
+                configuration.done.remove(slot);
             } else {
-                self.furthest = index.max(self.furthest);
-                self.left.entry(index).or_default().push(configuration);
+                self.furthest_event = index.max(self.furthest_event);
+                self.pending.entry(index).or_default().push(configuration);
                 return;
             }
         }
+
         self.is_possible = true;
     }
 
-    /// Makes `open` and `endless` what they are just before an event.
-    fn go_to(&mut self, event: usize) {
-        while self.past < event {
-            let Event { step, is_end, .. } = self.events[self.past];
-            self.set_open(step, !is_end);
-            self.past += 1;
+    /// Replays or undoes events until `open` has the steps that are open just before this event.
+    fn move_cursor(&mut self, event: usize) {
+        while self.cursor < event {
+            let Event { step, is_end, .. } = self.events[self.cursor];
+            if is_end {
+                self.close_step(step);
+            } else {
+                self.open_step(step);
+            }
+            self.cursor += 1;
         }
-        while self.past > event {
-            self.past -= 1;
-            let Event { step, is_end, .. } = self.events[self.past];
-            self.set_open(step, is_end);
+
+        while self.cursor > event {
+            self.cursor -= 1;
+            let Event { step, is_end, .. } = self.events[self.cursor];
+            if is_end {
+                self.open_step(step);
+            } else {
+                self.close_step(step);
+            }
         }
     }
 
-    fn set_open(&mut self, step: usize, is_open: bool) {
-        let place = self.places[step];
-        if !self.steps[step].is_endless() {
-            self.open[place] = is_open.then_some(step);
-        } else if is_open {
-            *self.endless.entry(place as u32).or_default() += 1;
-        } else if let Some(count) = self.endless.get_mut(&(place as u32)) {
-            *count -= 1;
+    fn open_step(&mut self, step: usize) {
+        match self.tracking[step] {
+            Tracking::Slot(slot) => self.open.by_slot[slot] = Some(step),
+            Tracking::Endless(kind) => *self.open.endless.entry(kind).or_default() += 1,
+        }
+    }
+
+    fn close_step(&mut self, step: usize) {
+        match self.tracking[step] {
+            Tracking::Slot(slot) => self.open.by_slot[slot] = None,
+            Tracking::Endless(kind) => {
+                if let Some(count) = self.open.endless.get_mut(&kind) {
+                    *count -= 1;
+                }
+            }
         }
     }
 }
 
-/// Returns the begins and ends in their order.
+/// Returns the begins and ends of the steps in the order of time.
 fn events(steps: &[Step]) -> Vec<Event> {
-    let begins = steps.iter().enumerate().map(|(step, of)| Event { moment: of.begin, step, is_end: false });
-    let ending = steps.iter().enumerate().filter(|(_, step)| !step.is_endless());
-    let ends = ending.map(|(step, of)| Event { moment: of.end, step, is_end: true });
-    let mut events: Vec<Event> = begins.chain(ends).collect();
+    let mut events = Vec::with_capacity(2 * steps.len());
+    for (index, step) in steps.iter().enumerate() {
+        events.push(Event { moment: step.begin, step: index, is_end: false });
+        if !step.is_endless() {
+            events.push(Event { moment: step.end, step: index, is_end: true });
+        }
+    }
+
     events.sort_unstable_by_key(|event| event.moment);
     events
 }
 
-/// Gives each step a slot that no other step has at the same time, or its kind if it has no end. Also returns the
-/// number of slots.
-fn places(steps: &[Step], events: &[Event]) -> (Vec<usize>, usize) {
-    let (mut places, mut free, mut slots) = (vec![0; steps.len()], BTreeSet::new(), 0);
-    let mut kinds: HashMap<(Guard, Effect), usize> = HashMap::new();
+/// Gives each step the lowest slot that is free at its begin, or its kind if it is endless. Also returns the number of
+/// slots.
+fn assign_tracking(steps: &[Step], events: &[Event]) -> (Vec<Tracking>, usize) {
+    let mut tracking = vec![Tracking::Slot(0); steps.len()];
+    let mut kinds: HashMap<(Guard, Effect), EndlessKind> = HashMap::new();
+    let mut free_slots = BTreeSet::new();
+    let mut slot_count = 0;
+
     for event in events {
         let step = &steps[event.step];
+
         if step.is_endless() {
-            places[event.step] = *kinds.entry((step.guard, step.effect)).or_insert(event.step);
+            let kind = kinds.entry((step.guard, step.effect)).or_insert(event.step as EndlessKind);
+            tracking[event.step] = Tracking::Endless(*kind);
         } else if event.is_end {
-            free.insert(places[event.step]);
+            if let Tracking::Slot(slot) = tracking[event.step] {
+                free_slots.insert(slot);
+            }
+        } else if let Some(slot) = free_slots.pop_first() {
+            tracking[event.step] = Tracking::Slot(slot);
         } else {
-            places[event.step] = free.pop_first().unwrap_or_else(|| {
-                slots += 1;
-                slots - 1
-            });
+            tracking[event.step] = Tracking::Slot(slot_count);
+            slot_count += 1;
         }
     }
-    (places, slots)
+
+    (tracking, slot_count)
 }

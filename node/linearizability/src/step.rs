@@ -1,11 +1,17 @@
-//! Operations as the search sees them: when they may happen, what they require of the state, and what they make of it.
+//! Turns the operations of a history into *steps*, the form in which the search sees them.
+//!
+//! A step has a *guard*, which says in which states of the key its response is right, and an *effect* on that state. A
+//! read that returned "a" has the guard "is a" and no effect. A write has no guard, and sets the state.
+//!
+//! A step that got a response is *certain*: it happened between its begin and its end. A step without a response is
+//! *optional* and *endless*: it happens at any time after its begin, or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::operation::{Action, CasAnswer, Condition, Operation, Time};
 
-/// The position of a begin or an end among all begins and ends of a history. At equal times, begins come first: the
-/// operations are then concurrent, and more orders are possible.
+/// The position of a begin or an end among all begins and ends of a history, counted from 1. At equal times, begins
+/// come first: the operations are then concurrent, and more orders are possible.
 pub(crate) type Moment = u32;
 
 /// The end of an operation whose outcome is unknown.
@@ -14,17 +20,21 @@ const NEVER: Moment = Moment::MAX;
 /// The state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum State {
+    /// The key has no value.
     Absent,
-    /// A value that is a number in decimal digits.
+
+    /// A value that is a decimal number, in a history with additions.
     Number(i64),
-    /// Any other value, by its number.
+
+    /// Any other value that a read returns or a condition names, by its ID in the [`ValueTable`].
     Text(u32),
-    /// A value that no condition and no answer names. No operation can tell two of these apart.
+
+    /// Any remaining value. No operation can tell two of these apart, so they share one state.
     Unseen,
 }
 
 impl State {
-    /// The number that an addition finds.
+    /// Returns the number that an addition finds in this state, or `None` if the value is no number.
     pub(crate) fn number(self) -> Option<i64> {
         match self {
             Self::Absent => Some(0),
@@ -37,15 +47,25 @@ impl State {
 /// The states in which a step is possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Guard {
+    /// Every state: the step has no condition.
     Anything,
+
+    /// Only this state.
     Is(State),
+
+    /// Every state but this one, as for a compare-and-set that was refused.
     IsNot(State),
+
+    /// Every state in which the key has a value.
     Exists,
-    /// A number, or absent.
+
+    /// A number, or no value.
     Countable,
-    /// The number 0, or absent.
+
+    /// The number 0, or no value.
     Zero,
-    /// The answer is impossible.
+
+    /// No state, because the response cannot be right.
     Impossible,
 }
 
@@ -53,8 +73,8 @@ impl Guard {
     pub(crate) fn accepts(self, state: State) -> bool {
         match self {
             Self::Anything => true,
-            Self::Is(only) => state == only,
-            Self::IsNot(other) => state != other,
+            Self::Is(required) => state == required,
+            Self::IsNot(excluded) => state != excluded,
             Self::Exists => state != State::Absent,
             Self::Countable => state.number().is_some(),
             Self::Zero => state.number() == Some(0),
@@ -62,8 +82,8 @@ impl Guard {
         }
     }
 
-    /// The number that the state must have, if there is only one.
-    pub(crate) fn number(self) -> Option<i64> {
+    /// Returns the number that the state must have, if the guard accepts only one.
+    pub(crate) fn required_number(self) -> Option<i64> {
         match self {
             Self::Is(state) => state.number(),
             Self::Zero => Some(0),
@@ -72,25 +92,31 @@ impl Guard {
     }
 }
 
-/// What a step makes of the state.
+/// How a step changes the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Effect {
+    /// The step has no effect.
     Keep,
+
+    /// The step leads to this state. That includes an addition that returned its sum.
     Set(State),
-    /// An addition whose result is unknown.
+
+    /// The step adds this amount, and the sum is unknown.
     Add(i64),
 }
 
-/// An operation.
+/// An operation, reduced to what the search needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
-    /// Index of the operation in the history.
+    /// The index of the operation in the history.
     pub(crate) source: usize,
+
     pub(crate) guard: Guard,
     pub(crate) effect: Effect,
     pub(crate) begin: Moment,
     pub(crate) end: Moment,
-    /// Whether the step certainly happened.
+
+    /// Whether the step certainly happened. Otherwise it is optional.
     pub(crate) is_certain: bool,
 }
 
@@ -100,112 +126,168 @@ impl Step {
         self.end == NEVER
     }
 
-    /// Returns the same step, but it need not happen. `None` if it has no effect.
-    pub(crate) fn doubted(self) -> Option<Self> {
-        (self.effect != Effect::Keep).then_some(Self { is_certain: false, ..self })
+    /// Returns the same step as an optional one, which keeps its end. Returns `None` if the step has no effect, because
+    /// leaving it out is then always as good.
+    pub(crate) fn into_optional(self) -> Option<Self> {
+        if self.effect == Effect::Keep {
+            return None;
+        }
+
+        Some(Self { is_certain: false, ..self })
     }
 
-    /// Returns true if the step has a condition that many states fulfil.
-    pub(crate) fn is_vague(&self) -> bool {
+    /// Returns true if the step's guard accepts every state but one.
+    pub(crate) fn has_broad_guard(&self) -> bool {
         matches!(self.guard, Guard::IsNot(_) | Guard::Exists)
     }
 
     /// Returns the state after the step, if it does not depend on the state before.
-    pub(crate) fn target(&self) -> Option<State> {
+    pub(crate) fn written_state(&self) -> Option<State> {
         match self.effect {
             Effect::Set(state) => Some(state),
             Effect::Keep | Effect::Add(_) => None,
         }
     }
 
-    /// Returns the state after the step, or `None` if it is not possible in this state.
+    /// Returns true if the step has no effect, and is possible in this state.
+    pub(crate) fn is_witness_of(&self, state: State) -> bool {
+        self.effect == Effect::Keep && self.guard.accepts(state)
+    }
+
+    /// Returns the state after the step, or `None` if the step is not possible in this state.
     pub(crate) fn apply(&self, state: State) -> Option<State> {
+        if !self.guard.accepts(state) {
+            return None;
+        }
+
         match self.effect {
-            _ if !self.guard.accepts(state) => None,
             Effect::Keep => Some(state),
-            Effect::Set(state) => Some(state),
-            Effect::Add(amount) => Some(State::Number(state.number()?.checked_add(amount)?)),
+            Effect::Set(written) => Some(written),
+            Effect::Add(amount) => {
+                let sum = state.number()?.checked_add(amount)?;
+                Some(State::Number(sum))
+            }
         }
     }
 
-    /// Returns true if the state after the step has a higher number than before, whenever the step is possible.
-    pub(crate) fn raises(&self) -> bool {
+    /// Returns true if the step raises the key's number whenever it is possible.
+    pub(crate) fn raises_number(&self) -> bool {
         match self.effect {
             Effect::Keep => false,
-            Effect::Set(state) => self.guard.number().zip(state.number()).is_some_and(|(before, after)| before < after),
+            Effect::Set(written) => match (self.guard.required_number(), written.number()) {
+                (Some(before), Some(after)) => before < after,
+                _ => false,
+            },
             Effect::Add(amount) => amount > 0,
         }
     }
 }
 
-/// Turns a history into steps, in the order of their begins. Operations that say nothing are left out, for example
-/// reads without an answer.
+/// Turns a history into steps, in the order of their begins.
 pub(crate) fn steps(history: &[Operation]) -> Vec<Step> {
-    let values = Values::of(history);
+    let values = ValueTable::of(history);
     let moments = moments(history);
-    let step = |(source, operation): (usize, &Operation)| {
-        let (guard, effect) = values.meaning(operation);
-        let is_read = matches!((guard, effect), (Guard::Is(before), Effect::Set(after)) if before == after);
-        let effect = if is_read { Effect::Keep } else { effect };
+
+    let mut steps = Vec::new();
+    for (source, operation) in history.iter().enumerate() {
         let (begin, end) = moments[source];
-        let says_something = effect != Effect::Keep || end != NEVER;
-        says_something.then_some(Step { source, guard, effect, begin, end, is_certain: end != NEVER })
-    };
-    let mut steps: Vec<Step> = history.iter().enumerate().filter_map(step).collect();
+        let (guard, mut effect) = values.guard_and_effect(operation);
+
+        // A step that replaces a state by the same state is only a read.
+        if let (Guard::Is(before), Effect::Set(after)) = (guard, effect)
+            && before == after
+        {
+            effect = Effect::Keep;
+        }
+
+        // A read without a response says nothing about the key.
+        let is_certain = end != NEVER;
+        if effect == Effect::Keep && !is_certain {
+            continue;
+        }
+
+        steps.push(Step { source, guard, effect, begin, end, is_certain });
+    }
+
     steps.sort_unstable_by_key(|step| step.begin);
     steps
 }
 
-/// Returns the begin and the end of each operation.
+/// One of the two times of an operation. The order of the variants sorts begins before ends.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Boundary {
+    Begin,
+    End,
+}
+
+/// Returns the begin and the end of each operation as moments.
 pub(crate) fn moments(history: &[Operation]) -> Vec<(Moment, Moment)> {
-    let begins = history.iter().enumerate().map(|(index, operation)| (operation.begin, false, index));
-    let end = |(index, operation): (usize, &Operation)| Some((operation.end?.max(operation.begin), true, index));
-    let mut all: Vec<(Time, bool, usize)> = begins.chain(history.iter().enumerate().filter_map(end)).collect();
-    all.sort_unstable();
+    let mut boundaries: Vec<(Time, Boundary, usize)> = Vec::with_capacity(2 * history.len());
+    for (index, operation) in history.iter().enumerate() {
+        boundaries.push((operation.begin, Boundary::Begin, index));
+        if let Some(end) = operation.end {
+            boundaries.push((end.max(operation.begin), Boundary::End, index));
+        }
+    }
+    boundaries.sort_unstable();
+
     let mut moments = vec![(0, NEVER); history.len()];
-    for (moment, (_, is_end, index)) in (1..).zip(all) {
+    for (moment, (_, boundary, index)) in (1..).zip(boundaries) {
         let (begin, end) = &mut moments[index];
-        *(if is_end { end } else { begin }) = moment;
+        match boundary {
+            Boundary::Begin => *begin = moment,
+            Boundary::End => *end = moment,
+        }
     }
     moments
 }
 
-/// The values that conditions and answers name.
-struct Values<'a> {
-    numbers: BTreeMap<&'a str, u32>,
-    /// Whether an addition without an answer could find any number.
-    is_counted: bool,
+/// Maps the values of a history to states.
+struct ValueTable<'a> {
+    /// An ID for each value that a read returns or a condition names.
+    ids: BTreeMap<&'a str, u32>,
+
+    /// Whether the history has additions. An addition without a response can find any number, so each number then needs
+    /// a state of its own.
+    has_additions: bool,
 }
 
-impl<'a> Values<'a> {
+impl<'a> ValueTable<'a> {
     fn of(history: &'a [Operation]) -> Self {
-        let named = |operation: &'a Operation| match &operation.action {
-            Action::Read(Some(value)) | Action::Cas { condition: Condition::Is(Some(value)), .. } => Some(&**value),
-            _ => None,
-        };
-        let named: BTreeSet<&str> = history.iter().filter_map(named).collect();
-        let is_counted = history.iter().any(|operation| matches!(operation.action, Action::Add { .. }));
-        Self { numbers: named.into_iter().zip(0..).collect(), is_counted }
+        let observed: BTreeSet<&str> = history.iter().filter_map(observed_value).collect();
+        let ids = observed.into_iter().zip(0..).collect();
+        let has_additions = history.iter().any(|operation| matches!(operation.action, Action::Add { .. }));
+
+        Self { ids, has_additions }
     }
 
     fn state(&self, value: Option<&str>) -> State {
         let Some(value) = value else { return State::Absent };
-        // "007" and "+7" are texts: no addition returns them.
-        let number = value.parse().ok().filter(|number: &i64| number.to_string() == value);
-        match (self.numbers.get(value), number) {
-            (_, Some(number)) if self.is_counted => State::Number(number),
-            (Some(text), _) => State::Text(*text),
-            (None, _) => State::Unseen,
+
+        // "007" and "+7" parse as numbers, but count as texts, because no addition returns them.
+        if self.has_additions
+            && let Ok(number) = value.parse::<i64>()
+            && number.to_string() == value
+        {
+            return State::Number(number);
+        }
+
+        match self.ids.get(value) {
+            Some(id) => State::Text(*id),
+            None => State::Unseen,
         }
     }
 
-    fn meaning(&self, operation: &Operation) -> (Guard, Effect) {
+    fn guard_and_effect(&self, operation: &Operation) -> (Guard, Effect) {
         let state = |value: &Option<String>| self.state(value.as_deref());
-        let is_answered = operation.end.is_some();
+        let has_response = operation.end.is_some();
+
         match &operation.action {
             Action::Read(value) => (Guard::Is(state(value)), Effect::Keep),
             Action::Write(value) => (Guard::Anything, Effect::Set(state(value))),
-            Action::Cas { condition, answer: CasAnswer::Refused, .. } if is_answered => {
+
+            // A refusal shows that the opposite of the condition held.
+            Action::Cas { condition, answer: CasAnswer::Refused, .. } if has_response => {
                 let guard = match condition {
                     Condition::Is(value) => Guard::IsNot(state(value)),
                     Condition::Exists => Guard::Is(State::Absent),
@@ -219,7 +301,9 @@ impl<'a> Values<'a> {
                 };
                 (guard, Effect::Set(state(value)))
             }
-            Action::Add { amount, sum } if is_answered => {
+
+            // The sum shows which number the addition found.
+            Action::Add { amount, sum } if has_response => {
                 let guard = match sum.checked_sub(*amount) {
                     Some(0) => Guard::Zero,
                     Some(before) => Guard::Is(State::Number(before)),
@@ -229,6 +313,14 @@ impl<'a> Values<'a> {
             }
             Action::Add { amount, .. } => (Guard::Countable, Effect::Add(*amount)),
         }
+    }
+}
+
+/// Returns the value that a read returns, or that the condition of a compare-and-set names.
+fn observed_value(operation: &Operation) -> Option<&str> {
+    match &operation.action {
+        Action::Read(Some(value)) | Action::Cas { condition: Condition::Is(Some(value)), .. } => Some(value),
+        _ => None,
     }
 }
 
@@ -251,11 +343,11 @@ mod tests {
     fn only_digits_as_an_addition_writes_them_are_a_number() {
         let add = operation(Action::Add { amount: 1, sum: 1 }, 0, Some(1));
         let history = [add, operation(Action::Read(Some("007".into())), 0, Some(1))];
-        let values = Values::of(&history);
+        let values = ValueTable::of(&history);
         assert_eq!(values.state(Some("7")), State::Number(7));
         assert_eq!(values.state(Some("-7")), State::Number(-7));
         assert_eq!((values.state(Some("007")), values.state(Some("+7"))), (State::Text(0), State::Unseen));
-        assert_eq!(Values::of(&history[1..]).state(Some("7")), State::Unseen);
+        assert_eq!(ValueTable::of(&history[1..]).state(Some("7")), State::Unseen);
     }
 
     #[test]

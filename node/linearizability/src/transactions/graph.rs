@@ -1,86 +1,131 @@
-//! Which transaction must come before which, and the search for a short cycle in that.
+//! A directed graph of transactions, and the search for a short cycle in it.
+//!
+//! `lists.rs` adds an edge wherever one transaction must come before another, so a cycle proves that no order exists.
+//! The cycle is shown to the user, and a short one is easier to understand.
 
 use std::collections::VecDeque;
 
-/// From so many transactions of the first cycle that is found, a shorter one is sought. Each takes a pass over the graph.
+/// From how many transactions of the first cycle a shorter one is sought. Each takes a pass over the graph.
 const STARTS_MAX: usize = 16;
 
 /// A directed graph whose edges have a label.
 ///
-/// Its first nodes are the transactions. The others are junctions: with one of them, "all of these come before all of those"
-/// takes an edge for each transaction, and not for each pair. Junctions alone must form no cycle.
+/// Its first nodes are the transactions. The others are *junctions*: with a junction, "all of these come before all of
+/// those" takes an edge for each transaction, instead of one for each pair. Junctions alone must form no cycle.
 pub(super) struct Graph<Label> {
-    transactions: usize,
-    edges: Vec<Vec<(usize, Label)>>,
+    transaction_count: usize,
+
+    /// The edges that leave each node.
+    edges: Vec<Vec<Edge<Label>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Edge<Label> {
+    to: usize,
+    label: Label,
+}
+
+/// A node of a path, with the label of the edge by which the path leaves it.
+#[derive(Clone, Copy)]
+pub(super) struct Hop<Label> {
+    pub(super) node: usize,
+    pub(super) label: Label,
 }
 
 impl<Label: Copy> Graph<Label> {
-    pub(super) fn new(transactions: usize) -> Self {
-        Self { transactions, edges: vec![Vec::new(); transactions] }
+    pub(super) fn new(transaction_count: usize) -> Self {
+        Self { transaction_count, edges: vec![Vec::new(); transaction_count] }
     }
 
+    /// Adds a junction, and returns its node.
     pub(super) fn add_junction(&mut self) -> usize {
         self.edges.push(Vec::new());
         self.edges.len() - 1
     }
 
     pub(super) fn add_edge(&mut self, from: usize, to: usize, label: Label) {
-        self.edges[from].push((to, label));
+        self.edges[from].push(Edge { to, label });
     }
 
-    /// Returns the transactions of a cycle, each with the label of the edge that leaves it. The lowest comes first.
-    pub(super) fn short_cycle(&self) -> Option<Vec<(usize, Label)>> {
-        let starts = self.any_cycle()?.into_iter().filter(|&node| node < self.transactions).take(STARTS_MAX);
+    fn is_transaction(&self, node: usize) -> bool {
+        node < self.transaction_count
+    }
+
+    /// Returns the transactions of a short cycle, beginning with the lowest index, or `None` if there is no cycle.
+    pub(super) fn short_cycle(&self) -> Option<Vec<Hop<Label>>> {
+        let first_cycle = self.any_cycle()?;
+        let starts = first_cycle.into_iter().filter(|&node| self.is_transaction(node)).take(STARTS_MAX);
         let mut cycle = starts.map(|start| self.shortest_cycle_through(start)).min_by_key(Vec::len)?;
-        let lowest = (0..cycle.len()).min_by_key(|&place| cycle[place].0)?;
+
+        let lowest = (0..cycle.len()).min_by_key(|&position| cycle[position].node)?;
         cycle.rotate_left(lowest);
         Some(cycle)
     }
 
-    /// A depth-first search. It has a stack of its own, because a path can have all transactions.
+    /// Finds a cycle by a depth-first search. It does not recurse, because a path can have all transactions.
     fn any_cycle(&self) -> Option<Vec<usize>> {
-        let mut followed = vec![0; self.edges.len()];
+        // No edge is followed twice, so a node that was fully explored is left again at once.
+        let mut edges_followed = vec![0; self.edges.len()];
         let mut is_on_path = vec![false; self.edges.len()];
-        for root in 0..self.transactions {
+
+        for root in 0..self.transaction_count {
             let mut path = vec![root];
             while let Some(&node) = path.last() {
-                let Some(&(next, _)) = self.edges[node].get(followed[node]) else {
+                let Some(edge) = self.edges[node].get(edges_followed[node]) else {
                     is_on_path[node] = false;
                     path.pop();
                     continue;
                 };
+
                 is_on_path[node] = true;
-                followed[node] += 1;
-                if is_on_path[next] {
-                    return Some(path.into_iter().skip_while(|&earlier| earlier != next).collect());
+                edges_followed[node] += 1;
+                if is_on_path[edge.to] {
+                    let cycle = path.into_iter().skip_while(|&earlier| earlier != edge.to);
+                    return Some(cycle.collect());
                 }
-                path.push(next);
+                path.push(edge.to);
             }
         }
+
         None
     }
 
-    /// A breadth-first search in which junctions do not count. `start` must lie on a cycle.
-    fn shortest_cycle_through(&self, start: usize) -> Vec<(usize, Label)> {
-        let mut reached_from: Vec<Option<(usize, Label)>> = vec![None; self.edges.len()];
+    /// Finds the cycle through `start` with the fewest transactions by a breadth-first search. `start` must lie on a
+    /// cycle.
+    fn shortest_cycle_through(&self, start: usize) -> Vec<Hop<Label>> {
+        let mut reached_from: Vec<Option<Hop<Label>>> = vec![None; self.edges.len()];
         let mut queue = VecDeque::from([start]);
+
         while reached_from[start].is_none() {
             let node = queue.pop_front().expect("a cycle leads back to the start");
-            for &(next, label) in &self.edges[node] {
-                if reached_from[next].is_some() {
+            for edge in &self.edges[node] {
+                if reached_from[edge.to].is_some() {
                     continue;
                 }
-                reached_from[next] = Some((node, label));
-                if next < self.transactions {
-                    queue.push_back(next);
+                reached_from[edge.to] = Some(Hop { node, label: edge.label });
+
+                // A junction adds nothing to the length of a path, so it goes to the front.
+                if self.is_transaction(edge.to) {
+                    queue.push_back(edge.to);
                 } else {
-                    queue.push_front(next);
+                    queue.push_front(edge.to);
                 }
             }
         }
-        let earlier = |&(node, _): &(usize, Label)| reached_from[node].filter(|_| node != start);
-        let backwards = std::iter::successors(reached_from[start], earlier);
-        let mut cycle: Vec<_> = backwards.filter(|(node, _)| *node < self.transactions).collect();
+
+        // Walk the cycle backwards, from `start` to `start`.
+        let mut cycle = Vec::new();
+        let mut node = start;
+        while let Some(hop) = reached_from[node] {
+            if self.is_transaction(hop.node) {
+                cycle.push(hop);
+            }
+            if hop.node == start {
+                break;
+            }
+            node = hop.node;
+        }
+
         cycle.reverse();
         cycle
     }

@@ -1,4 +1,10 @@
-//! Judges the lists. Their reads give the order of the appends, and that gives the dependencies between transactions.
+//! Checks the reads of *lists*, the keys to which transactions append unique numbers.
+//!
+//! All reads of a list must be prefixes of its longest read, which therefore gives the order of the appends. That
+//! order, the reads, and real time each say that one transaction must come before another. These dependencies form a
+//! graph, and the history is strictly serializable exactly if it has no cycle.
+//!
+//! Transactions are identified by their indices in the history, which are also their nodes in the graph.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -6,20 +12,24 @@ use super::graph::Graph;
 use super::{Anomaly, Kind, Outcome, Transaction};
 use crate::Time;
 
-/// Why a transaction must come before another one. Adya (1999) calls the first three ww, wr and rw.
+/// Why one transaction must come before another. Adya (1999) calls the first three ww, wr and rw.
 #[derive(Clone, Copy)]
 enum Dependency<'a> {
-    /// The other one has appended later to this list.
+    /// The second has appended to this list after the first.
     AppendedEarlier(&'a str),
-    /// The other one has read its append to this list.
+
+    /// The second has read the first one's append to this list.
     WasSeen(&'a str),
-    /// It has read this list without the append of the other one.
+
+    /// The first has read this list without the second one's append.
     Missed(&'a str),
-    /// It had ended when the other one began.
+
+    /// The first had ended when the second began.
     Ended,
 }
 
 impl Dependency<'_> {
+    /// Returns the remark on the first transaction.
     fn remark(self) -> String {
         match self {
             Self::AppendedEarlier(key) => format!("comes before the next, which has appended later to {key}"),
@@ -30,155 +40,220 @@ impl Dependency<'_> {
     }
 }
 
-/// What is known of one key. Transactions are named by their indexes.
+/// What is known of one list.
 #[derive(Default)]
 struct List<'a> {
     /// The transaction that appends each number.
     appenders: HashMap<i64, usize>,
-    /// The longest read, and its transaction.
-    longest: (&'a [i64], usize),
-    /// The appenders of the numbers in it, in their order.
+
+    /// The longest of the reads.
+    longest: Read<'a>,
+
+    /// The appenders of the numbers in the longest read, in their order.
     order: Vec<usize>,
-    /// The same as a set.
-    seen: HashSet<usize>,
-    /// Each transaction that has read the list, with the length that it found.
-    readers: Vec<(usize, usize)>,
+
+    /// The transactions of `order` as a set.
+    seen_appenders: HashSet<usize>,
+
+    reads: Vec<Read<'a>>,
+}
+
+/// The numbers that a transaction found in a list.
+#[derive(Clone, Copy, Default)]
+struct Read<'a> {
+    reader: usize,
+    items: &'a [i64],
+}
+
+impl Read<'_> {
+    /// Returns the reader, with a remark that names the item at this position.
+    fn remark(&self, key: &str, position: usize) -> (usize, String) {
+        (self.reader, format!("has found {} at place {} of {key}", self.items[position], position + 1))
+    }
 }
 
 type Lists<'a> = BTreeMap<&'a str, List<'a>>;
 
 pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
-    let mut lists = appenders(history)?;
-    let has_happened = take_reads(history, &mut lists)?;
+    let mut lists = collect_appenders(history)?;
+    let has_happened = collect_reads(history, &mut lists)?;
+
     let mut graph = Graph::new(history.len());
     for (key, list) in lists {
         list.add_dependencies(key, &has_happened, &mut graph);
     }
     add_real_time(history, &mut graph);
+
     let Some(cycle) = graph.short_cycle() else { return Ok(()) };
-    Err(Anomaly::new(Kind::Cycle, history, cycle.into_iter().map(|(index, why)| (index, why.remark()))))
+    let remarks = cycle.into_iter().map(|hop| (hop.node, hop.label.remark()));
+    Err(Anomaly::new(Kind::Cycle, history, remarks))
 }
 
-/// Finds out who appends what. A client may use the number of a transaction that was not applied for its next try.
-fn appenders(history: &[Transaction]) -> Result<Lists<'_>, Anomaly> {
-    let is_void = |index: usize| history[index].outcome == Outcome::NotApplied;
+/// Finds the transaction that appends each number to each list.
+fn collect_appenders(history: &[Transaction]) -> Result<Lists<'_>, Anomaly> {
+    let is_not_applied = |index: usize| history[index].outcome == Outcome::NotApplied;
     let mut lists = Lists::new();
+
     for (index, transaction) in history.iter().enumerate() {
         for (key, &item) in &transaction.appends {
-            let appender = lists.entry(key.as_str()).or_default().appenders.entry(item).or_insert(index);
-            if is_void(*appender) {
+            let list = lists.entry(key.as_str()).or_default();
+            let appender = list.appenders.entry(item).or_insert(index);
+
+            // A retry may use the number of a transaction that was not applied.
+            if is_not_applied(*appender) {
                 *appender = index;
-            } else if *appender != index && !is_void(index) {
+            } else if *appender != index && !is_not_applied(index) {
                 let remarks = [*appender, index].map(|index| (index, format!("appends {item} to {key}")));
                 return Err(Anomaly::new(Kind::Ambiguous, history, remarks));
             }
         }
     }
+
     Ok(lists)
 }
 
-/// Takes the reads of all transactions that have happened, and returns which these are. One with an unknown outcome has happened if
-/// another one has seen it. Otherwise it is left out, which explains at least as much as any other choice.
-fn take_reads<'a>(history: &'a [Transaction], lists: &mut Lists<'a>) -> Result<Vec<bool>, Anomaly> {
+/// Adds the reads of all transactions that have happened to the lists. Returns for each transaction whether it has.
+///
+/// A transaction with an unknown outcome has happened if one that has happened saw its append. Its own reads then count
+/// too. Otherwise it is left out, which explains at least as much as any other choice.
+fn collect_reads<'a>(history: &'a [Transaction], lists: &mut Lists<'a>) -> Result<Vec<bool>, Anomaly> {
     let mut has_happened: Vec<bool> = history.iter().map(|transaction| transaction.end().is_some()).collect();
-    let mut waiting: Vec<usize> = (0..history.len()).rev().filter(|&index| has_happened[index]).collect();
-    while let Some(reader) = waiting.pop() {
+
+    // A stack, with the first transaction on top.
+    let mut pending: Vec<usize> = (0..history.len()).rev().filter(|&index| has_happened[index]).collect();
+    while let Some(reader) = pending.pop() {
         for (key, items) in &history[reader].lists {
             let list = lists.entry(key.as_str()).or_default();
-            let known = list.order.len();
-            list.take_read(key, items, reader, history)?;
-            for &appender in &list.order[known..] {
-                if !std::mem::replace(&mut has_happened[appender], true) {
-                    waiting.push(appender);
+            let known_count = list.order.len();
+            list.add_read(key, Read { reader, items }, history)?;
+
+            for &appender in &list.order[known_count..] {
+                if !has_happened[appender] {
+                    has_happened[appender] = true;
+                    pending.push(appender);
                 }
             }
         }
     }
+
     Ok(has_happened)
 }
 
 impl<'a> List<'a> {
-    fn take_read(
-        &mut self,
-        key: &str,
-        items: &'a [i64],
-        reader: usize,
-        history: &[Transaction],
-    ) -> Result<(), Anomaly> {
-        let (longest, other) = self.longest;
-        let found = |reader: usize, items: &[i64], place: usize| {
-            (reader, format!("has found {} at place {} of {key}", items[place], place + 1))
-        };
-        if let Some(place) = longest.iter().zip(items).position(|(one, other)| one != other) {
-            return Err(Anomaly::new(Kind::Fork, history, [found(other, longest, place), found(reader, items, place)]));
+    /// Checks a read against the earlier ones. If it is longer than they are, it extends the order of the appends.
+    fn add_read(&mut self, key: &str, read: Read<'a>, history: &[Transaction]) -> Result<(), Anomaly> {
+        let longest = self.longest;
+
+        let first_difference = longest.items.iter().zip(read.items).position(|(known, found)| known != found);
+        if let Some(position) = first_difference {
+            let remarks = [longest.remark(key, position), read.remark(key, position)];
+            return Err(Anomaly::new(Kind::Fork, history, remarks));
         }
-        for (place, item) in items.iter().enumerate().skip(longest.len()) {
-            let Some(&appender) = self.appenders.get(item) else {
-                return Err(Anomaly::new(Kind::Phantom, history, [found(reader, items, place)]));
-            };
-            let anomaly = |kind| {
-                Anomaly::new(
-                    kind,
-                    history,
-                    [(appender, format!("appends {item} to {key}")), found(reader, items, place)],
-                )
-            };
-            if history[appender].outcome == Outcome::NotApplied {
-                return Err(anomaly(Kind::AbortedRead));
-            }
-            if !self.seen.insert(appender) {
-                return Err(anomaly(Kind::Duplicate));
-            }
-            self.order.push(appender);
-            self.longest = (items, reader);
+
+        for position in longest.items.len()..read.items.len() {
+            self.extend_order(key, read, position, history)?;
+            self.longest = read;
         }
-        self.readers.push((reader, items.len()));
+
+        self.reads.push(read);
         Ok(())
     }
 
+    /// Adds to the order the appender of the item at `position`, a position that no earlier read has reached.
+    fn extend_order(
+        &mut self,
+        key: &str,
+        read: Read<'a>,
+        position: usize,
+        history: &[Transaction],
+    ) -> Result<(), Anomaly> {
+        let item = read.items[position];
+        let Some(&appender) = self.appenders.get(&item) else {
+            return Err(Anomaly::new(Kind::Phantom, history, [read.remark(key, position)]));
+        };
+        let remarks = || [(appender, format!("appends {item} to {key}")), read.remark(key, position)];
+
+        if history[appender].outcome == Outcome::NotApplied {
+            return Err(Anomaly::new(Kind::AbortedRead, history, remarks()));
+        }
+
+        // A transaction appends only one number to a list.
+        let is_new = self.seen_appenders.insert(appender);
+        if !is_new {
+            return Err(Anomaly::new(Kind::Duplicate, history, remarks()));
+        }
+
+        self.order.push(appender);
+        Ok(())
+    }
+
+    /// Adds an edge to the graph for each dependency that this list shows.
     fn add_dependencies(mut self, key: &'a str, has_happened: &[bool], graph: &mut Graph<Dependency<'a>>) {
-        let is_unseen = |appender: &usize| has_happened[*appender] && !self.seen.contains(appender);
+        let is_unseen = |appender: &usize| has_happened[*appender] && !self.seen_appenders.contains(appender);
         let mut unseen: Vec<usize> = self.appenders.values().copied().filter(is_unseen).collect();
         unseen.sort_unstable();
-        // Appends that no read has shown come after all others, in any order. But one whose transaction has read the whole
-        // list is the first of them.
-        let whole = self.readers.iter().filter(|(_, length)| *length == self.order.len());
-        let first = whole.filter_map(|(reader, _)| unseen.binary_search(reader).ok()).min();
-        self.order.extend(first.map(|place| unseen.remove(place)));
+
+        // A transaction that has read the whole list and then appended to it must be the next appender.
+        let whole_reads = self.reads.iter().filter(|read| read.items.len() == self.order.len());
+        let next_appender = whole_reads.filter_map(|read| unseen.binary_search(&read.reader).ok()).min();
+        if let Some(position) = next_appender {
+            self.order.push(unseen.remove(position));
+        }
+
+        // The other appends that no read has shown come last, in any order. A junction, which is a node that is no
+        // transaction, stands for all of them at the end of the order.
         let before_unseen = graph.add_junction();
         self.order.push(before_unseen);
         for appender in unseen {
             graph.add_edge(before_unseen, appender, Dependency::AppendedEarlier(key));
         }
-        for pair in self.order.windows(2) {
-            graph.add_edge(pair[0], pair[1], Dependency::AppendedEarlier(key));
+
+        for &[earlier, later] in self.order.array_windows() {
+            graph.add_edge(earlier, later, Dependency::AppendedEarlier(key));
         }
-        for (reader, length) in self.readers {
-            if let Some(&last) = self.order[..length].last() {
-                graph.add_edge(last, reader, Dependency::WasSeen(key));
+
+        for Read { reader, items } in self.reads {
+            // A reader comes after the last append that it saw.
+            if let Some(&last_seen) = self.order[..items.len()].last() {
+                graph.add_edge(last_seen, reader, Dependency::WasSeen(key));
             }
-            if self.order[length] != reader {
-                graph.add_edge(reader, self.order[length], Dependency::Missed(key));
+
+            // It comes before the first append that it missed, unless that is its own.
+            let first_missed = self.order[items.len()];
+            if first_missed != reader {
+                graph.add_edge(reader, first_missed, Dependency::Missed(key));
             }
         }
     }
 }
 
-/// Adds a chain of junctions, one for the end of each transaction. A transaction comes after the last end before its begin.
+/// Adds that each transaction comes after all those that ended before it began.
+///
+/// An edge for each such pair would be too many. Instead, the ends form a chain of junctions in the order of time. Each
+/// transaction leads to its own end, and follows the last end before its begin.
 fn add_real_time(history: &[Transaction], graph: &mut Graph<Dependency<'_>>) {
-    let ends = history.iter().enumerate().filter_map(|(index, transaction)| Some((transaction.end()?, index)));
-    let mut ends: Vec<(Time, usize)> = ends.collect();
-    ends.sort_unstable();
-    let junctions: Vec<usize> = ends.iter().map(|_| graph.add_junction()).collect();
-    for (&(_, index), &junction) in ends.iter().zip(&junctions) {
-        graph.add_edge(index, junction, Dependency::Ended);
-    }
-    for pair in junctions.windows(2) {
-        graph.add_edge(pair[0], pair[1], Dependency::Ended);
-    }
+    let mut ends: Vec<(Time, usize)> = Vec::new();
     for (index, transaction) in history.iter().enumerate() {
-        let earlier = ends.partition_point(|(end, _)| *end < transaction.begin);
-        if let Some(&junction) = junctions[..earlier].last() {
+        if let Some(end) = transaction.end() {
+            ends.push((end, index));
+        }
+    }
+    ends.sort_unstable();
+
+    let mut junctions = Vec::with_capacity(ends.len());
+    for &(_, index) in &ends {
+        let junction = graph.add_junction();
+        graph.add_edge(index, junction, Dependency::Ended);
+        junctions.push(junction);
+    }
+
+    for &[earlier, later] in junctions.array_windows() {
+        graph.add_edge(earlier, later, Dependency::Ended);
+    }
+
+    for (index, transaction) in history.iter().enumerate() {
+        let ended_before = ends.partition_point(|(end, _)| *end < transaction.begin);
+        if let Some(&junction) = junctions[..ended_before].last() {
             graph.add_edge(junction, index, Dependency::Ended);
         }
     }

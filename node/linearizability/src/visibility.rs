@@ -1,0 +1,232 @@
+//! Computes for each write how long the key can keep its value, and which steps can see the value in that time.
+//!
+//! `lookahead.rs` does this once before a search, for the rules M3 and M4 in `search.rs`. A *step* is an operation,
+//! reduced to a guard on the key's state and an effect on it. It is *certain* if it must happen. Only a step with a
+//! guard can see a value.
+//!
+//! The results may overestimate what a step can see. The search then only skips fewer orders.
+
+use std::collections::HashMap;
+
+use crate::part::Part;
+use crate::step::{Effect, Guard, Moment, State, Step};
+
+/// What can depend on each step's value. Every vector has an entry for each step.
+pub(crate) struct Visibility {
+    /// The moment from which a certain write without a guard is *finished*: every step that can see its value has
+    /// begun, and no step with a guard can replace that value, except for its follower. The same must hold for the
+    /// follower, and so on. `Moment::MAX` for a write that is never finished, and for all other steps.
+    pub(crate) finished_from: Vec<Moment>,
+
+    /// The step's *follower*, which is the next step with an effect in every order. The follower requires and replaces
+    /// a value that only this step writes, as a successful compare-and-set does.
+    pub(crate) followers: Vec<Option<usize>>,
+
+    /// The last begin of a step that can see the state after this step, or 0 if there is none.
+    pub(crate) seen_until: Vec<Moment>,
+}
+
+impl Visibility {
+    pub(crate) fn new(part: &Part) -> Self {
+        let steps = &part.steps;
+        let observers = Observers::new(part);
+        let mut visibility = Self {
+            finished_from: vec![Moment::MAX; steps.len()],
+            followers: vec![None; steps.len()],
+            seen_until: steps.iter().map(|step| observers.seen_until(step)).collect(),
+        };
+
+        for (index, step) in steps.iter().enumerate() {
+            if step.guard == Guard::Anything && step.is_certain {
+                visibility.follow_chain(index, steps, &observers);
+            }
+        }
+        visibility
+    }
+
+    /// Goes from a write to its follower, and on to the last one. Records these links, and when the write is finished.
+    fn follow_chain(&mut self, write: usize, steps: &[Step], observers: &Observers) {
+        let mut finished_from = 0;
+        let mut current = write;
+
+        while let Some(state) = steps[current].written_state() {
+            finished_from = self.seen_until[current].max(finished_from);
+
+            // If a step other than the follower can build on the value, the write is never finished.
+            let follower = observers.follower(state, steps);
+            if observers.can_be_replaced(&steps[current], state, follower) {
+                return;
+            }
+
+            let Some(follower) = follower else { break };
+            finished_from = steps[follower].begin.max(finished_from);
+            self.followers[current] = Some(follower);
+            current = follower;
+        }
+
+        self.finished_from[write] = finished_from;
+    }
+}
+
+/// The steps with a guard, indexed by the states that they can see.
+#[derive(Default)]
+struct Observers {
+    /// For each state, the steps without an effect that accept only this state.
+    exact_readers: HashMap<State, Intervals>,
+
+    /// For each state, the steps with an effect that accept only this state.
+    exact_replacers: HashMap<State, Replacers>,
+
+    /// The steps without an effect whose guard accepts several states. They are assumed to see every state.
+    other_readers: Intervals,
+
+    /// The steps with an effect whose guard accepts several states. They too are assumed to see every state.
+    other_replacers: Intervals,
+
+    /// In how many ways each state can come about: as an initial state, or by a step that writes it.
+    origin_counts: HashMap<State, usize>,
+
+    /// An entry for each certain step with an effect, in the order of their begins.
+    overwrites: Vec<Overwrite>,
+}
+
+/// The steps that require one state and replace it.
+#[derive(Default)]
+struct Replacers {
+    intervals: Intervals,
+    indices: Vec<usize>,
+}
+
+/// The earliest end among the certain steps with an effect that begin at `begin` or later.
+struct Overwrite {
+    begin: Moment,
+    earliest_end: Moment,
+}
+
+impl Observers {
+    fn new(part: &Part) -> Self {
+        let mut observers = Self {
+            origin_counts: part.initial_states.iter().map(|state| (*state, 1)).collect(),
+            overwrites: overwrites(&part.steps),
+            ..Self::default()
+        };
+
+        for (index, step) in part.steps.iter().enumerate() {
+            match (step.guard, step.effect) {
+                (Guard::Anything | Guard::Impossible, _) => {}
+                (Guard::Is(state), Effect::Keep) => observers.exact_readers.entry(state).or_default().add(step),
+                (Guard::Is(state), _) => {
+                    let replacers = observers.exact_replacers.entry(state).or_default();
+                    replacers.intervals.add(step);
+                    replacers.indices.push(index);
+                }
+                (_, Effect::Keep) => observers.other_readers.add(step),
+                (_, _) => observers.other_replacers.add(step),
+            }
+
+            if let Some(state) = step.written_state() {
+                *observers.origin_counts.entry(state).or_default() += 1;
+            }
+        }
+        observers
+    }
+
+    /// Returns the moment by which a step's value is certainly overwritten: the earliest end of a certain step with an
+    /// effect that begins after this step has ended.
+    fn overwritten_by(&self, step: &Step) -> Moment {
+        let first_later = self.overwrites.partition_point(|overwrite| overwrite.begin < step.end);
+        self.overwrites.get(first_later).map_or(Moment::MAX, |overwrite| overwrite.earliest_end)
+    }
+
+    /// Returns the last begin of a step that can see the state after this step, or 0 if there is none.
+    fn seen_until(&self, step: &Step) -> Moment {
+        // If the step does not determine the state after it, any later step may see that state.
+        let Some(state) = step.written_state() else { return Moment::MAX };
+
+        let groups = [
+            self.exact_readers.get(&state),
+            self.exact_replacers.get(&state).map(|replacers| &replacers.intervals),
+            Some(&self.other_readers),
+            Some(&self.other_replacers),
+        ];
+        let until = self.overwritten_by(step);
+        let last_begins = groups.into_iter().flatten().filter_map(|group| group.last_begin(step.begin, until));
+        last_begins.max().unwrap_or(0)
+    }
+
+    /// Returns true if a step with a guard, other than the follower, can replace the `state` that `step` writes.
+    fn can_be_replaced(&self, step: &Step, state: State, follower: Option<usize>) -> bool {
+        let until = self.overwritten_by(step);
+
+        // If there is a follower, it is the only exact replacer.
+        if follower.is_none()
+            && let Some(replacers) = self.exact_replacers.get(&state)
+            && replacers.intervals.overlaps(step.begin, until)
+        {
+            return true;
+        }
+
+        self.other_replacers.overlaps(step.begin, until)
+    }
+
+    /// Returns the step that must replace this state. There is such a step if the state comes about only once, and if
+    /// exactly one step requires and replaces it, which is certain.
+    fn follower(&self, state: State, steps: &[Step]) -> Option<usize> {
+        if self.origin_counts.get(&state) != Some(&1) {
+            return None;
+        }
+
+        let replacers = self.exact_replacers.get(&state)?;
+        match replacers.indices[..] {
+            [only] if steps[only].is_certain => Some(only),
+            _ => None,
+        }
+    }
+}
+
+fn overwrites(steps: &[Step]) -> Vec<Overwrite> {
+    let mut overwrites = Vec::new();
+    for step in steps {
+        if step.is_certain && step.effect != Effect::Keep {
+            overwrites.push(Overwrite { begin: step.begin, earliest_end: step.end });
+        }
+    }
+
+    // Going backwards, each entry takes the minimum of itself and all later ones.
+    for index in (1..overwrites.len()).rev() {
+        overwrites[index - 1].earliest_end = overwrites[index].earliest_end.min(overwrites[index - 1].earliest_end);
+    }
+    overwrites
+}
+
+/// The times during which some steps are open, in the order of their begins.
+#[derive(Default)]
+struct Intervals(Vec<Interval>);
+
+struct Interval {
+    begin: Moment,
+
+    /// The latest end among this step and those that begin before it.
+    latest_end: Moment,
+}
+
+impl Intervals {
+    /// Adds a step, which must begin after all those added before.
+    fn add(&mut self, step: &Step) {
+        let end_so_far = self.0.last().map_or(0, |interval| interval.latest_end);
+        self.0.push(Interval { begin: step.begin, latest_end: end_so_far.max(step.end) });
+    }
+
+    /// Returns true if one of the steps is open at some time between `from` and `until`.
+    fn overlaps(&self, from: Moment, until: Moment) -> bool {
+        self.last_begin(from, until).is_some()
+    }
+
+    /// Returns the last begin up to `until`, or `None` if no step is open between `from` and `until`.
+    fn last_begin(&self, from: Moment, until: Moment) -> Option<Moment> {
+        let begun = self.0.partition_point(|interval| interval.begin <= until);
+        let last = self.0[..begun].last()?;
+
+        (last.latest_end > from).then_some(last.begin)
+    }
+}
