@@ -1,4 +1,8 @@
 //! `rondo bench`: measures throughput, latency, and the CPU time that a request costs every node.
+//!
+//! The command has up to three phases: the preload, the warm-up and the measurement. Each is one *run* of the load
+//! generator (`generator.rs`), which sends a *workload* (`requests.rs`) and counts the results in a *tally*
+//! (`tally.rs`). The tally of the measurement becomes the report (`report.rs`).
 
 mod arguments;
 mod connection;
@@ -15,76 +19,179 @@ mod tally;
 mod values;
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use rondo_metrics::cpu_time;
 use rondo_text::counted;
 use tokio::time::timeout;
 
 pub(crate) use self::arguments::{BenchArgs, duration};
-use self::generator::{Expected, Run, Running, Target, Until};
+use self::generator::{ExpectedStatuses, FinishedRun, RunPlan, RunningLoad, Target, Until};
 use self::keys::Keys;
 use self::mix::{Mix, Operation};
-use self::report::{Cpu, Report, Setup};
-use self::requests::Recipe;
+use self::report::{Cpu, CpuReadings, Report, Setup};
+use self::requests::Workload;
 use self::routes::Routes;
 use self::tally::Tally;
 use self::values::Values;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
-use rondo_metrics::cpu_time;
 
-/// Number of requests that the preload may repeat, so that a short failure of a node does not make the preload fail.
-const PRELOAD_REPEATS: i64 = 1_000;
+/// The number of retries in the whole preload, so that a short failure of a node does not make the preload fail.
+const PRELOAD_RETRIES: i64 = 1_000;
+
+/// The distance between the seeds of two phases. It leaves room for each connection to add its own number.
+const SEEDS_PER_PHASE: u64 = 1 << 16;
+
+/// The distance between the seeds for two consecutive values of `--seed`. It leaves room for all phases.
+const SEEDS_PER_COMMAND: u64 = 1 << 20;
 
 pub(crate) async fn run(args: &BenchArgs) -> Result<(), Failure> {
-    let keys = Keys::new(args.keys, args.key_size.into(), args.distribution).map_err(Failure::Usage)?;
-    let targets = nodes::resolve(&args.target.endpoint).await?;
-    let routes = if args.route { Some(Routes::ask(&targets[0].endpoint).await?) } else { None };
-    let bench = Bench { args, targets, routes, keys, expected: expected(args) };
+    let bench = Bench::new(args).await?;
+
     if args.preload {
         bench.preload().await?;
     }
     if !args.warmup.is_zero() {
-        let warmup = bench.generator(bench.recipe(args.mix), Until::Elapsed(args.warmup), 1);
-        to_its_end("warm-up", generator::start(warmup).await?).await?;
+        bench.warm_up().await?;
     }
     let report = bench.measure().await?;
+
     match args.target.output {
-        Output::Table => print(&report.in_words())?,
-        Output::Json => print_json(&serde_json::to_value(&report).map_err(|e| Failure::Failed(e.to_string()))?)?,
+        Output::Table => print(&report.to_text())?,
+        Output::Json => {
+            let json = serde_json::to_value(&report).map_err(|error| Failure::Failed(error.to_string()))?;
+            print_json(&json)?;
+        }
     }
-    complain(&report)
+    exit_status(&report)
 }
 
 /// Returns an error if a request had no response or an unexpected one.
-fn complain(report: &Report) -> Result<(), Failure> {
+fn exit_status(report: &Report) -> Result<(), Failure> {
     if report.unexpected == 0 {
         return Ok(());
     }
+
+    let requests = counted(report.unexpected, "request", "requests");
     let first = report.first_unexpected.as_ref().map(|first| format!("; the first: {first}")).unwrap_or_default();
-    Err(Failure::Failed(format!(
-        "{} had no response or an unexpected one{first}",
-        counted(report.unexpected, "request", "requests")
-    )))
+    Err(Failure::Failed(format!("{requests} had no response or an unexpected one{first}")))
 }
 
-fn expected(args: &BenchArgs) -> Expected {
-    Expected { missing: !args.preload, siblings: args.mix.has(Operation::Put) }
+/// A phase of the command. Its number goes into the seed, so that no two phases send the same requests.
+#[derive(Clone, Copy)]
+enum Phase {
+    Preload = 0,
+    WarmUp = 1,
+    Measurement = 2,
 }
 
-/// What the preload, the warm-up and the measurement of one command share.
+/// What the phases of one command share.
 struct Bench<'a> {
     args: &'a BenchArgs,
+
+    /// The nodes that `--endpoint` names.
     targets: Vec<Target>,
+
+    /// The first replica of each key. Only with `--route`.
     routes: Option<Routes>,
+
     keys: Keys,
-    expected: Expected,
+    expected: ExpectedStatuses,
 }
 
-impl Bench<'_> {
-    fn recipe(&self, mix: Mix) -> Recipe {
+impl<'a> Bench<'a> {
+    async fn new(args: &'a BenchArgs) -> Result<Self, Failure> {
+        let keys = Keys::new(args.keys, args.key_size.into(), args.distribution).map_err(Failure::Usage)?;
+        let targets = nodes::resolve(&args.target.endpoint).await?;
+        let routes = if args.route { Some(Routes::fetch(&targets[0].endpoint).await?) } else { None };
+        let expected = ExpectedStatuses { missing_keys: !args.preload, siblings: args.mix.has(Operation::Put) };
+
+        Ok(Self { args, targets, routes, keys, expected })
+    }
+
+    /// Stores every key once, as fast as the nodes allow.
+    async fn preload(&self) -> Result<(), Failure> {
+        let key_count = self.keys.count();
+
+        let mut workload = self.workload(Mix::only(Operation::Put));
+        workload.keys = self.keys.in_sequence();
+
+        // A retry sends the same bytes again. With an `Idempotency-Key`, it would also need an `Idempotency-Age`.
+        workload.has_idempotency_keys = false;
+
+        let mut plan = self.plan(Phase::Preload, workload, Until::Requests(key_count));
+        plan.rate = None;
+        plan.retries = PRELOAD_RETRIES;
+
+        let load = generator::start(plan).await?;
+        let FinishedRun { tally, .. } = finish_with_progress("preload", load).await?;
+
+        let stored = tally.responses - self.count_unexpected(&tally);
+        if stored == key_count {
+            return Ok(());
+        }
+
+        let keys = counted(key_count, "key", "keys");
+        let first = tally.first_unexpected.map(|first| format!("; the first rejection: {first}")).unwrap_or_default();
+        Err(Failure::Failed(format!("--preload stored {stored} of {keys}{first}")))
+    }
+
+    async fn warm_up(&self) -> Result<(), Failure> {
+        let plan = self.plan(Phase::WarmUp, self.workload(self.args.mix), Until::Elapsed(self.args.warmup));
+
+        let load = generator::start(plan).await?;
+        finish_with_progress("warm-up", load).await?;
+        Ok(())
+    }
+
+    async fn measure(&self) -> Result<Report, Failure> {
+        let nodes = nodes::discover(&self.targets).await;
+        let until = match self.args.requests {
+            Some(count) => Until::Requests(count),
+            None => Until::Elapsed(self.args.duration),
+        };
+        let plan = self.plan(Phase::Measurement, self.workload(self.args.mix), until);
+        let setup = self.setup(&plan.workload);
+
+        let nodes_cpu_before = nodes::cpu_seconds(&nodes).await;
+        let own_cpu_before = cpu_time();
+
+        let load = generator::start(plan).await?;
+        let finishing = finish_with_progress("measure", load);
+        tokio::pin!(finishing);
+
+        // CPU time after the measured time must not count. So it is read as soon as that time is over, even if the last
+        // responses are still outstanding.
+        let finished_in_time = match until {
+            Until::Elapsed(time) => timeout(time, &mut finishing).await.ok(),
+            Until::Requests(_) => Some(finishing.as_mut().await),
+        };
+        let own_cpu = cpu_time() - own_cpu_before;
+        let nodes_cpu_after = nodes::cpu_seconds(&nodes).await;
+
+        let FinishedRun { tally, elapsed } = match finished_in_time {
+            Some(result) => result?,
+            None => finishing.await?,
+        };
+        let measured_time = match until {
+            Until::Elapsed(time) => time,
+            Until::Requests(_) => elapsed,
+        };
+
+        let mut readings = Vec::new();
+        for ((node, before), after) in nodes.into_iter().zip(nodes_cpu_before).zip(nodes_cpu_after) {
+            readings.push(CpuReadings { name: node.name, before, after });
+        }
+        let cpu = Cpu::new(readings, own_cpu, tally.responses_in_time);
+
+        let unexpected = self.count_unexpected(&tally);
+        Ok(Report::new(setup, &tally, measured_time.as_secs_f64(), cpu, unexpected))
+    }
+
+    fn workload(&self, mix: Mix) -> Workload {
         let args = self.args;
-        Recipe {
+
+        Workload {
             bucket: args.bucket.clone(),
             mix,
             keys: self.keys.clone(),
@@ -96,98 +203,61 @@ impl Bench<'_> {
         }
     }
 
-    /// `part` changes the random numbers, so that no two parts of a command send the same requests.
-    fn generator(&self, recipe: Recipe, until: Until, part: u64) -> Run {
-        Run {
-            recipe: Arc::new(recipe),
+    fn plan(&self, phase: Phase, workload: Workload, until: Until) -> RunPlan {
+        let args = self.args;
+        let seed = args.seed.wrapping_mul(SEEDS_PER_COMMAND).wrapping_add(phase as u64 * SEEDS_PER_PHASE);
+
+        RunPlan {
+            workload: Arc::new(workload),
             targets: self.targets.clone(),
-            connections: self.args.connections.into(),
-            threads: self.args.threads.min(self.args.connections).into(),
-            timeout: self.args.timeout,
+            connections: args.connections.into(),
+            threads: self.thread_count(),
+            timeout: args.timeout,
             until,
-            rate: self.args.rate,
-            seed: self.args.seed.wrapping_mul(1 << 20).wrapping_add(part << 16),
+            rate: args.rate,
+            seed,
             expected: self.expected,
-            repeats: 0,
+            retries: 0,
         }
     }
 
-    async fn preload(&self) -> Result<(), Failure> {
-        // A retry with an Idempotency-Key would have to say its age.
-        let puts = self.recipe(Mix::only(Operation::Put));
-        let recipe = Recipe { keys: self.keys.in_sequence(), has_idempotency_keys: false, ..puts };
-        let run = self.generator(recipe, Until::Requests(self.keys.count()), 0);
-        let run = Run { rate: None, repeats: PRELOAD_REPEATS, ..run };
-        let (tally, _) = to_its_end("preload", generator::start(run).await?).await?;
-        let stored = tally.answers - self.unexpected(&tally);
-        if stored == self.keys.count() {
-            return Ok(());
-        }
-        let first = tally.complaint.map(|complaint| format!("; the first rejection: {complaint}")).unwrap_or_default();
-        Err(Failure::Failed(format!(
-            "--preload stored {stored} of {}{first}",
-            counted(self.keys.count(), "key", "keys")
-        )))
-    }
-
-    async fn measure(&self) -> Result<Report, Failure> {
-        let nodes = nodes::find(&self.targets).await;
-        let until = self.args.requests.map_or(Until::Elapsed(self.args.duration), Until::Requests);
-        let run = self.generator(self.recipe(self.args.mix), until, 2);
-        let setup = self.setup(&run.recipe);
-        let before = nodes::cpu_seconds(&nodes).await;
-        let own_before = cpu_time();
-        let running = generator::start(run).await?;
-        let finishing = to_its_end("measure", running);
-        tokio::pin!(finishing);
-        // The last responses may be slow. CPU time that nodes use after the measured time does not count.
-        let early = match until {
-            Until::Elapsed(time) => timeout(time, &mut finishing).await.ok(),
-            Until::Requests(_) => Some(finishing.as_mut().await),
-        };
-        let own = cpu_time() - own_before;
-        let after = nodes::cpu_seconds(&nodes).await;
-        let (tally, elapsed) = match early {
-            Some(ended) => ended?,
-            None => finishing.await?,
-        };
-        let seconds = match until {
-            Until::Elapsed(time) => time,
-            Until::Requests(_) => elapsed,
-        };
-        let names = nodes.into_iter().map(|node| node.name);
-        let spans = names.zip(before).zip(after).map(|((name, before), after)| (name, before, after));
-        let cpu = Cpu::new(spans.collect(), own, tally.answers_in_time);
-        let unexpected = self.unexpected(&tally);
-        Ok(Report::new(setup, &tally, seconds.as_secs_f64(), cpu, unexpected))
+    /// Returns the number of threads, each of which needs at least one connection.
+    fn thread_count(&self) -> usize {
+        self.args.threads.min(self.args.connections).into()
     }
 
     /// Counts the responses with an unexpected status.
-    fn unexpected(&self, tally: &Tally) -> u64 {
-        let of = |operation| {
-            let statuses = tally.of(operation).statuses.iter();
-            statuses.filter(|(status, _)| !self.expected.has(operation, **status)).map(|(_, count)| count).sum::<u64>()
-        };
-        Operation::ALL.into_iter().map(of).sum()
+    fn count_unexpected(&self, tally: &Tally) -> u64 {
+        let mut unexpected = 0;
+        for operation in Operation::ALL {
+            for (&status, count) in &tally.of(operation).statuses {
+                if !self.expected.includes(operation, status) {
+                    unexpected += count;
+                }
+            }
+        }
+        unexpected
     }
 
-    fn setup(&self, recipe: &Recipe) -> Setup {
+    /// Returns the parameters of the measurement, as the report shows them.
+    fn setup(&self, workload: &Workload) -> Setup {
         let args = self.args;
+
         Setup {
             endpoints: self.targets.iter().map(|target| target.endpoint.to_string()).collect(),
-            bucket: recipe.bucket.clone(),
-            mix: recipe.mix.to_string(),
-            r: recipe.r.clone(),
-            w: recipe.w.clone(),
+            bucket: workload.bucket.clone(),
+            mix: workload.mix.to_string(),
+            r: workload.r.clone(),
+            w: workload.w.clone(),
             idempotency_keys: args.idempotency_keys,
             route: args.route,
             connections: args.connections.into(),
-            threads: args.threads.min(args.connections).into(),
+            threads: self.thread_count(),
             rate_per_second: args.rate,
-            keys: recipe.keys.count(),
-            key_bytes: recipe.keys.bytes(),
-            value_bytes: recipe.values.sizes().to_string(),
-            distribution: recipe.keys.popularity().to_string(),
+            keys: workload.keys.count(),
+            key_bytes: workload.keys.bytes(),
+            value_bytes: workload.values.sizes().to_string(),
+            distribution: workload.keys.popularity().to_string(),
             preload: args.preload,
             warmup_seconds: args.warmup.as_secs_f64(),
             seed: args.seed,
@@ -195,12 +265,13 @@ impl Bench<'_> {
     }
 }
 
-/// Shows the progress of a run until it ends.
-async fn to_its_end(name: &'static str, running: Running) -> Result<(Tally, Duration), Failure> {
-    let view = running.view();
+/// Waits for the end of a run, and meanwhile shows a progress bar with this label.
+async fn finish_with_progress(label: &'static str, load: RunningLoad) -> Result<FinishedRun, Failure> {
+    let run_progress = load.progress();
+
     tokio::select! {
         biased;
-        ended = running.finish() => ended,
-        never = progress::draw(name, &view) => match never {},
+        result = load.finish() => result,
+        never = progress::draw(label, &run_progress) => match never {},
     }
 }

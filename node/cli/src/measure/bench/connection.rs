@@ -1,15 +1,14 @@
-//! A connection that sends a request and reads the response with little CPU time.
+//! A minimal HTTP/1.1 connection for `rondo bench`, which sends a request and reads the response with little CPU time.
 //!
 //! The generator shares its machine with the nodes that it measures, so it must leave them the CPU. A request takes one
 //! write, usually one read, and no allocation. Only the head of a response is parsed.
 
-use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use rondo_client::Authorities;
-use rondo_client::Endpoint;
+use rondo_client::{Authorities, Endpoint};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,24 +16,34 @@ use tokio_rustls::TlsConnector;
 
 use crate::connection::tls;
 
-/// Size limit for the head of a response. A node's own heads have about 400 bytes.
+/// The size limit for the head of a response. A node's own heads have about 400 bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
+
 const HEADERS_MAX: usize = 64;
-/// Size of the input buffer. A response with a value of common size fits, and is read at once.
+
+/// The size of the input buffer. A response with a value of common size fits, and is read at once.
 const INPUT_BYTES: usize = 64 << 10;
-/// Number of bytes shown of an unexpected response's body.
+
+/// How much is shown of an unexpected response's body.
 const EXCERPT_BYTES: usize = 300;
 
-/// Reason why a request has no response.
+/// Why a request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub(crate) enum NoResponse {
+    /// The connection could not be opened.
     Connect,
+
+    /// The connection failed or was closed before the end of the response.
     Broken,
+
+    /// The response was not complete within the timeout.
     Timeout,
+
+    /// The node sent something other than one HTTP response of known length.
     Malformed,
 }
 
-impl NoAnswer {
+impl NoResponse {
     pub(crate) const ALL: [Self; 4] = [Self::Connect, Self::Broken, Self::Timeout, Self::Malformed];
 
     pub(crate) fn name(self) -> &'static str {
@@ -51,6 +60,8 @@ impl NoAnswer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadResponse {
     pub(crate) status: u16,
+
+    /// The size of the head and the body together.
     pub(crate) bytes: usize,
 }
 
@@ -58,138 +69,187 @@ pub(crate) struct ReadResponse {
 #[derive(Debug)]
 pub(crate) struct Connection {
     endpoint: Endpoint,
+
     /// The address of the endpoint.
     address: SocketAddr,
-    patience: Duration,
+
+    /// The time limit for connecting, for the TLS handshake, and for each request.
+    timeout: Duration,
+
+    /// `None` while the connection is closed.
     stream: Option<Box<dyn Stream>>,
+
     input: Vec<u8>,
-    /// Position of the first bytes of the latest body in `input`.
-    body: std::ops::Range<usize>,
+
+    /// Where `input` has the first bytes of the latest response's body.
+    body_start: Range<usize>,
 }
 
 impl Connection {
-    pub(crate) fn new(endpoint: &Endpoint, address: SocketAddr, patience: Duration) -> Self {
-        Self { endpoint: endpoint.clone(), address, patience, stream: None, input: vec![0; INPUT_BYTES], body: 0..0 }
+    pub(crate) fn new(endpoint: &Endpoint, address: SocketAddr, timeout: Duration) -> Self {
+        let input = vec![0; INPUT_BYTES];
+        Self { endpoint: endpoint.clone(), address, timeout, stream: None, input, body_start: 0..0 }
     }
 
-    /// Opens the connection in advance, so that the first request does not have to.
-    pub(crate) async fn open(&mut self) -> Result<(), NoAnswer> {
-        let connecting = timeout(self.patience, TcpStream::connect(self.address)).await;
-        let stream = connecting.map_err(|_| NoAnswer::Connect)?.map_err(|_| NoAnswer::Connect)?;
-        stream.set_nodelay(true).map_err(|_| NoAnswer::Connect)?;
-        let securing = timeout(self.patience, secure(&self.endpoint, stream)).await;
-        self.stream = Some(securing.ok().flatten().ok_or(NoAnswer::Connect)?);
+    /// Opens the connection. If this is not done in advance, the first request does it.
+    pub(crate) async fn open(&mut self) -> Result<(), NoResponse> {
+        let Ok(Ok(tcp)) = timeout(self.timeout, TcpStream::connect(self.address)).await else {
+            return Err(NoResponse::Connect);
+        };
+        tcp.set_nodelay(true).map_err(|_| NoResponse::Connect)?;
+
+        let Ok(Some(stream)) = timeout(self.timeout, start_tls_if_needed(&self.endpoint, tcp)).await else {
+            return Err(NoResponse::Connect);
+        };
+        self.stream = Some(stream);
         Ok(())
     }
 
     /// Sends a request and reads the response. A failure closes the connection.
-    pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<ReadResponse, NoAnswer> {
+    pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<ReadResponse, NoResponse> {
         if self.stream.is_none() {
             self.open().await?;
         }
-        let Some(mut stream) = self.stream.take() else { return Err(NoAnswer::Connect) };
-        let exchange = take_answer(&mut *stream, request, &mut self.input);
-        let (answer, body) = timeout(self.patience, exchange).await.map_err(|_| NoAnswer::Timeout)??;
-        self.body = body;
-        if answer.keeps_open {
+
+        // The stream is put back only after a complete response. Every early return drops it.
+        let Some(mut stream) = self.stream.take() else { return Err(NoResponse::Connect) };
+        let exchange = send_and_receive(&mut *stream, request, &mut self.input);
+        let Ok(result) = timeout(self.timeout, exchange).await else { return Err(NoResponse::Timeout) };
+        let received = result?;
+
+        self.body_start = received.body_start;
+        if received.keeps_open {
             self.stream = Some(stream);
         }
-        Ok(answer.received)
+        Ok(received.response)
     }
 
     /// Returns the first bytes of the latest response's body.
     pub(crate) fn excerpt(&self) -> String {
-        let end = self.body.end.min(self.body.start + EXCERPT_BYTES);
-        String::from_utf8_lossy(&self.input[self.body.start..end]).into_owned()
+        let Range { start, end } = self.body_start;
+        let end = end.min(start + EXCERPT_BYTES);
+
+        String::from_utf8_lossy(&self.input[start..end]).into_owned()
     }
 }
 
-/// A connection, with or without TLS.
+/// A TCP stream, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send + std::fmt::Debug {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + std::fmt::Debug> Stream for S {}
 
-/// Begins TLS if the endpoint needs that.
-async fn secure(endpoint: &Endpoint, stream: TcpStream) -> Option<Box<dyn Stream>> {
-    static CONNECTOR: LazyLock<TlsConnector> =
-        LazyLock::new(|| Arc::new(tls::given().unwrap_or_else(Authorities::of_system).config()).into());
+/// Runs the TLS handshake if the endpoint uses TLS. Returns `None` if the handshake fails.
+async fn start_tls_if_needed(endpoint: &Endpoint, tcp: TcpStream) -> Option<Box<dyn Stream>> {
+    static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(tls_connector);
+
     if !endpoint.is_tls() {
-        return Some(Box::new(stream));
+        return Some(Box::new(tcp));
     }
-    Some(Box::new(CONNECTOR.connect(endpoint.host().to_owned().try_into().ok()?, stream).await.ok()?))
+
+    let connector = &*CONNECTOR;
+    let server_name = endpoint.host().to_owned().try_into().ok()?;
+    let stream = connector.connect(server_name, tcp).await.ok()?;
+    Some(Box::new(stream))
 }
 
-struct ReceivedHead {
-    received: ReadResponse,
+/// Returns a connector that trusts the certificate authorities from the command line, or else those of the system.
+fn tls_connector() -> TlsConnector {
+    let authorities = tls::given().unwrap_or_else(Authorities::of_system);
+    Arc::new(authorities.config()).into()
+}
+
+/// A response, and what the connection needs to remember of it.
+struct Received {
+    response: ReadResponse,
     keeps_open: bool,
+
+    /// Where the input buffer has the part of the body that arrived together with the head.
+    body_start: Range<usize>,
 }
 
-async fn take_answer(
-    stream: &mut dyn Stream,
-    request: &[u8],
-    input: &mut [u8],
-) -> Result<(ReceivedHead, std::ops::Range<usize>), NoAnswer> {
-    stream.write_all(request).await.map_err(|_| NoAnswer::Broken)?;
+async fn send_and_receive(stream: &mut dyn Stream, request: &[u8], input: &mut [u8]) -> Result<Received, NoResponse> {
+    stream.write_all(request).await.map_err(|_| NoResponse::Broken)?;
+
     let mut filled = 0;
     let head = loop {
-        filled += read(stream, &mut input[filled..]).await?;
-        match Head::parse(&input[..filled])? {
-            Some(head) => break head,
-            None if filled >= HEAD_BYTES_MAX => return Err(NoAnswer::Malformed),
-            None => {}
+        filled += read_some(stream, &mut input[filled..]).await?;
+        if let Some(head) = Head::parse(&input[..filled])? {
+            break head;
+        }
+        if filled >= HEAD_BYTES_MAX {
+            return Err(NoResponse::Malformed);
         }
     };
-    let bytes = head.length + head.body_bytes;
-    let body = head.length..filled.min(bytes);
-    // More bytes than the response has are an error, because no further request was sent.
-    let mut missing = bytes.checked_sub(filled).ok_or(NoAnswer::Malformed)?;
-    while missing > 0 {
-        // Discard the rest of the body, but do not overwrite the bytes for the excerpt.
-        let room = input.len() - HEAD_BYTES_MAX;
-        missing -= read(stream, &mut input[HEAD_BYTES_MAX..][..room.min(missing)]).await?;
+
+    // No further request was sent, so nothing may follow the response.
+    let total_bytes = head.head_bytes + head.body_bytes;
+    if filled > total_bytes {
+        return Err(NoResponse::Malformed);
     }
-    let taken = ReadResponse { status: head.status, bytes };
-    Ok((ReceivedHead { received: taken, keeps_open: head.keeps_open }, body))
+
+    // Discard the rest of the body. Reading it into the back of the buffer preserves its start for `excerpt`.
+    let scratch = &mut input[HEAD_BYTES_MAX..];
+    let mut missing = total_bytes - filled;
+    while missing > 0 {
+        let chunk_bytes = scratch.len().min(missing);
+        missing -= read_some(stream, &mut scratch[..chunk_bytes]).await?;
+    }
+
+    Ok(Received {
+        response: ReadResponse { status: head.status, bytes: total_bytes },
+        keeps_open: head.keeps_open,
+        body_start: head.head_bytes..filled,
+    })
 }
 
-async fn read(stream: &mut dyn Stream, into: &mut [u8]) -> Result<usize, NoAnswer> {
-    let result: io::Result<usize> = stream.read(into).await;
-    match result {
-        Ok(0) | Err(_) => Err(NoAnswer::Broken),
+/// Reads at least one byte, and returns the number of bytes.
+async fn read_some(stream: &mut dyn Stream, buffer: &mut [u8]) -> Result<usize, NoResponse> {
+    match stream.read(buffer).await {
+        Ok(0) | Err(_) => Err(NoResponse::Broken),
         Ok(count) => Ok(count),
     }
 }
 
+/// What the status line and the headers of a response say.
 #[derive(Debug, PartialEq, Eq)]
 struct Head {
     status: u16,
-    length: usize,
+    head_bytes: usize,
     body_bytes: usize,
+
+    /// Whether the node keeps the connection open after this response.
     keeps_open: bool,
 }
 
 impl Head {
-    /// Returns `None` if the head is incomplete.
-    fn parse(bytes: &[u8]) -> Result<Option<Self>, NoAnswer> {
+    /// Parses the head at the start of `bytes`. Returns `None` if it is incomplete.
+    fn parse(bytes: &[u8]) -> Result<Option<Self>, NoResponse> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut response = httparse::Response::new(&mut headers);
-        let length = match response.parse(bytes).map_err(|_| NoAnswer::Malformed)? {
-            httparse::Status::Complete(length) => length,
-            httparse::Status::Partial => return Ok(None),
+        let head_bytes = match response.parse(bytes) {
+            Ok(httparse::Status::Complete(length)) => length,
+            Ok(httparse::Status::Partial) => return Ok(None),
+            Err(_) => return Err(NoResponse::Malformed),
         };
-        let status = response.code.ok_or(NoAnswer::Malformed)?;
-        let (mut body_bytes, mut keeps_open) = (None, true);
+        let status = response.code.ok_or(NoResponse::Malformed)?;
+
+        let mut content_length = None;
+        let mut keeps_open = true;
         for header in response.headers.iter() {
             if header.name.eq_ignore_ascii_case("content-length") {
-                body_bytes = std::str::from_utf8(header.value).ok().and_then(|text| text.trim().parse().ok());
+                content_length = std::str::from_utf8(header.value).ok().and_then(|text| text.trim().parse().ok());
             } else if header.name.eq_ignore_ascii_case("connection") {
                 keeps_open = !header.value.eq_ignore_ascii_case(b"close");
             }
         }
+
         // A node gives every response for an object a length, unless its status allows no body.
-        let without_body = status == 204 || status == 304;
-        let body_bytes = if without_body { 0 } else { body_bytes.ok_or(NoAnswer::Malformed)? };
-        Ok(Some(Self { status, length, body_bytes, keeps_open }))
+        let body_bytes = match status {
+            204 | 304 => 0,
+            _ => content_length.ok_or(NoResponse::Malformed)?,
+        };
+
+        Ok(Some(Self { status, head_bytes, body_bytes, keeps_open }))
     }
 }
 
@@ -219,7 +279,7 @@ mod tests {
         address
     }
 
-    async fn answer(pieces: &[&[u8]]) -> (Result<ReadResponse, NoAnswer>, String) {
+    async fn answer(pieces: &[&[u8]]) -> (Result<ReadResponse, NoResponse>, String) {
         let mut connection = connection_to(node(pieces.iter().map(|piece| piece.to_vec()).collect()).await, PATIENCE);
         let result = connection.exchange(b"GET / HTTP/1.1\r\n\r\n").await;
         (result, connection.excerpt())
@@ -241,20 +301,20 @@ mod tests {
     #[tokio::test]
     async fn what_is_no_answer_is_told_apart() {
         for (bytes, why) in [
-            (b"".as_slice(), NoAnswer::Broken),
-            (b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nhal", NoAnswer::Broken),
-            (b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlonger", NoAnswer::Malformed),
-            (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", NoAnswer::Malformed),
-            (b"SSH-2.0\r\n", NoAnswer::Malformed),
+            (b"".as_slice(), NoResponse::Broken),
+            (b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nhal", NoResponse::Broken),
+            (b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlonger", NoResponse::Malformed),
+            (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", NoResponse::Malformed),
+            (b"SSH-2.0\r\n", NoResponse::Malformed),
         ] {
             assert_eq!(answer(&[bytes]).await.0, Err(why), "{:?}", String::from_utf8_lossy(bytes));
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent = listener.local_addr().unwrap();
         let mut connection = connection_to(silent, Duration::from_millis(20));
-        assert_eq!(connection.exchange(b"GET").await, Err(NoAnswer::Timeout));
+        assert_eq!(connection.exchange(b"GET").await, Err(NoResponse::Timeout));
         drop(listener);
-        assert_eq!(connection_to(silent, PATIENCE).exchange(b"GET").await, Err(NoAnswer::Connect));
+        assert_eq!(connection_to(silent, PATIENCE).exchange(b"GET").await, Err(NoResponse::Connect));
     }
 
     #[test]

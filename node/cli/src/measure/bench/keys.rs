@@ -1,4 +1,4 @@
-//! The keys of a run, and how often each is used.
+//! The keys that `rondo bench` uses, and how it picks one for each request (`--keys`, `--key-size`, `--distribution`).
 
 use std::str::FromStr;
 
@@ -6,9 +6,11 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution, Zipf};
 
-const ALLOWED: &str = "expected uniform, sequential, zipf or zipf:EXPONENT (0 to 10)";
+const SYNTAX_ERROR: &str = "expected uniform, sequential, zipf or zipf:EXPONENT (0 to 10)";
+
 /// The exponent of YCSB's "zipfian" distribution.
-const EXPONENT: f64 = 0.99;
+const DEFAULT_EXPONENT: f64 = 0.99;
+
 const EXPONENT_MAX: f64 = 10.0;
 
 /// How often each key is used.
@@ -16,8 +18,10 @@ const EXPONENT_MAX: f64 = 10.0;
 pub(crate) enum Popularity {
     /// All keys are used equally often.
     Uniform,
+
     /// The keys are used in order, again and again.
     Sequential,
+
     /// The k-th key is used in proportion to 1/k^exponent.
     Zipf(f64),
 }
@@ -26,17 +30,25 @@ impl FromStr for Popularity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, exponent) = text.split_once(':').map_or((text, None), |(name, rest)| (name, Some(rest)));
+        let (name, exponent) = match text.split_once(':') {
+            Some((name, exponent)) => (name, Some(exponent)),
+            None => (text, None),
+        };
+
         match (&*rondo_text::word(name), exponent) {
             ("uniform", None) => Ok(Self::Uniform),
             ("sequential", None) => Ok(Self::Sequential),
-            ("zipf", None) => Ok(Self::Zipf(EXPONENT)),
-            ("zipf", Some(exponent)) => {
-                let exponent: f64 = exponent.parse().map_err(|_| ALLOWED)?;
-                if (0.0..=EXPONENT_MAX).contains(&exponent) { Ok(Self::Zipf(exponent)) } else { Err(ALLOWED.into()) }
-            }
-            _ => Err(ALLOWED.into()),
+            ("zipf", None) => Ok(Self::Zipf(DEFAULT_EXPONENT)),
+            ("zipf", Some(exponent)) => parse_exponent(exponent).map(Self::Zipf),
+            _ => Err(SYNTAX_ERROR.into()),
         }
+    }
+}
+
+fn parse_exponent(text: &str) -> Result<f64, String> {
+    match text.parse() {
+        Ok(exponent) if (0.0..=EXPONENT_MAX).contains(&exponent) => Ok(exponent),
+        _ => Err(SYNTAX_ERROR.into()),
     }
 }
 
@@ -56,18 +68,22 @@ pub(crate) struct Keys {
     count: u64,
     digits: usize,
     popularity: Popularity,
+
+    /// The sampler for [`Popularity::Zipf`].
     zipf: Option<Zipf<f64>>,
 }
 
 impl Keys {
     pub(crate) fn new(count: u64, digits: usize, popularity: Popularity) -> Result<Self, String> {
-        let needed = count.saturating_sub(1).to_string().len();
+        let highest_key = count.saturating_sub(1);
+        let needed = highest_key.to_string().len();
         if digits < needed {
             return Err(format!("--key-size {digits}: {count} keys need at least {needed} bytes"));
         }
+
         let zipf = match popularity {
-            Popularity::Zipf(exponent) => Some(Zipf::new(count as f64, exponent).map_err(|e| e.to_string())?),
-            _ => None,
+            Popularity::Zipf(exponent) => Some(Zipf::new(count as f64, exponent).map_err(|error| error.to_string())?),
+            Popularity::Uniform | Popularity::Sequential => None,
         };
         Ok(Self { count, digits, popularity, zipf })
     }
@@ -85,24 +101,31 @@ impl Keys {
         self.popularity
     }
 
+    /// Returns the length of each key.
     pub(crate) fn bytes(&self) -> usize {
         self.digits
     }
 
     /// Returns the key for the request with this number.
-    pub(crate) fn pick(&self, request: u64, random: &mut SmallRng) -> u64 {
-        match &self.zipf {
+    pub(crate) fn pick(&self, request_number: u64, random: &mut SmallRng) -> u64 {
+        if let Some(zipf) = &self.zipf {
             // The sample is a rank from 1 to `count`, as a float.
-            Some(zipf) => (zipf.sample(random) as u64).clamp(1, self.count) - 1,
-            None if self.popularity == Popularity::Sequential => request % self.count,
-            None => random.random_range(0..self.count),
+            let rank = (zipf.sample(random) as u64).clamp(1, self.count);
+            return rank - 1;
         }
+
+        if self.popularity == Popularity::Sequential {
+            return request_number % self.count;
+        }
+
+        random.random_range(0..self.count)
     }
 
-    /// Appends the digits of a key to a path.
+    /// Appends the digits of a key to `out`, with leading zeros.
     pub(crate) fn write(&self, mut key: u64, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + self.digits, b'0');
+
         for digit in out[start..].iter_mut().rev() {
             if key == 0 {
                 break;

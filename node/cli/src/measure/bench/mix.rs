@@ -1,4 +1,4 @@
-//! The operations of a run and their shares.
+//! The operations that `rondo bench` can send, and the share of each in a run (`--mix`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,22 +6,26 @@ use std::str::FromStr;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-const ALLOWED: &str = "expected get, put, add, list, patch, or shares such as get=80,put=20 (integers, not all 0)";
+const SYNTAX_ERROR: &str = "expected get, put, add, list, patch, or shares such as get=80,put=20 (integers, not all 0)";
 
 /// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Get,
     Put,
-    /// Adds 1 to a number in a linearizable bucket, or one of documents.
+
+    /// Adds 1 to a number, in a linearizable bucket or a bucket of documents.
     Add,
-    /// Lists up to 1,000 keys after one.
+
+    /// Lists up to 1,000 keys that follow the request's key.
     List,
+
     /// Sets one of 32 fields of a document.
     Patch,
 }
 
 impl Operation {
+    /// The operations in the order of their declaration, so that `operation as usize` is an index here.
     pub(crate) const ALL: [Self; 5] = [Self::Get, Self::Put, Self::Add, Self::List, Self::Patch];
 
     pub(crate) fn name(self) -> &'static str {
@@ -33,37 +37,49 @@ impl Operation {
             Self::Patch => "patch",
         }
     }
+
+    pub(crate) fn is_write(self) -> bool {
+        matches!(self, Self::Put | Self::Add | Self::Patch)
+    }
 }
 
-/// The share of each operation, in the order of [`Operation::ALL`].
+/// The share of each operation, in the order of [`Operation::ALL`]. The shares are weights, with any sum above 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mix([u32; Operation::ALL.len()]);
 
 impl Mix {
     /// Returns a mix of this operation alone.
     pub(crate) fn only(operation: Operation) -> Self {
-        Self(Operation::ALL.map(|other| u32::from(other == operation)))
+        let mut shares = [0; Operation::ALL.len()];
+        shares[operation as usize] = 1;
+        Self(shares)
     }
 
     pub(crate) fn has(&self, operation: Operation) -> bool {
         self.0[operation as usize] > 0
     }
 
-    /// Returns the operations that have a share.
-    fn used(&self) -> impl Iterator<Item = (Operation, u32)> + Clone {
+    /// Returns each operation whose share is above 0, with that share.
+    fn used(&self) -> impl Iterator<Item = (Operation, u32)> {
         Operation::ALL.into_iter().zip(self.0).filter(|(_, share)| *share > 0)
     }
 
+    /// Picks an operation at random, in proportion to its share.
     pub(crate) fn pick(&self, random: &mut SmallRng) -> Operation {
-        let mut used = self.used();
         // A mix of one operation takes no random number.
-        let mut left = if used.clone().count() > 1 { random.random_range(0..self.0.iter().sum()) } else { 0 };
-        let picked = used.find(|(_, share)| {
-            let is_picked = left < *share;
-            left = left.saturating_sub(*share);
-            is_picked
-        });
-        picked.map_or(Operation::Get, |(operation, _)| operation)
+        let total: u32 = self.0.iter().sum();
+        let mut point = if self.used().count() > 1 { random.random_range(0..total) } else { 0 };
+
+        // Lay the shares end to end, and find the one that contains the point.
+        for (operation, share) in self.used() {
+            if point < share {
+                return operation;
+            }
+            point -= share;
+        }
+
+        // This is never reached, because the point is below the total.
+        Operation::Get
     }
 }
 
@@ -71,20 +87,25 @@ impl FromStr for Mix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut shares = Operation::ALL.map(|_| None);
+        let mut shares = [None; Operation::ALL.len()];
+
         for part in text.split(',') {
             let (name, share) = part.split_once('=').unwrap_or((part, "1"));
-            let place = Operation::ALL
-                .iter()
-                .position(|operation| rondo_text::is_word(name, operation.name()))
-                .ok_or(ALLOWED)?;
-            let share = share.trim().parse::<u16>().map_err(|_| ALLOWED)?;
-            if shares[place].replace(u32::from(share)).is_some() {
-                return Err(format!("{} is given twice; {ALLOWED}", name.trim()));
+            let index = Operation::ALL.iter().position(|operation| rondo_text::is_word(name, operation.name()));
+            let index = index.ok_or(SYNTAX_ERROR)?;
+            let share: u16 = share.trim().parse().map_err(|_| SYNTAX_ERROR)?;
+
+            if shares[index].is_some() {
+                return Err(format!("{} is given twice; {SYNTAX_ERROR}", name.trim()));
             }
+            shares[index] = Some(u32::from(share));
         }
+
         let mix = Self(shares.map(Option::unwrap_or_default));
-        if mix.used().next().is_none() { Err(ALLOWED.into()) } else { Ok(mix) }
+        if mix.used().next().is_none() {
+            return Err(SYNTAX_ERROR.into());
+        }
+        Ok(mix)
     }
 }
 
@@ -94,6 +115,7 @@ impl fmt::Display for Mix {
         if let [(only, _)] = used[..] {
             return f.write_str(only.name());
         }
+
         let shares: Vec<_> = used.iter().map(|(operation, share)| format!("{}={share}", operation.name())).collect();
         f.write_str(&shares.join(","))
     }

@@ -1,4 +1,7 @@
-//! Builds requests as bytes. The constant parts are built once.
+//! Builds the HTTP requests of `rondo bench` as bytes.
+//!
+//! The generator shares its machine with the nodes, so a request must cost little CPU time. Each operation therefore
+//! has a template that is built in advance, and a request only fills in its key, its idempotency key and its body.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
@@ -16,58 +19,202 @@ use super::routes::Routes;
 use super::values::Values;
 use crate::connection::credentials;
 
-/// The number of pools of series, as in the client libraries.
-const POOLS: usize = 1_024;
+/// The number of pools in [`IdleSeries`], as in the client libraries.
+const POOL_COUNT: usize = 1_024;
 
-/// What all requests of a run share.
+/// The number of fields from which a PATCH picks one.
+const DOCUMENT_FIELDS: i32 = 32;
+
+/// Which requests a run sends.
 #[derive(Debug)]
-pub(crate) struct Recipe {
+pub(crate) struct Workload {
     pub(crate) bucket: String,
+
+    /// The share of each operation.
     pub(crate) mix: Mix,
+
     pub(crate) keys: Keys,
     pub(crate) values: Values,
     pub(crate) r: Option<String>,
     pub(crate) w: Option<String>,
     pub(crate) has_idempotency_keys: bool,
+
+    /// The first replica of each key. Only with `--route`.
     pub(crate) routes: Option<Routes>,
 }
 
-/// Builds the requests of one connection.
+/// Builds the requests for one node.
 #[derive(Debug)]
-pub(crate) struct Requests {
-    put: Head,
-    patch: Head,
-    get: Head,
-    add: Head,
-    list: Head,
+pub(crate) struct RequestWriter {
+    put: Template,
+    patch: Template,
+    get: Template,
+    add: Template,
+    list: Template,
 }
 
-/// The bytes before and after the key.
+/// The constant parts of one operation's requests.
 #[derive(Debug)]
-struct Head {
+struct Template {
+    /// The request line up to the key.
     before_key: Vec<u8>,
+
+    /// The rest of the request line, and the headers that all operations share.
     after_key: Vec<u8>,
-    /// What follows the `Idempotency-Key` of a write.
-    last: Vec<u8>,
+
+    /// The operation's own headers, which follow the idempotency headers of a write.
+    last_headers: Vec<u8>,
 }
 
-/// Writes that follow each other, as in a client library.
+impl RequestWriter {
+    pub(crate) fn new(workload: &Workload, endpoint: &Endpoint) -> Self {
+        let common = version_and_common_headers(workload, endpoint);
+        let r_header = optional_header("Rondo-R", workload.r.as_deref());
+        let w_header = optional_header("Rondo-W", workload.w.as_deref());
+
+        let path_before_key = Request::object(Method::GET, &workload.bucket, "").path;
+        let template = |method: Method, last_headers: String| Template {
+            before_key: format!("{method} {}", endpoint.target(&path_before_key)).into(),
+            after_key: common.clone().into(),
+            last_headers: last_headers.into(),
+        };
+
+        let get = template(Method::GET, r_header.clone() + "\r\n");
+
+        // The length of a value varies, so `write` completes this header.
+        let put = template(Method::PUT, w_header.clone() + "Content-Length: ");
+
+        // The body of a PATCH has a fixed length, because `write` pads its numbers with zeros.
+        let patch = template(Method::PATCH, w_header + "Content-Length: 33\r\n\r\n");
+
+        let mut add = template(Method::POST, "Content-Length: 0\r\n\r\n".into());
+        add.after_key = format!("?add=1{common}").into();
+
+        // A listing has the key in its query, which replaces the slash before the key.
+        let mut list = template(Method::GET, r_header + "\r\n");
+        list.before_key.pop();
+        list.before_key.extend_from_slice(b"?limit=1000&after=");
+
+        Self { put, patch, get, add, list }
+    }
+
+    /// Picks an operation, replaces the content of `out` with its request for this key, and returns the operation. If a
+    /// series is given, a write gets its next `Idempotency-Key`.
+    pub(crate) fn write(
+        &self,
+        workload: &Workload,
+        key: &[u8],
+        series: Option<&mut Series>,
+        random: &mut SmallRng,
+        out: &mut Vec<u8>,
+    ) -> Operation {
+        let operation = workload.mix.pick(random);
+        let template = self.template(operation);
+
+        out.clear();
+        out.extend_from_slice(&template.before_key);
+        out.extend_from_slice(key);
+        out.extend_from_slice(&template.after_key);
+        if let Some(series) = series
+            && operation.is_write()
+        {
+            series.write_headers(out);
+        }
+        out.extend_from_slice(&template.last_headers);
+
+        // Writing to a vector cannot fail.
+        match operation {
+            Operation::Patch => {
+                let field = random.random_range(0..DOCUMENT_FIELDS);
+                let value: u64 = random.random();
+                let _ = write!(out, r#"{{"field-{:02}":"{:018x}"}}"#, field, value);
+            }
+            Operation::Put => {
+                let value = workload.values.pick(random);
+                let _ = write!(out, "{}\r\n\r\n", value.len());
+                out.extend_from_slice(value);
+            }
+            Operation::Get | Operation::Add | Operation::List => {}
+        }
+
+        operation
+    }
+
+    fn template(&self, operation: Operation) -> &Template {
+        match operation {
+            Operation::Get => &self.get,
+            Operation::Put => &self.put,
+            Operation::Patch => &self.patch,
+            Operation::Add => &self.add,
+            Operation::List => &self.list,
+        }
+    }
+}
+
+/// Returns the end of the request line, and the headers that all operations share.
+fn version_and_common_headers(workload: &Workload, endpoint: &Endpoint) -> String {
+    // If the access token could not be read, the command's first request would have failed with that error.
+    let token = credentials::token(endpoint).ok().flatten();
+    let authorization = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
+
+    let cluster = match &workload.routes {
+        Some(routes) => format!("Rondo-Cluster: {}\r\n", routes.cluster_id),
+        None => String::new(),
+    };
+
+    format!(" HTTP/1.1\r\nHost: {}\r\n{authorization}{cluster}", endpoint.authority())
+}
+
+/// Returns the line of a header, or an empty string if it has no value.
+fn optional_header(name: &str, value: Option<&str>) -> String {
+    match value {
+        Some(value) => format!("{name}: {value}\r\n"),
+        None => String::new(),
+    }
+}
+
+/// A sequence of writes that are sent one at a time, as in the client libraries. Each write tells the replicas that the
+/// earlier ones will not be retried, so that they can forget those writes' receipts.
 #[derive(Debug)]
 pub(crate) struct Series {
-    /// Not from the seed, or the nodes would take a later run for a retry.
+    /// A random name. If it came from `--seed`, the nodes would take the writes of a later run for retries.
     name: u64,
+
+    /// The number of writes so far.
     writes: u32,
 }
 
-/// The series without a write in progress. A key always uses those of one pool, so that its row keeps few receipts.
+impl Series {
+    fn new() -> Self {
+        Self { name: RandomState::new().hash_one(0), writes: 0 }
+    }
+
+    /// Appends the idempotency headers of the next write.
+    fn write_headers(&mut self, out: &mut Vec<u8>) {
+        let Self { name, writes } = *self;
+
+        let _ = write!(out, "Idempotency-Key: {name:016x}{writes:016x}\r\n");
+        if writes > 0 {
+            let _ = write!(out, "Idempotency-Series: {name:x}:{writes}\r\n");
+        }
+
+        self.writes += 1;
+    }
+}
+
+/// The series that have no write in progress, in pools.
+///
+/// A key keeps a receipt for each series that has written it. It always takes its series from the same pool, so that
+/// these are few.
 #[derive(Debug)]
 pub(crate) struct IdleSeries(Vec<Mutex<Vec<Series>>>);
 
 impl IdleSeries {
     pub(crate) fn new() -> Self {
-        Self(std::iter::repeat_with(Mutex::default).take(POOLS).collect())
+        Self(std::iter::repeat_with(Mutex::default).take(POOL_COUNT).collect())
     }
 
+    /// Takes a series from the key's pool, or starts a new one if the pool is empty.
     pub(crate) fn take(&self, key: &[u8]) -> Series {
         self.pool(key).lock().pop().unwrap_or_else(Series::new)
     }
@@ -77,96 +224,7 @@ impl IdleSeries {
     }
 
     fn pool(&self, key: &[u8]) -> &Mutex<Vec<Series>> {
-        &self.0[xxh3_64(key) as usize % POOLS]
-    }
-}
-
-impl Series {
-    fn new() -> Self {
-        Self { name: RandomState::new().hash_one(0), writes: 0 }
-    }
-
-    fn write_headers(&mut self, out: &mut Vec<u8>) {
-        let Self { name, writes } = *self;
-        let _ = write!(out, "Idempotency-Key: {name:016x}{writes:016x}\r\n");
-        if writes > 0 {
-            let _ = write!(out, "Idempotency-Series: {name:x}:{writes}\r\n");
-        }
-        self.writes += 1;
-    }
-}
-
-impl Requests {
-    pub(crate) fn new(recipe: &Recipe, endpoint: &Endpoint) -> Self {
-        // An earlier request of the run would have failed with the error.
-        let authorization = credentials::token(endpoint).ok().flatten();
-        let authorization = authorization.map(|token| format!("Authorization: Bearer {token}\r\n"));
-        let authorization = authorization.unwrap_or_default();
-        let cluster = recipe.routes.as_ref().map(|routes| format!("Rondo-Cluster: {}\r\n", routes.cluster_id));
-        let cluster = cluster.unwrap_or_default();
-        let common = format!(" HTTP/1.1\r\nHost: {}\r\n{authorization}{cluster}", endpoint.authority());
-        let quorum = |name: &str, value: &Option<String>| {
-            value.as_ref().map(|value| format!("{name}: {value}\r\n")).unwrap_or_default()
-        };
-        let objects = Request::object(Method::GET, &recipe.bucket, "").path;
-        let head = |method: Method, last: String| Head {
-            before_key: format!("{method} {}", endpoint.target(&objects)).into(),
-            after_key: common.clone().into(),
-            last: last.into(),
-        };
-        let get = || head(Method::GET, quorum("Rondo-R", &recipe.r) + "\r\n");
-        let mut list = get();
-        // The last byte is the slash before the key.
-        list.before_key.pop();
-        list.before_key.extend_from_slice(b"?limit=1000&after=");
-        Self {
-            list,
-            put: head(Method::PUT, quorum("Rondo-W", &recipe.w) + "Content-Length: "),
-            patch: head(Method::PATCH, quorum("Rondo-W", &recipe.w) + "Content-Length: 33\r\n\r\n"),
-            get: get(),
-            add: Head {
-                after_key: format!("?add=1{common}").into(),
-                ..head(Method::POST, "Content-Length: 0\r\n\r\n".into())
-            },
-        }
-    }
-
-    /// Replaces the content of `out` with a request for this key. A write in a series gets an `Idempotency-Key`. Returns the
-    /// operation.
-    pub(crate) fn write(
-        &self,
-        recipe: &Recipe,
-        key: &[u8],
-        series: Option<&mut Series>,
-        random: &mut SmallRng,
-        out: &mut Vec<u8>,
-    ) -> Operation {
-        out.clear();
-        let operation = recipe.mix.pick(random);
-        let head = match operation {
-            Operation::Get => &self.get,
-            Operation::Put => &self.put,
-            Operation::Patch => &self.patch,
-            Operation::Add => &self.add,
-            Operation::List => &self.list,
-        };
-        out.extend_from_slice(&head.before_key);
-        out.extend_from_slice(key);
-        out.extend_from_slice(&head.after_key);
-        if let Some(series) = series.filter(|_| !matches!(operation, Operation::Get | Operation::List)) {
-            series.write_headers(out);
-        }
-        out.extend_from_slice(&head.last);
-        if operation == Operation::Patch {
-            let _ = write!(out, r#"{{"field-{:02}":"{:018x}"}}"#, random.random_range(0..32), random.random::<u64>());
-        }
-        if operation == Operation::Put {
-            let value = recipe.values.pick(random);
-            // Writing to a vector cannot fail.
-            let _ = write!(out, "{}\r\n\r\n", value.len());
-            out.extend_from_slice(value);
-        }
-        operation
+        &self.0[xxh3_64(key) as usize % POOL_COUNT]
     }
 }
 
@@ -177,7 +235,7 @@ mod tests {
 
     #[test]
     fn requests_are_what_the_contract_says() {
-        let recipe = |mix: &str| Recipe {
+        let workload = |mix: &str| Workload {
             bucket: "b".into(),
             mix: mix.parse().unwrap(),
             keys: Keys::new(10, 3, "sequential".parse().unwrap()).unwrap(),
@@ -189,8 +247,8 @@ mod tests {
         };
         let (endpoint, mut random) = ("h:7700".parse().unwrap(), SmallRng::seed_from_u64(1));
         let mut text = |mix: &str| {
-            let (recipe, mut out) = (recipe(mix), b"old".to_vec());
-            Requests::new(&recipe, &endpoint).write(&recipe, b"002", None, &mut random, &mut out);
+            let (workload, mut out) = (workload(mix), b"old".to_vec());
+            RequestWriter::new(&workload, &endpoint).write(&workload, b"002", None, &mut random, &mut out);
             out
         };
         assert_eq!(text("get"), b"GET /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
@@ -200,8 +258,8 @@ mod tests {
         let head = b"PUT /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nContent-Length: 5\r\n\r\n";
         assert!(put.starts_with(head) && put.len() == head.len() + 5);
 
-        let keyed = Recipe { has_idempotency_keys: true, ..recipe("add") };
-        let (requests, mut out) = (Requests::new(&keyed, &endpoint), Vec::new());
+        let keyed = Workload { has_idempotency_keys: true, ..workload("add") };
+        let (requests, mut out) = (RequestWriter::new(&keyed, &endpoint), Vec::new());
         let mut series = Series { name: 0xab, writes: 0 };
         for headers in ["0", "1\r\nIdempotency-Series: ab:1"] {
             requests.write(&keyed, b"002", Some(&mut series), &mut random, &mut out);

@@ -1,79 +1,99 @@
-//! The values that a run writes.
+//! The values that `rondo bench` writes, and their sizes (`--value-size`).
 
-use std::ops::Range;
 use std::str::FromStr;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
-/// Largest value that a node can be configured to accept, in bytes.
-const BYTES_MAX: usize = 32 << 20;
-/// Number of different values of one size. Each starts at another offset in the same random bytes.
-const PLACES: usize = 4 << 10;
-const ALLOWED: &str = "expected a size such as 100, 1KiB or 2MiB (at most 32 MiB), uniform:MIN-MAX or zipf:MIN-MAX";
-/// Exponent for the sizes: small values are the most common.
-const EXPONENT: f64 = 0.99;
+const SYNTAX_ERROR: &str =
+    "expected a size such as 100, 1KiB or 2MiB (at most 32 MiB), uniform:MIN-MAX or zipf:MIN-MAX";
 
-/// The sizes of the values.
+/// The largest value that a node can be configured to accept.
+const VALUE_BYTES_MAX: usize = 32 << 20;
+
+/// The number of different values of one size. Each starts at another offset in the same random bytes.
+const OFFSET_COUNT: usize = 4 << 10;
+
+/// The exponent of [`Sizes::Zipf`].
+const ZIPF_EXPONENT: f64 = 0.99;
+
+/// The sizes of the values, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sizes {
     /// All values have this size.
     Fixed(usize),
-    /// All sizes from the first to the second are equally common.
-    Uniform(usize, usize),
-    /// The smallest size is the most common. The k-th smallest occurs in proportion to 1/k^0.99.
-    Zipf(usize, usize),
+
+    /// All sizes from `min` to `max` are equally common.
+    Uniform { min: usize, max: usize },
+
+    /// The size `min` is the most common. The k-th smallest occurs in proportion to 1/k^0.99.
+    Zipf { min: usize, max: usize },
 }
 
 impl FromStr for Sizes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let Some((name, range)) = text.split_once(':') else { return Ok(Self::Fixed(size(text)?)) };
-        let (min, max) = range.split_once('-').ok_or(ALLOWED)?;
-        let (min, max) = (size(min)?, size(max)?);
+        let Some((name, range)) = text.split_once(':') else { return parse_size(text).map(Self::Fixed) };
+
+        let (min, max) = range.split_once('-').ok_or(SYNTAX_ERROR)?;
+        let min = parse_size(min)?;
+        let max = parse_size(max)?;
+        if min > max {
+            return Err(format!("{min} is more than {max}; {SYNTAX_ERROR}"));
+        }
+
         match &*rondo_text::word(name) {
-            _ if min > max => Err(format!("{min} is more than {max}; {ALLOWED}")),
-            "uniform" => Ok(Self::Uniform(min, max)),
-            "zipf" => Ok(Self::Zipf(min, max)),
-            _ => Err(ALLOWED.into()),
+            "uniform" => Ok(Self::Uniform { min, max }),
+            "zipf" => Ok(Self::Zipf { min, max }),
+            _ => Err(SYNTAX_ERROR.into()),
         }
     }
 }
 
-fn size(text: &str) -> Result<usize, String> {
-    let bytes = rondo_text::size(text).and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.filter(|bytes| *bytes <= BYTES_MAX).ok_or_else(|| ALLOWED.into())
+fn parse_size(text: &str) -> Result<usize, String> {
+    match rondo_text::size(text).map(usize::try_from) {
+        Some(Ok(bytes)) if bytes <= VALUE_BYTES_MAX => Ok(bytes),
+        _ => Err(SYNTAX_ERROR.into()),
+    }
 }
 
 impl std::fmt::Display for Sizes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Fixed(bytes) => write!(f, "{bytes}"),
-            Self::Uniform(min, max) => write!(f, "uniform:{min}-{max}"),
-            Self::Zipf(min, max) => write!(f, "zipf:{min}-{max}"),
+            Self::Uniform { min, max } => write!(f, "uniform:{min}-{max}"),
+            Self::Zipf { min, max } => write!(f, "zipf:{min}-{max}"),
         }
     }
 }
 
-/// Values that cannot be compressed, cut from the same random bytes.
+/// A source of values that cannot be compressed. All are slices of the same random bytes, so picking one costs little.
 #[derive(Debug)]
 pub(crate) struct Values {
     sizes: Sizes,
+
+    /// The sampler for [`Sizes::Zipf`].
     zipf: Option<Zipf<f64>>,
+
     bytes: Vec<u8>,
 }
 
 impl Values {
     pub(crate) fn new(sizes: Sizes, seed: u64) -> Self {
-        let (largest, zipf) = match sizes {
-            Sizes::Fixed(bytes) => (bytes, None),
-            Sizes::Uniform(_, max) => (max, None),
-            Sizes::Zipf(min, max) => (max, Zipf::new((max - min + 1) as f64, EXPONENT).ok()),
+        let zipf = match sizes {
+            Sizes::Zipf { min, max } => Zipf::new((max - min + 1) as f64, ZIPF_EXPONENT).ok(),
+            Sizes::Fixed(_) | Sizes::Uniform { .. } => None,
         };
-        let mut bytes = vec![0; largest + PLACES];
+
+        let largest = match sizes {
+            Sizes::Fixed(bytes) => bytes,
+            Sizes::Uniform { max, .. } | Sizes::Zipf { max, .. } => max,
+        };
+        let mut bytes = vec![0; largest + OFFSET_COUNT];
         SmallRng::seed_from_u64(seed).fill_bytes(&mut bytes);
+
         Self { sizes, zipf, bytes }
     }
 
@@ -82,14 +102,22 @@ impl Values {
     }
 
     pub(crate) fn pick(&self, random: &mut SmallRng) -> &[u8] {
-        let size = match (self.sizes, &self.zipf) {
+        let size = self.pick_size(random);
+        let start = random.random_range(0..OFFSET_COUNT);
+
+        &self.bytes[start..start + size]
+    }
+
+    fn pick_size(&self, random: &mut SmallRng) -> usize {
+        match (self.sizes, &self.zipf) {
             (Sizes::Fixed(bytes), _) => bytes,
-            (Sizes::Zipf(min, max), Some(zipf)) => (min + zipf.sample(random) as usize - 1).min(max),
-            (Sizes::Uniform(min, max) | Sizes::Zipf(min, max), _) => random.random_range(min..=max),
-        };
-        let start = random.random_range(0..PLACES);
-        let place: Range<usize> = start..start + size;
-        &self.bytes[place]
+            (Sizes::Zipf { min, max }, Some(zipf)) => {
+                // The sample is a rank, counted from 1.
+                let rank = zipf.sample(random) as usize;
+                (min + rank - 1).min(max)
+            }
+            (Sizes::Uniform { min, max } | Sizes::Zipf { min, max }, _) => random.random_range(min..=max),
+        }
     }
 }
 

@@ -1,4 +1,7 @@
-//! Reads a history: a JSON object for each operation. docs/reference/cli.md has the format.
+//! Reads the input of `rondo check`, which has a JSON object for each operation of a client.
+//!
+//! Each line is validated by itself. The operations are then grouped by key, because each key is checked separately.
+//! docs/reference/cli.md describes the format.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,18 +13,19 @@ use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::transactions::{self, Numbers, Transactions};
+use super::transactions::{self, NumberByKey, Transactions};
 use crate::bulk::input::fields::explain;
 use crate::bulk::input::scanner::{Piece, Scanner};
 use crate::bulk::input::{self, Broken, Text};
 use crate::terminal::failure::Failure;
 
-/// Longest line, in bytes.
+/// The size limit of a line.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// Most operations of a history. All of them are in memory.
+
+/// The limit on the operations of a file, all of which are kept in memory.
 const OPERATIONS_MAX: usize = 10_000_000;
 
-/// The operations of a file, by key.
+/// The contents of a file: the operations on each key, and the transactions.
 #[derive(Debug, Default)]
 pub(super) struct Histories {
     pub(super) keys: BTreeMap<String, KeyHistory>,
@@ -30,7 +34,7 @@ pub(super) struct Histories {
 
 impl Histories {
     /// Returns the number of operations, without the transactions.
-    pub(super) fn operations(&self) -> u64 {
+    pub(super) fn operation_count(&self) -> u64 {
         self.keys.values().map(|history| history.operations.len() as u64).sum()
     }
 }
@@ -42,29 +46,44 @@ pub(super) struct KeyHistory {
     pub(super) lines: Vec<u64>,
 }
 
-/// A line of the file.
+/// A line of the file, before it is validated.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
     client: Value,
-    #[serde(default, deserialize_with = "given")]
+
+    #[serde(default, deserialize_with = "keep_null")]
     key: Option<Value>,
-    #[serde(deserialize_with = "word")]
+
+    #[serde(deserialize_with = "any_case")]
     op: Op,
-    #[serde(default, deserialize_with = "given")]
+
+    /// The value that was read or written, or the sum that an addition returned.
+    #[serde(default, deserialize_with = "keep_null")]
     value: Option<Value>,
-    #[serde(default, deserialize_with = "given")]
+
+    /// The condition of a compare-and-set.
+    #[serde(default, deserialize_with = "keep_null")]
     expected: Option<Value>,
+
     amount: Option<i64>,
+
+    /// What a transaction read.
     #[serde(default)]
     read: BTreeMap<String, Value>,
+
+    /// What a transaction appends to lists.
     #[serde(default)]
-    append: Numbers,
+    append: NumberByKey,
+
+    /// What a transaction adds to accounts.
     #[serde(default)]
-    add: Numbers,
+    add: NumberByKey,
+
     begin: f64,
     end: Option<f64>,
-    #[serde(default, deserialize_with = "word")]
+
+    #[serde(default, deserialize_with = "any_case")]
     result: LineResult,
 }
 
@@ -89,132 +108,197 @@ enum LineResult {
     NotApplied,
 }
 
-/// Tells `null` from a field that is missing.
-fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+/// Deserializes `null` as `Some(Value::Null)`, so that only a missing field is `None`.
+fn keep_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(deserializer).map(Some)
 }
 
-/// Reads a word in any letter case.
-fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
-    T::deserialize(rondo_text::word(&String::deserialize(deserializer)?).into_deserializer())
+/// Deserializes the name of an enum variant in any letter case.
+fn any_case<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    T::deserialize(rondo_text::word(&text).into_deserializer())
 }
 
-/// An operation whose times are still those of the file.
-struct Parsed {
-    line: u64,
+/// A valid line, whose times are still those of the file.
+struct ParsedLine {
+    number: u64,
     client: String,
     request: Request,
     begin: f64,
+
+    /// `None` if the client got no response.
     end: Option<f64>,
 }
 
 enum Request {
-    OnKey(String, Action),
+    OnKey { key: String, action: Action },
     Transaction(Box<Transaction>),
 }
 
-/// Reads a file, or stdin.
+/// Reads a file, or stdin if the path is `-`.
 pub(super) fn read(path: &Path) -> Result<Histories, Failure> {
     let name = path.display().to_string();
-    let unreadable = |error: io::Error| Failure::Usage(format!("{name}: the file cannot be read: {error}"));
-    let text = input::open(path).and_then(|file| file.map_or_else(|| input::text(io::stdin()), input::text));
-    parse(text.map_err(unreadable)?).map_err(|error| Failure::Usage(format!("{name}:{error}")))
+
+    let text = open(path).map_err(|error| Failure::Usage(format!("{name}: the file cannot be read: {error}")))?;
+    parse(text).map_err(|error| Failure::Usage(format!("{name}:{error}")))
 }
 
-/// The error begins with the number of the line.
+fn open(path: &Path) -> io::Result<Text> {
+    match input::open(path)? {
+        Some(file) => input::text(file),
+        None => input::text(io::stdin()),
+    }
+}
+
+/// Parses a whole file. An error begins with the number of its line.
 fn parse(text: Text) -> Result<Histories, String> {
-    let (mut operations, mut scanner) = (Vec::new(), Scanner::new(text, LINE_BYTES_MAX, |_| false));
-    while let Some(Piece { line, text, .. }) =
-        scanner.next().map_err(|Broken { line, what }| format!("{line}: {what}"))?
-    {
-        let bad = |what: String| format!("{line}: {what}");
+    // Every object is an operation. None is a wrapper around an array of others, as in the files of `rondo load`.
+    let is_envelope = |_: &[u8]| false;
+    let mut scanner = Scanner::new(text, LINE_BYTES_MAX, is_envelope);
+    let mut parsed = Vec::new();
+
+    loop {
+        let piece = scanner.next().map_err(|Broken { line, what }| format!("{line}: {what}"))?;
+        let Some(Piece { line, text, .. }) = piece else { break };
+        let at_line = |what: String| format!("{line}: {what}");
+
         if text.len() > LINE_BYTES_MAX {
-            return Err(bad(format!("the line is too long: the limit is {LINE_BYTES_MAX} bytes")));
+            return Err(at_line(format!("the line is too long: the limit is {LINE_BYTES_MAX} bytes")));
         }
-        operations.extend(operation(line, &text).map_err(bad)?);
-        if operations.len() > OPERATIONS_MAX {
-            return Err(bad(format!("at most {OPERATIONS_MAX} operations are allowed")));
+
+        parsed.extend(parse_line(line, &text).map_err(at_line)?);
+        if parsed.len() > OPERATIONS_MAX {
+            return Err(at_line(format!("at most {OPERATIONS_MAX} operations are allowed")));
         }
     }
-    if operations.is_empty() {
+
+    if parsed.is_empty() {
         return Err("1: there are no operations".into());
     }
-    let histories = by_key(operations);
-    histories.transactions.check_keys(|key| histories.keys.contains_key(key))?;
+
+    let histories = group_by_key(parsed);
+    histories.transactions.check_key_uses(|key| histories.keys.contains_key(key))?;
     Ok(histories)
 }
 
-/// Returns `None` for an operation on one key that did not happen.
-fn operation(number: u64, text: &[u8]) -> Result<Option<Parsed>, String> {
+/// Parses one line. Returns `None` for a valid operation on one key that was not applied.
+fn parse_line(number: u64, text: &[u8]) -> Result<Option<ParsedLine>, String> {
     let line: Line = serde_json::from_slice(text).map_err(|error| explain(&error))?;
-    if line.end.is_some_and(|end| end < line.begin) {
+    let Line { op, begin, result, .. } = line;
+    if line.end.is_some_and(|end| end < begin) {
         return Err("`end` is before `begin`".into());
     }
-    let (client, begin) = (name(&line.client, "client")?, line.begin);
-    let end = line.end.filter(|_| line.result != LineResult::Unknown);
-    let is_void = line.result == LineResult::NotApplied && line.op != Op::Transaction;
-    let request = request(line, end.is_some())?;
-    Ok((!is_void).then_some(Parsed { line: number, client, request, begin, end }))
+
+    let client = parse_name(&line.client, "client")?;
+    let end = line.response_time();
+
+    // A transaction is kept even if it was not applied, so that the checker can name it if a read shows its append.
+    if op == Op::Transaction {
+        let request = parse_transaction(line)?;
+        return Ok(Some(ParsedLine { number, client, request, begin, end }));
+    }
+
+    let request = parse_key_request(&line)?;
+    if result == LineResult::NotApplied {
+        return Ok(None);
+    }
+
+    Ok(Some(ParsedLine { number, client, request, begin, end }))
 }
 
-fn name(value: &Value, field: &str) -> Result<String, String> {
-    text_of(value, field)?.ok_or(format!("`{field}` is null: expected a string"))
-}
-
-fn transaction(line: Line) -> Result<Request, String> {
+fn parse_transaction(line: Line) -> Result<Request, String> {
     if line.key.is_some() || line.value.is_some() || line.expected.is_some() || line.amount.is_some() {
         return Err("a transaction has its keys and values in `read`, `append` and `add`".into());
     }
-    let mut transaction = transactions::steps(line.read, line.append, line.add)?;
+
+    let mut transaction = transactions::from_fields(line.read, line.append, line.add)?;
     if matches!(line.result, LineResult::Refused | LineResult::NotApplied) {
         transaction.outcome = Outcome::NotApplied;
     }
+
     Ok(Request::Transaction(Box::new(transaction)))
 }
 
-fn request(line: Line, is_answered: bool) -> Result<Request, String> {
-    let value = || match &line.value {
-        Some(value) => text_of(value, "value"),
-        None => Err("`value` is missing: expected a string, or null for no value".to_owned()),
-    };
-    // What the answer would have said.
-    let answered = || if is_answered { value() } else { Ok(None) };
-    let action = match line.op {
-        Op::Transaction => return transaction(line),
-        Op::Read => Action::Read(answered()?),
-        Op::Write => Action::Write(value()?),
-        Op::Delete => Action::Write(None),
-        Op::Cas => Action::Cas {
-            condition: condition(line.expected.as_ref())?,
-            value: value()?,
-            answer: if line.result == LineResult::Refused { CasAnswer::Refused } else { CasAnswer::Done },
-        },
-        Op::Add => {
-            let amount = line.amount.ok_or("`amount` is missing: expected the number that was added")?;
-            let sum = answered()?.unwrap_or_default().parse();
-            let sum = if is_answered { sum.map_err(|_| "`value` of an add must be the resulting number")? } else { 0 };
-            Action::Add { amount, sum }
-        }
-    };
+/// Parses a line that is no transaction.
+fn parse_key_request(line: &Line) -> Result<Request, String> {
+    let action = line.action()?;
+
     if line.result == LineResult::Refused && line.op != Op::Cas {
         return Err("`result` is refused: only a cas or a transaction can be refused".into());
     }
-    if !(line.read.is_empty() && line.append.is_empty() && line.add.is_empty()) {
+    if !line.read.is_empty() || !line.append.is_empty() || !line.add.is_empty() {
         return Err("only a transaction has `read`, `append` and `add`".into());
     }
-    Ok(Request::OnKey(name(line.key.as_ref().ok_or("`key` is missing")?, "key")?, action))
+
+    let key = line.key.as_ref().ok_or("`key` is missing")?;
+    let key = parse_name(key, "key")?;
+    Ok(Request::OnKey { key, action })
 }
 
-fn condition(expected: Option<&Value>) -> Result<Condition, String> {
-    match expected {
-        None => Err("`expected` is missing: give a string, null for no value, or true for any value".into()),
-        Some(Value::Bool(true)) => Ok(Condition::Exists),
-        Some(value) => text_of(value, "expected").map(Condition::Is),
+impl Line {
+    /// Returns when the response arrived, or `None` if the outcome is unknown.
+    fn response_time(&self) -> Option<f64> {
+        match self.result {
+            LineResult::Unknown => None,
+            LineResult::Ok | LineResult::Refused | LineResult::NotApplied => self.end,
+        }
+    }
+
+    fn action(&self) -> Result<Action, String> {
+        // The checker ignores the response of an operation with an unknown outcome, so that needs no `value`.
+        let has_response = self.response_time().is_some();
+
+        match self.op {
+            Op::Read if has_response => Ok(Action::Read(self.value()?)),
+            Op::Read => Ok(Action::Read(None)),
+            Op::Write => Ok(Action::Write(self.value()?)),
+            Op::Delete => Ok(Action::Write(None)),
+            Op::Cas => {
+                let condition = self.condition()?;
+                let value = self.value()?;
+                let answer = if self.result == LineResult::Refused { CasAnswer::Refused } else { CasAnswer::Done };
+                Ok(Action::Cas { condition, value, answer })
+            }
+            Op::Add => {
+                let amount = self.amount.ok_or("`amount` is missing: expected the number that was added")?;
+                let sum = if has_response { self.sum()? } else { 0 };
+                Ok(Action::Add { amount, sum })
+            }
+            Op::Transaction => unreachable!("invariant: `parse_line` handles transactions itself"),
+        }
+    }
+
+    /// Returns the field `value`, which must be present. `None` stands for `null`.
+    fn value(&self) -> Result<Option<String>, String> {
+        match &self.value {
+            Some(value) => parse_text(value, "value"),
+            None => Err("`value` is missing: expected a string, or null for no value".into()),
+        }
+    }
+
+    /// Returns the field `value` as the result of an addition.
+    fn sum(&self) -> Result<i64, String> {
+        let text = self.value()?.unwrap_or_default();
+        text.parse().map_err(|_| "`value` of an add must be the resulting number".into())
+    }
+
+    fn condition(&self) -> Result<Condition, String> {
+        match &self.expected {
+            None => Err("`expected` is missing: give a string, null for no value, or true for any value".into()),
+            Some(Value::Bool(true)) => Ok(Condition::Exists),
+            Some(value) => parse_text(value, "expected").map(Condition::Is),
+        }
     }
 }
 
-/// A whole number counts as its digits, so that a script need not quote it.
-fn text_of(value: &Value, field: &str) -> Result<Option<String>, String> {
+/// Parses the name of a client or a key.
+fn parse_name(value: &Value, field: &str) -> Result<String, String> {
+    let name = parse_text(value, field)?;
+    name.ok_or(format!("`{field}` is null: expected a string"))
+}
+
+/// Parses a string, or `null` as `None`. An integer counts as its digits, so that a script need not quote it.
+fn parse_text(value: &Value, field: &str) -> Result<Option<String>, String> {
     match value {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(text.clone())),
@@ -223,29 +307,39 @@ fn text_of(value: &Value, field: &str) -> Result<Option<String>, String> {
     }
 }
 
-/// Replaces the times by their ranks, because only their order matters.
-fn by_key(operations: Vec<Parsed>) -> Histories {
-    let mut times: Vec<f64> = operations.iter().flat_map(|one| [Some(one.begin), one.end]).flatten().collect();
+/// Sorts the lines into a history for each key, and one of all transactions.
+fn group_by_key(lines: Vec<ParsedLine>) -> Histories {
+    // The checkers take integer times, and only their order matters. So each time is replaced by its rank.
+    let mut times = Vec::new();
+    for line in &lines {
+        times.push(line.begin);
+        times.extend(line.end);
+    }
     times.sort_unstable_by(f64::total_cmp);
     let rank = |time: f64| times.partition_point(|other| *other < time) as Time;
+
     let mut histories = Histories::default();
-    for Parsed { line, client, request, begin, end } in operations {
-        let (begin, end) = (rank(begin), end.map(rank));
+    for ParsedLine { number, client, request, begin, end } in lines {
+        let begin = rank(begin);
+        let end = end.map(rank);
+
         match request {
-            Request::OnKey(key, action) => {
+            Request::OnKey { key, action } => {
                 let history = histories.keys.entry(key).or_default();
                 history.operations.push(Operation { client, action, begin, end });
-                history.lines.push(line);
+                history.lines.push(number);
             }
             Request::Transaction(transaction) => {
+                // `Done` includes the rank of the end, so a successful transaction is still `Unknown` here.
                 let outcome = match (transaction.outcome, end) {
                     (Outcome::Unknown, Some(end)) => Outcome::Done(end),
                     (outcome, _) => outcome,
                 };
                 histories.transactions.all.push(Transaction { client, begin, outcome, ..*transaction });
-                histories.transactions.lines.push(line);
+                histories.transactions.lines.push(number);
             }
         }
     }
+
     histories
 }

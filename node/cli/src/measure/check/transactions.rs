@@ -1,4 +1,7 @@
-//! The transactions of a history: their steps in a line, and what is said about an anomaly among them.
+//! Validates the transactions in the input of `rondo check`, and formats an anomaly among them.
+//!
+//! A transaction uses each key either as a *list*, to which it appends a number, or as an *account*, to which it adds
+//! an amount.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +16,18 @@ pub(super) struct Transactions {
     pub(super) lines: Vec<u64>,
 }
 
-/// A number for each key.
-pub(super) type Numbers = BTreeMap<String, i64>;
+pub(super) type NumberByKey = BTreeMap<String, i64>;
 
-/// Makes a transaction of the fields `read`, `append` and `add`. It has no client and no times yet.
-pub(super) fn steps(
+/// Builds a transaction from the fields `read`, `append` and `add` of a line. The caller adds its client and its times.
+pub(super) fn from_fields(
     reads: BTreeMap<String, Value>,
-    appends: Numbers,
-    additions: Numbers,
+    appends: NumberByKey,
+    additions: NumberByKey,
 ) -> Result<Transaction, String> {
     if reads.is_empty() && appends.is_empty() && additions.is_empty() {
         return Err("a transaction needs `read`, `append` or `add`".into());
     }
+
     let mut transaction = Transaction { appends, additions, ..Transaction::default() };
     for (key, found) in reads {
         if let Some(balance) = found.as_i64() {
@@ -35,40 +38,57 @@ pub(super) fn steps(
             return Err(format!("`read` has {found} for {key}: expected an integer or a list of integers"));
         }
     }
+
     Ok(transaction)
 }
 
 impl Transactions {
-    /// Each key has one use, because each use is judged by itself. The error begins with the number of the line.
-    pub(super) fn check_keys(&self, has_other_operations: impl Fn(&str) -> bool) -> Result<(), String> {
-        let mut uses = BTreeMap::new();
+    /// Checks that each key is used in one way only: as a list, as an account, or outside transactions. Each of these
+    /// has its own checker, which would miss the other writes to the key.
+    ///
+    /// An error begins with the number of its line.
+    pub(super) fn check_key_uses(&self, has_other_operations: impl Fn(&str) -> bool) -> Result<(), String> {
+        let mut first_uses = BTreeMap::new();
+
         for (transaction, line) in self.all.iter().zip(&self.lines) {
-            let lists = transaction.lists.keys().chain(transaction.appends.keys()).map(|key| (key, "a list"));
+            let lists = transaction.lists.keys().chain(transaction.appends.keys());
             let accounts = transaction.balances.keys().chain(transaction.additions.keys());
-            for (key, used_as) in lists.chain(accounts.map(|key| (key, "an account"))) {
+            let list_uses = lists.map(|key| (key, "a list"));
+            let account_uses = accounts.map(|key| (key, "an account"));
+
+            for (key, used_as) in list_uses.chain(account_uses) {
                 if has_other_operations(key) {
                     return Err(format!("{line}: {key} also has other operations: write them as transactions"));
                 }
-                let first = *uses.entry(key).or_insert(used_as);
+
+                let first = *first_uses.entry(key).or_insert(used_as);
                 if first != used_as {
                     return Err(format!("{line}: {key} is used as {first} and as {used_as}"));
                 }
             }
         }
+
         Ok(())
     }
 
-    pub(super) fn in_words(&self, anomaly: &Anomaly) -> String {
-        let lines = Vec::from_iter(anomaly.witnesses.iter().map(|witness| self.lines[witness.index].to_string()));
-        format!("{} {}: {anomaly}\n", if lines.len() == 1 { "line" } else { "lines" }, lines.join(", "))
+    pub(super) fn anomaly_to_text(&self, anomaly: &Anomaly) -> String {
+        let lines: Vec<_> = anomaly.witnesses.iter().map(|witness| self.lines[witness.index].to_string()).collect();
+        let noun = if lines.len() == 1 { "line" } else { "lines" };
+
+        format!("{} {}: {anomaly}\n", noun, lines.join(", "))
     }
 
-    pub(super) fn as_json(&self, anomaly: &Anomaly) -> Value {
-        let operation = |Witness { index, transaction, remark }: &Witness| {
-            let (line, text) = (self.lines[*index], transaction.to_string());
-            json!({ "line": line, "client": transaction.client, "operation": text, "remark": remark })
-        };
-        let operations: Vec<Value> = anomaly.witnesses.iter().map(operation).collect();
+    pub(super) fn anomaly_to_json(&self, anomaly: &Anomaly) -> Value {
+        let mut operations = Vec::new();
+        for Witness { index, transaction, remark } in &anomaly.witnesses {
+            operations.push(json!({
+                "line": self.lines[*index],
+                "client": transaction.client,
+                "operation": transaction.to_string(),
+                "remark": remark,
+            }));
+        }
+
         json!({ "reason": anomaly.kind.to_string(), "operations": operations })
     }
 }
