@@ -1,4 +1,4 @@
-//! Why a call has failed.
+//! The error of a call: why it failed, whether a retry can help, and whether a write may have been applied anyway.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,29 +13,39 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// An argument or a setting cannot be used. Nothing was sent.
+    /// An argument or a setting is invalid. Nothing was sent.
     Invalid,
-    /// No node has answered.
+
+    /// No node responded.
     Unreachable,
-    /// No node has carried out the request in time. A later call may succeed.
+
+    /// No node carried out the request in time. A later call may succeed.
     Unavailable,
-    /// A node or a proxy has refused the request, and would do so again.
+
+    /// A node or a proxy rejected the request, and would do so again.
     Refused,
-    /// The key is not in the state that the write has asked for.
+
+    /// The key does not meet the write's condition.
     ConditionFailed,
-    /// The key has several values where one was asked for, or changes faster than it can be updated.
+
+    /// The key has several values where one was expected, or it changes faster than it can be updated.
     Conflict,
-    /// Another client has the lock.
+
+    /// Another client holds the lock.
     Locked,
-    /// The lock could not be renewed, so another client may have had it meanwhile.
+
+    /// The lock could not be renewed, so another client may have held it meanwhile.
     LockLost,
-    /// The response is not one of Rondo. It may be the login page of a proxy.
+
+    /// The response did not come from Rondo. It may be the login page of a proxy.
     NotRondo,
-    /// A value is not what was asked for, or the function of an update has failed. The source has the cause.
+
+    /// A value cannot be converted to or from the given type, or the function of an update failed. The error's
+    /// [`source`](std::error::Error::source) has the cause.
     Value,
 }
 
-/// A call has failed.
+/// The failure of a call.
 #[derive(Clone)]
 pub struct Error(pub(crate) Box<Details>);
 
@@ -44,57 +54,87 @@ pub(crate) struct Details {
     pub(crate) kind: ErrorKind,
     message: String,
     pub(crate) endpoint: Option<Endpoint>,
+
+    /// The node's description of the error, from the body of its response.
     problem: Option<Problem>,
-    /// The response that has described the problem.
+
+    /// The response that contained the problem.
     pub(crate) answer: Option<Answer>,
+
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
     pub(crate) maybe_applied: bool,
-    pub(crate) reach: Reach,
+    pub(crate) delivery: Delivery,
+
+    /// The response's `Retry-After`, or zero if it had none.
     pub(crate) retry_after: Duration,
 }
 
-/// How far a request has come.
+/// How far a failed attempt got. A later variant is farther.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reach {
+pub(crate) enum Delivery {
     /// The node's certificate is not trusted. Waiting does not change that.
     Distrusted,
+
+    /// The request did not reach a node.
     NotConnected,
-    /// The node has had all of its time.
+
+    /// The node sent nothing until the attempt timed out or was abandoned.
     Silent,
+
+    /// The request was sent, and the node responded or the connection broke.
     Sent,
 }
 
+impl Delivery {
+    /// Whether a node may have received the request.
+    pub(crate) fn may_have_arrived(self) -> bool {
+        self >= Self::Silent
+    }
+}
+
 impl Error {
-    /// The kind of the failure.
+    /// Returns the kind of the failure.
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
 
-    /// The description that a node gave. For the error page of a proxy, it has only status and title.
+    /// Returns the node's description of the error. For the error page of a proxy, it has only a status and a title.
     pub fn problem(&self) -> Option<&Problem> {
         self.0.problem.as_ref()
     }
 
-    /// True if a write may have happened nevertheless, because an attempt got no clear answer.
+    /// Returns true if a write may have been applied despite the error, because an attempt got no definite response.
     pub fn maybe_applied(&self) -> bool {
         self.0.maybe_applied
     }
 
-    /// True if the same call may succeed later.
+    /// Returns true if the failure is temporary, so that the same call may succeed later.
     pub fn may_pass(&self) -> bool {
+        // The key may have forgotten the first attempt of this write, and would reject each further retry too.
+        if self.problem_name() == Some("outcome-forgotten") {
+            return false;
+        }
+
         matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Unavailable)
-            && self.name() != Some("outcome-forgotten")
     }
 
-    /// The cause alone, without the node's address and the outcome.
+    /// Returns the cause alone, without the node's address and the outcome.
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl ToString) -> Self {
-        let (endpoint, problem, answer, source, maybe_applied, retry_after) = Default::default();
-        let (message, reach) = (message.to_string(), Reach::Sent);
-        Self(Box::new(Details { kind, message, endpoint, problem, answer, source, maybe_applied, reach, retry_after }))
+        Self(Box::new(Details {
+            kind,
+            message: message.to_string(),
+            endpoint: None,
+            problem: None,
+            answer: None,
+            source: None,
+            maybe_applied: false,
+            delivery: Delivery::Sent,
+            retry_after: Duration::ZERO,
+        }))
     }
 
     pub(crate) fn invalid(message: impl ToString) -> Self {
@@ -105,34 +145,50 @@ impl Error {
         Self::new(ErrorKind::NotRondo, format!("the node's response has an unexpected format: {why}"))
     }
 
-    pub(crate) fn unanswered(reach: Reach, message: impl ToString) -> Self {
+    /// Creates the error of an attempt that got no complete response.
+    pub(crate) fn no_response(delivery: Delivery, message: impl ToString) -> Self {
         let mut error = Self::new(ErrorKind::Unreachable, message);
-        error.0.reach = reach;
+        error.0.delivery = delivery;
         error
     }
 
+    /// Wraps the error of a conversion, or of the caller's function. An error of this crate is passed on as it is.
     pub(crate) fn of_value(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         let source = match source.into().downcast::<Self>() {
             Ok(own) => return *own,
             Err(source) => source,
         };
+
         let mut error = Self::new(ErrorKind::Value, &source);
         error.0.source = Some(source.into());
         error
     }
 
-    /// Notes whether a request that fails like this may have changed something.
-    pub(crate) fn of_request(mut self, is_write: bool) -> Self {
-        let is_unknown = match self.problem() {
-            Some(problem) if problem.outcome.is_none() && problem.name() == Some("not-ready") => false,
-            Some(problem) => problem.outcome.as_ref().map_or(problem.status >= 500, |outcome| outcome == "unknown"),
-            None => self.kind() != ErrorKind::Invalid && self.0.reach >= Reach::Silent,
-        };
-        self.0.maybe_applied |= is_write && is_unknown;
+    /// Sets `maybe_applied` if the request is a write and this error leaves its outcome unknown.
+    pub(crate) fn infer_outcome(mut self, is_write: bool) -> Self {
+        self.0.maybe_applied |= is_write && self.leaves_outcome_unknown();
         self
     }
 
-    pub(crate) fn at(mut self, endpoint: &Endpoint) -> Self {
+    fn leaves_outcome_unknown(&self) -> bool {
+        // Without word from a node, any request that may have arrived may have been applied.
+        let Some(problem) = self.problem() else {
+            return self.kind() != ErrorKind::Invalid && self.0.delivery.may_have_arrived();
+        };
+
+        if let Some(outcome) = &problem.outcome {
+            return outcome == "unknown";
+        }
+
+        // A node that is not ready has not begun the request.
+        if problem.name() == Some("not-ready") {
+            return false;
+        }
+
+        problem.status >= 500
+    }
+
+    pub(crate) fn with_endpoint(mut self, endpoint: &Endpoint) -> Self {
         self.0.endpoint = Some(endpoint.clone());
         self
     }
@@ -142,30 +198,40 @@ impl Error {
         self
     }
 
-    /// Notes that an earlier attempt may have been carried out.
-    pub(crate) fn after(mut self, maybe_applied: bool) -> Self {
-        self.0.maybe_applied |= maybe_applied;
-
-        // The node has spoken only of one attempt. A script that reads `not-applied` would repeat the write.
+    /// Sets `maybe_applied` if the argument is true, usually because of an earlier attempt. Never clears it.
+    pub(crate) fn or_maybe_applied(mut self, maybe_applied: bool) -> Self {
         if maybe_applied {
+            self.0.maybe_applied = true;
+
+            // The node spoke only of its own attempt. A script that reads `not-applied` would send the write again.
             self.0.message = self.0.message.replace("outcome: not-applied", "outcome: unknown");
         }
+
         self
     }
 
-    /// For an error inside a successful response. A 401 there means that the token was revoked during the request. It may have
-    /// been replaced, so the answer to a new request decides.
+    /// Adjusts an error that was reported inside a successful response. A 401 there means that the access token was
+    /// revoked during the request. The client may have a new token by now, so the error becomes one that is retried.
     pub(crate) fn within_response(self) -> Self {
-        let is_revoked = self.problem().is_some_and(|problem| problem.status == 401);
-        if is_revoked { self.with_kind(ErrorKind::Unavailable) } else { self }
+        if self.has_status(401) { self.with_kind(ErrorKind::Unavailable) } else { self }
     }
 
+    /// Whether the response was 429 Too Many Requests.
     pub(crate) fn is_busy(&self) -> bool {
-        self.problem().is_some_and(|problem| problem.status == 429)
+        self.has_status(429)
     }
 
-    /// The name of the node's problem, such as `not-ready`.
-    pub(crate) fn name(&self) -> Option<&str> {
+    pub(crate) fn has_status(&self, status: u16) -> bool {
+        self.problem().is_some_and(|problem| problem.status == status)
+    }
+
+    /// Whether the node names this parameter or header as its reason to reject the request.
+    pub(crate) fn rejects_parameter(&self, name: &str) -> bool {
+        self.problem().is_some_and(|problem| problem.parameter.as_deref() == Some(name))
+    }
+
+    /// The name of the node's problem, such as `not-ready`. The error page of a proxy has none.
+    pub(crate) fn problem_name(&self) -> Option<&str> {
         self.problem()?.name()
     }
 }
@@ -177,13 +243,13 @@ pub(crate) fn is_unavailable(status: u16) -> bool {
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
-        let kind = match problem.status {
-            status if is_unavailable(status) => ErrorKind::Unavailable,
-            412 => ErrorKind::ConditionFailed,
-            _ if matches!(problem.name(), Some("out-of-bounds" | "patch-failed")) => ErrorKind::ConditionFailed,
-            _ if problem.name() == Some("siblings") => ErrorKind::Conflict,
+        let kind = match (problem.status, problem.name()) {
+            (status, _) if is_unavailable(status) => ErrorKind::Unavailable,
+            (412, _) | (_, Some("out-of-bounds" | "patch-failed")) => ErrorKind::ConditionFailed,
+            (_, Some("siblings")) => ErrorKind::Conflict,
             _ => ErrorKind::Refused,
         };
+
         let mut error = Self::new(kind, &problem);
         error.0.problem = Some(problem);
         error
@@ -195,13 +261,14 @@ impl fmt::Display for Error {
         if let Some(endpoint) = &self.0.endpoint {
             write!(f, "{endpoint}: ")?;
         }
+
         let outcome = if self.maybe_applied() { "; the node may have applied the request" } else { "" };
         write!(f, "{}{outcome}", self.0.message)
     }
 }
 
 impl fmt::Debug for Error {
-    /// Is short, because a `main` that returns the error prints this.
+    /// Writes only the kind and the message, because a `main` that returns the error prints this form.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {self}", self.kind())
     }
@@ -220,9 +287,9 @@ mod tests {
     #[test]
     fn an_error_after_an_attempt_in_doubt_does_not_say_not_applied() {
         let rejection = Error::from(Problem { status: 409, outcome: Some("not-applied".into()), ..Problem::default() });
-        assert!(rejection.clone().after(false).to_string().contains("outcome: not-applied"));
+        assert!(rejection.clone().or_maybe_applied(false).to_string().contains("outcome: not-applied"));
 
-        let text = rejection.after(true).to_string();
+        let text = rejection.or_maybe_applied(true).to_string();
         assert!(text.contains("outcome: unknown") && !text.contains("not-applied"), "{text}");
     }
 }

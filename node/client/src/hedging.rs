@@ -1,6 +1,10 @@
-//! When a late request is sent a second time, and which response counts.
+//! Decides when a late attempt gets a *hedge*, a second attempt that runs beside it, and which of the two counts.
 //!
-//! This module does no I/O. All clients follow these rules (docs/reference/failover.md), and docs/decisions/0010 explains them.
+//! An attempt is late if it is much slower than similar requests. Hedges must not add much load to a cluster that is
+//! slow as a whole, so they are paid from a *budget*, which responses refill.
+//!
+//! This module does no I/O: `attempts/race.rs` runs the attempts. The clients in all languages follow these rules
+//! (docs/reference/failover.md).
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,59 +13,96 @@ use std::time::{Duration, Instant};
 use crate::error::is_unavailable;
 use crate::{Endpoint, Request};
 
-/// Leaves a node time for its own hedge, which is cheaper.
+/// The shortest delay before a hedge. It leaves a node time to hedge among the replicas, which is cheaper.
 pub(crate) const DELAY_MIN: Duration = Duration::from_millis(50);
+
+/// The delay before the first response of a kind has been measured.
 const DELAY_UNMEASURED: Duration = Duration::from_millis(100);
+
+/// How many latencies are kept for each kind of request.
 const SAMPLES_MAX: usize = 64;
+
+/// How many kinds of requests, and how many nodes, are remembered.
 const TABLE_ENTRIES_MAX: usize = 1024;
+
 /// The budget is counted in responses: this many pay for one hedge.
 const HEDGE_COST: u32 = 64;
+
 const BUDGET_MAX: u32 = 4 * HEDGE_COST;
-/// Without a budget, an attempt must be silent for this long, and an endpoint gets one hedge in this time.
+
+/// An *overdraft* is a hedge on an empty budget. The attempt must have been silent for this long, and each node gets
+/// one overdraft in this time.
 const OVERDRAFT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a node is avoided after it has lost a race against a hedge.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
-/// How long a refusal waits for the other attempt, which may still succeed.
+
+/// After one attempt is rejected, the usual minimum wait for the other, which may still succeed.
 pub(crate) const GRACE_MIN: Duration = Duration::from_millis(300);
-/// A larger request is slow because of its size.
+
+// A request above either of these limits is slow because of its size, so it is not hedged.
 const BODY_BYTES_MAX: usize = 64 << 10;
 const KEYS_MAX: usize = 100;
+
+/// The paths under which reads are hedged.
 const HEDGED_READS: [&str; 3] = ["/v1/kv/", "/v1/buckets/", "/v1/partitions"];
 
-/// Requests of one kind have similar latency: they share the method, the route and the bucket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Kind(u64);
+/// The number of segments in `/v1/kv/{bucket}`, including the empty one before the first slash.
+const SEGMENTS_THROUGH_BUCKET: usize = 4;
 
-impl Kind {
-    /// `None` for a request that must not be hedged.
+/// Identifies requests with similar latency. It is a hash of their method, their route and their bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RequestKind(u64);
+
+impl RequestKind {
+    /// Returns the kind of a request, or `None` if the request must not be hedged.
     pub(crate) fn of(request: &Request) -> Option<Self> {
         let (route, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-        let is_read = request.method.is_safe() && HEDGED_READS.iter().any(|prefix| route.starts_with(prefix));
-        let is_safe = is_read || request.may_overlap;
-        let is_small = request.body.len() <= BODY_BYTES_MAX && request.keys <= KEYS_MAX;
+
+        let is_hedged_read = request.method.is_safe() && HEDGED_READS.iter().any(|prefix| route.starts_with(prefix));
+        if !is_hedged_read && !request.may_overlap {
+            return None;
+        }
+
+        if request.body.len() > BODY_BYTES_MAX || request.keys > KEYS_MAX {
+            return None;
+        }
+
         let mut hasher = DefaultHasher::new();
         let mut segments = route.split('/');
-        segments.by_ref().take(4).for_each(|segment| segment.hash(&mut hasher));
+        for segment in segments.by_ref().take(SEGMENTS_THROUGH_BUCKET) {
+            segment.hash(&mut hasher);
+        }
+
+        // On one bucket, a read of a key, a listing and a count are three kinds.
         let has_key = segments.next().is_some();
-        (&request.method, has_key, query.contains("count=")).hash(&mut hasher);
-        (is_safe && is_small).then(|| Self(hasher.finish()))
+        let is_count = query.contains("count=");
+        (&request.method, has_key, is_count).hash(&mut hasher);
+
+        Some(Self(hasher.finish()))
     }
 }
 
 /// What a client has measured, and how many hedges it may still send.
 pub(crate) struct Hedging {
-    latencies: HashMap<Kind, VecDeque<Duration>>,
-    nodes: HashMap<Endpoint, Standing>,
+    /// The latest latencies of each kind, newest first.
+    latencies: HashMap<RequestKind, VecDeque<Duration>>,
+
+    nodes: HashMap<Endpoint, NodeHistory>,
     budget: u32,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Standing {
+struct NodeHistory {
+    /// When the node last lost a race. `None` if it has won one since.
     lost_at: Option<Instant>,
+
+    /// When an attempt at the node was last hedged on an empty budget.
     overdrawn_at: Option<Instant>,
 }
 
-/// An attempt that has been silent for its delay.
-pub(crate) struct Late<'a> {
+/// An attempt that has been silent for its `delay`.
+pub(crate) struct LateAttempt<'a> {
     pub(crate) node: &'a Endpoint,
     pub(crate) began: Instant,
     pub(crate) delay: Duration,
@@ -74,28 +115,35 @@ impl Default for Hedging {
 }
 
 impl Hedging {
-    /// The silence after which a request is late: twice the 90th percentile of its kind.
-    pub(crate) fn delay(&self, kind: Kind) -> Duration {
+    /// Returns the time after which a silent attempt is late: twice the 90th percentile of its kind.
+    pub(crate) fn delay(&self, kind: RequestKind) -> Duration {
         let Some(samples) = self.latencies.get(&kind) else { return DELAY_UNMEASURED };
+
         let mut samples = Vec::from_iter(samples.iter().copied());
         let rank = (samples.len() - 1) * 9 / 10;
-        DELAY_MIN.max(2 * *samples.select_nth_unstable(rank).1)
+        let (_, percentile_90, _) = samples.select_nth_unstable(rank);
+
+        DELAY_MIN.max(2 * *percentile_90)
     }
 
-    pub(crate) fn record(&mut self, kind: Kind, latency: Duration) {
-        let samples = entry(&mut self.latencies, &kind);
+    /// Records the latency of a response, and credits the response to the budget.
+    pub(crate) fn record(&mut self, kind: RequestKind, latency: Duration) {
+        let samples = bounded_entry(&mut self.latencies, &kind);
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(latency);
+
         self.budget = BUDGET_MAX.min(self.budget + 1);
     }
 
+    /// Records that a node has lost a race.
     pub(crate) fn avoid(&mut self, node: &Endpoint, now: Instant) {
-        entry(&mut self.nodes, node).lost_at = Some(now);
+        bounded_entry(&mut self.nodes, node).lost_at = Some(now);
     }
 
-    /// Notes that a node was faster than the hedge. So it is not to blame for the delay, and its hedges cost budget again.
-    pub(crate) fn acquit(&mut self, node: &Endpoint) {
-        entry(&mut self.nodes, node).lost_at = None;
+    /// Records that a node was faster than the hedge. It is not to blame for the delay, so its hedges cost budget
+    /// again.
+    pub(crate) fn stop_avoiding(&mut self, node: &Endpoint) {
+        bounded_entry(&mut self.nodes, node).lost_at = None;
     }
 
     /// When the node last lost a race.
@@ -107,9 +155,9 @@ impl Hedging {
         self.lost_at(node).is_some_and(|at| now - at < AVOIDED_FOR)
     }
 
-    /// Whether a late attempt may be hedged. Charges the budget if so.
-    pub(crate) fn admit(&mut self, late: &Late<'_>, now: Instant) -> bool {
-        // Another hedge has shown that a node or a connection is at fault, and that hedges help.
+    /// Returns whether a late attempt may be hedged, and pays for the hedge if so.
+    pub(crate) fn admit(&mut self, late: &LateAttempt<'_>, now: Instant) -> bool {
+        // This hedge is free. Another one has shown that a node or a connection is at fault, and that hedges help.
         if self.is_avoided(late.node, now) {
             return true;
         }
@@ -119,11 +167,13 @@ impl Hedging {
             return true;
         }
 
-        // If all callers wait for a frozen node, no response refills the budget. One of them must find the way out.
+        // If all callers wait for a frozen node, no response refills the budget. So one of them gets an overdraft. If
+        // its hedge wins, the node is avoided, and the hedges of the others are free.
         let is_stuck = now - late.began >= OVERDRAFT_INTERVAL.max(2 * late.delay);
-        let standing = entry(&mut self.nodes, late.node);
-        if is_stuck && standing.overdrawn_at.is_none_or(|at| now - at >= OVERDRAFT_INTERVAL) {
-            standing.overdrawn_at = Some(now);
+        let history = bounded_entry(&mut self.nodes, late.node);
+        let may_overdraw = history.overdrawn_at.is_none_or(|at| now - at >= OVERDRAFT_INTERVAL);
+        if is_stuck && may_overdraw {
+            history.overdrawn_at = Some(now);
             return true;
         }
 
@@ -131,32 +181,43 @@ impl Hedging {
     }
 }
 
-fn entry<'a, K: Clone + Eq + Hash, V: Default>(table: &'a mut HashMap<K, V>, key: &K) -> &'a mut V {
+/// Returns the entry for a key, which is created if necessary. A full table is emptied to make room for it.
+fn bounded_entry<'a, K: Clone + Eq + Hash, V: Default>(table: &'a mut HashMap<K, V>, key: &K) -> &'a mut V {
     if table.len() >= TABLE_ENTRIES_MAX && !table.contains_key(key) {
         table.clear();
     }
+
     table.entry(key.clone()).or_default()
 }
 
-/// What the result of one attempt is worth. The higher one wins a race.
+/// How good the result of one attempt is. The higher verdict wins a race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
+    /// The node did not respond, or could not serve the request.
     Failure,
-    Refusal,
+
+    /// The node rejected the request, for example because of its condition.
+    Rejection,
+
     Success,
 }
 
 impl Verdict {
-    /// A batch has a status for each line, and an attempt without a response has none.
+    /// Rates an attempt by its worst status. A batch has a status for each line, and an attempt without a response has
+    /// none.
     pub(crate) fn of(request: &Request, statuses: &[u16]) -> Self {
-        let of_status = |&status| match status {
+        let verdicts = statuses.iter().map(|&status| Self::of_status(request, status));
+        verdicts.min().unwrap_or(Self::Failure)
+    }
+
+    fn of_status(request: &Request, status: u16) -> Self {
+        match status {
             ..400 => Self::Success,
             // An absent key and siblings are ordinary results of a read.
             404 | 409 if !request.is_write => Self::Success,
             _ if status >= 500 || is_unavailable(status) => Self::Failure,
-            _ => Self::Refusal,
-        };
-        statuses.iter().map(of_status).min().unwrap_or(Self::Failure)
+            _ => Self::Rejection,
+        }
     }
 }
 
@@ -166,7 +227,7 @@ mod tests {
 
     use super::*;
 
-    const KIND: Kind = Kind(0);
+    const KIND: RequestKind = RequestKind(0);
 
     fn nodes() -> [Endpoint; 2] {
         ["a:1", "b:1"].map(|text| text.parse().unwrap())
@@ -179,7 +240,7 @@ mod tests {
             (0..responses).for_each(|_| hedging.record(KIND, Duration::from_millis(latency_ms)));
             assert_eq!(hedging.delay(KIND), Duration::from_millis(delay_ms));
         }
-        assert_eq!(hedging.delay(Kind(1)), DELAY_UNMEASURED);
+        assert_eq!(hedging.delay(RequestKind(1)), DELAY_UNMEASURED);
     }
 
     #[test]
@@ -190,8 +251,8 @@ mod tests {
 
         let hedges = (0..6_400).map(|tick| start + tick * DELAY_MIN).filter(|&began| {
             hedging.record(KIND, DELAY_MIN);
-            hedging.acquit(&node);
-            hedging.admit(&Late { node: &node, began, delay: DELAY_MIN }, began + 2 * DELAY_MIN)
+            hedging.stop_avoiding(&node);
+            hedging.admit(&LateAttempt { node: &node, began, delay: DELAY_MIN }, began + 2 * DELAY_MIN)
         });
         assert_eq!(hedges.count(), 103);
     }
@@ -199,33 +260,33 @@ mod tests {
     #[test]
     fn without_a_budget_one_hedge_frees_all_callers_of_a_frozen_node() {
         let [node, other] = nodes();
-        let late = Late { node: &node, began: Instant::now(), delay: DELAY_MIN };
+        let late = LateAttempt { node: &node, began: Instant::now(), delay: DELAY_MIN };
         let now = late.began + OVERDRAFT_INTERVAL;
         let mut hedging = Hedging { budget: 0, ..Hedging::default() };
         let admitted = |hedging: &mut Hedging| (0..64).filter(|_| hedging.admit(&late, now)).count();
 
-        assert!(hedging.admit(&Late { node: &other, ..late }, now), "each node has its own overdraft");
+        assert!(hedging.admit(&LateAttempt { node: &other, ..late }, now), "each node has its own overdraft");
         assert_eq!(admitted(&mut hedging), 1);
 
         hedging.avoid(&node, now);
         assert_eq!(admitted(&mut hedging), 64);
         assert!(!hedging.is_avoided(&node, now + AVOIDED_FOR));
 
-        hedging.acquit(&node);
+        hedging.stop_avoiding(&node);
         assert_eq!(admitted(&mut hedging), 0);
     }
 
     #[test]
     fn only_small_requests_that_are_safe_to_overlap_are_hedged() {
         let put = Request::object(Method::PUT, "b", "k");
-        assert!(Kind::of(&put).is_some());
+        assert!(RequestKind::of(&put).is_some());
         for request in [
             put.body(vec![0; BODY_BYTES_MAX + 1]),
             Request::get("/v1/watch/b"),
             Request::new(Method::DELETE, "/v1/kv/b?prefix=a"),
             Request::object(Method::POST, "b", "k").query("add", Some("1")),
         ] {
-            assert_eq!(Kind::of(&request), None, "{}", request.path);
+            assert_eq!(RequestKind::of(&request), None, "{}", request.path);
         }
     }
 }

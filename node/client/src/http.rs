@@ -1,4 +1,4 @@
-//! One request to one node.
+//! The HTTP layer, which sends one request to one node. Retries and failover are in `attempts.rs`.
 
 pub(crate) mod endpoint;
 pub(crate) mod request;

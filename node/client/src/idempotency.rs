@@ -1,25 +1,38 @@
-//! The name that a caller gives a write, and the headers by which a node recognises a retry.
+//! The idempotency key that a caller can give a write, and the headers by which a node recognises a retry.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use crate::{Error, Request, Result};
 
-pub(crate) const KEY: &str = "Idempotency-Key";
-pub(crate) const AGE: &str = "Idempotency-Age";
-pub(crate) const SERIES: &str = "Idempotency-Series";
+/// Identifies a write. All its attempts have the same value.
+pub(crate) const KEY_HEADER: &str = "Idempotency-Key";
 
-/// The caller's name for a write: 1 to 128 visible ASCII characters. Calls with the same name count as one write, for at
-/// least a minute unless 128 other writes of the key come between them. At up to 100 writes a second, they do so for 20 s.
+/// Marks a retry, and gives the milliseconds since the first attempt began.
+pub(crate) const AGE_HEADER: &str = "Idempotency-Age";
+
+/// Tells the nodes which earlier writes of this client are finished (`series.rs`).
+pub(crate) const SERIES_HEADER: &str = "Idempotency-Series";
+
+/// Your own ID for a write: 1 to 128 visible ASCII characters. Calls with the same ID count as one write.
+///
+/// A stored key remembers the ID for at least a minute, unless 128 other writes to it follow sooner. At up to 100
+/// writes a second, it remembers the ID for at least 20 s.
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     text: String,
-    /// The time since the first call, and when that was said.
-    age: Option<(Duration, Instant)>,
+    age: Option<StatedAge>,
+}
+
+/// The time since the first call, as the caller has given it.
+#[derive(Clone, Copy, Debug)]
+struct StatedAge {
+    age: Duration,
+    stated_at: Instant,
 }
 
 impl IdempotencyKey {
-    /// Names a write. Where a key is asked for, the text alone will do.
+    /// Creates a key. Methods that take `impl Into<IdempotencyKey>` also accept the text alone.
     pub fn new(text: impl Into<String>) -> Self {
         Self { text: text.into(), age: None }
     }
@@ -28,18 +41,25 @@ impl IdempotencyKey {
     /// fails instead of counting twice.
     #[must_use]
     pub fn age(self, since_first_call: Duration) -> Self {
-        Self { age: Some((since_first_call, Instant::now())), ..self }
+        let age = StatedAge { age: since_first_call, stated_at: Instant::now() };
+        Self { age: Some(age), ..self }
     }
 
-    /// The headers for a request that begins now.
+    /// Returns the headers for a request that begins now.
     pub(crate) fn headers(&self) -> Result<Vec<(String, String)>> {
-        // A node would take an empty key for none, and a variable that is not set would go unnoticed.
+        // A node ignores an empty key. If the text came from a variable that is not set, that would go unnoticed.
         if self.text.is_empty() || !self.text.bytes().all(|byte| byte.is_ascii_graphic()) {
             let why = format!("an idempotency key must consist of visible ASCII characters: {:?}", self.text);
             return Err(Error::invalid(why));
         }
-        let age = self.age.map(|(age, said)| (AGE.into(), milliseconds(age.saturating_add(said.elapsed()))));
-        Ok([(KEY.into(), self.text.clone())].into_iter().chain(age).collect())
+
+        let mut headers = vec![(KEY_HEADER.into(), self.text.clone())];
+        if let Some(StatedAge { age, stated_at }) = self.age {
+            let age_now = age.saturating_add(stated_at.elapsed());
+            headers.push((AGE_HEADER.into(), format_age(age_now)));
+        }
+
+        Ok(headers)
     }
 }
 
@@ -50,35 +70,42 @@ impl<T: Into<String>> From<T> for IdempotencyKey {
 }
 
 impl Request {
-    /// Gives a write the caller's own idempotency key. Fails if that is empty, or has other characters than visible ASCII.
+    /// Gives a write your own idempotency key. Fails if the key is empty, or has characters other than visible ASCII.
     pub fn idempotency_key(self, key: impl Into<IdempotencyKey>) -> Result<Self> {
-        Ok(self.with_headers(&key.into().headers()?))
+        let headers = key.into().headers()?;
+        Ok(self.with_headers(&headers))
     }
 
-    /// The request as it is sent after this time. The caller's own age has grown. An empty mark counts as absent, so it must
-    /// not take the place of the client's.
-    pub(crate) fn after(&self, elapsed: Duration) -> Cow<'_, Self> {
-        if !self.headers.iter().any(|(name, _)| is_mark(name)) {
+    /// Returns the request as it is sent this long after its first attempt. If the caller has set an
+    /// `Idempotency-Age`, that has grown by `elapsed`.
+    pub(crate) fn aged_by(&self, elapsed: Duration) -> Cow<'_, Self> {
+        if !self.headers.iter().any(|(name, _)| is_idempotency_header(name)) {
             return Cow::Borrowed(self);
         }
+
+        // A node ignores such a header if it is empty, so an empty one must not take the place of the client's own.
         let mut request = self.clone();
-        request.headers.retain(|(name, text)| !is_mark(name) || !text.trim().is_empty());
-        for (_, text) in request.headers.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(AGE)) {
-            if let Ok(age) = text.trim().parse().map(Duration::from_millis) {
-                *text = milliseconds(age.saturating_add(elapsed));
+        request.headers.retain(|(name, text)| !is_idempotency_header(name) || !text.trim().is_empty());
+
+        for (name, text) in &mut request.headers {
+            if name.eq_ignore_ascii_case(AGE_HEADER)
+                && let Ok(age_ms) = text.trim().parse()
+            {
+                *text = format_age(Duration::from_millis(age_ms).saturating_add(elapsed));
             }
         }
+
         Cow::Owned(request)
     }
 }
 
-/// Whether this is one of the headers about retries.
-pub(crate) fn is_mark(header: &str) -> bool {
-    [KEY, AGE, SERIES].iter().any(|mark| mark.eq_ignore_ascii_case(header))
+pub(crate) fn is_idempotency_header(name: &str) -> bool {
+    [KEY_HEADER, AGE_HEADER, SERIES_HEADER].iter().any(|header| header.eq_ignore_ascii_case(name))
 }
 
-/// Rounds up: with an age that is too small, a node could overlook that it has forgotten the first attempt.
-pub(crate) fn milliseconds(age: Duration) -> String {
+/// Formats the value of `Idempotency-Age`. It rounds up, because with an age that is too small, a node could overlook
+/// that it has forgotten the first attempt.
+pub(crate) fn format_age(age: Duration) -> String {
     (age.as_millis() + 1).to_string()
 }
 
@@ -89,6 +116,6 @@ mod tests {
     #[test]
     fn an_age_grows_and_an_empty_mark_is_none() {
         let request = Request::get("/").header("idempotency-key", " ").header("idempotency-age", "5000");
-        assert_eq!(request.after(Duration::from_secs(2)).headers, [("idempotency-age".into(), "7001".into())]);
+        assert_eq!(request.aged_by(Duration::from_secs(2)).headers, [("idempotency-age".into(), "7001".into())]);
     }
 }

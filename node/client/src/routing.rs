@@ -1,7 +1,8 @@
-//! Finds the replicas of a key, so that a write need not be forwarded (Dynamo, SOSP 2007, section 6.4).
+//! Finds the replicas of a key, so that a request need not be forwarded (Dynamo, SOSP 2007, section 6.4).
 //!
-//! Any node takes any request, so a stale table costs only a hop. Requests start the work in the background that is due,
-//! and never wait for it (K4). An idle client sends nothing.
+//! The *routing table* is the client's copy of the ring. Any node accepts any request, so a stale table costs only a
+//! hop. A request that finds the table old starts a refresh in the background, and never waits for it (K4). An idle
+//! client sends nothing.
 
 mod endpoints;
 mod member;
@@ -19,104 +20,169 @@ use crate::{Client, Endpoint, Request};
 use endpoints::KnownMembers;
 pub(crate) use member::Member;
 
-/// The age at which the table is read again.
+/// The age at which the routing table is refreshed.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// When requests go straight to the replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Routing {
+    /// The default. An endpoint that is not a member may be a proxy, which must not be bypassed (K8).
     IfEndpointsAreMembers,
+
     Always,
     Never,
 }
 
+/// Keeps the routing table of a client and its clones.
 pub(crate) struct Router {
-    /// The table of replicas, and when it was last asked for.
-    table: Mutex<(Option<Arc<Table>>, Option<Instant>)>,
+    cache: Mutex<TableCache>,
     routing: Routing,
-    members: KnownMembers,
+
+    /// The client's endpoints that have turned out to be members.
+    known_members: KnownMembers,
 }
 
-struct Table {
+#[derive(Default)]
+struct TableCache {
+    table: Option<Arc<RoutingTable>>,
+
+    /// When the last refresh began.
+    requested_at: Option<Instant>,
+}
+
+struct RoutingTable {
     partitions: PartitionCount,
-    /// Indexes of `members` for each partition.
+
+    /// The replicas of each partition, as indexes into `members`.
     replicas: Vec<Vec<usize>>,
-    /// `None` for those that are not up.
+
+    /// All members. `None` for those without an address, such as members that are down.
     members: Vec<Option<Arc<Member>>>,
 }
 
 impl Router {
+    /// Creates a router, unless routing is turned off.
     pub(crate) fn new(routing: Routing) -> Option<Self> {
-        (routing != Routing::Never).then(|| Self { table: Mutex::default(), routing, members: KnownMembers::default() })
-    }
-
-    /// The replicas of a key that are known to answer, in the order of its preference list. A bucket with any N has a prefix
-    /// of that list, so the first one owns the key in every bucket. It also leads the register and judges conditions.
-    ///
-    /// With regions, only the replicas in that of the endpoints are used. They forward requests on buckets that are elsewhere.
-    pub(crate) fn replicas(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
-        // A dump can be prepared outside of a runtime, where no work in the background can begin.
-        let Some(table) = Handle::try_current().ok().and_then(|_| self.table(client)) else { return Vec::new() };
-        table.usable_replicas(usize::from(table.partitions.partition_of(token).0))
-    }
-
-    /// Some members that are known to answer, for a request that has no replica.
-    pub(crate) fn spares(&self) -> Vec<Arc<Member>> {
-        let table = Handle::try_current().ok().and_then(|_| self.table.lock().0.clone());
-        table.map(|table| table.usable_replicas(0)).unwrap_or_default()
-    }
-
-    fn table(&self, client: &Client) -> Option<Arc<Table>> {
-        let (table, asked_at) = &mut *self.table.lock();
-        if asked_at.is_none_or(|at| at.elapsed() >= TABLE_AGE_MAX) {
-            *asked_at = Some(Instant::now());
-            tokio::spawn(refresh(client.with_timeout(TABLE_AGE_MAX).failing_fast(), table.clone()));
+        if routing == Routing::Never {
+            return None;
         }
-        table.clone()
+
+        Some(Self { cache: Mutex::default(), routing, known_members: KnownMembers::default() })
+    }
+
+    /// Returns the replicas of a key that are known to respond, in the order of its preference list.
+    ///
+    /// The client need not know the bucket's N. Any N takes a prefix of that list, so the first node is a replica in
+    /// every bucket. It is also the one that leads a linearizable key and evaluates conditions.
+    ///
+    /// With regions, only the replicas in the endpoints' region are used. They forward requests on buckets that are
+    /// stored elsewhere.
+    pub(crate) fn replicas(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
+        if !can_spawn_tasks() {
+            return Vec::new();
+        }
+        let Some(table) = self.table_refreshing_if_old(client) else { return Vec::new() };
+
+        let partition = table.partitions.partition_of(token);
+        table.usable_replicas(usize::from(partition.0))
+    }
+
+    /// Returns some members that are known to respond, for a request that has no replica.
+    pub(crate) fn spares(&self) -> Vec<Arc<Member>> {
+        if !can_spawn_tasks() {
+            return Vec::new();
+        }
+        let Some(table) = self.cache.lock().table.clone() else { return Vec::new() };
+
+        // The replicas of any partition will do.
+        table.usable_replicas(0)
+    }
+
+    /// Returns the current table. If it is missing or old, also starts a refresh in the background.
+    fn table_refreshing_if_old(&self, client: &Client) -> Option<Arc<RoutingTable>> {
+        let mut cache = self.cache.lock();
+
+        if cache.requested_at.is_none_or(|at| at.elapsed() >= TABLE_AGE_MAX) {
+            cache.requested_at = Some(Instant::now());
+
+            let client = client.with_timeout(TABLE_AGE_MAX).failing_fast();
+            tokio::spawn(refresh(client, cache.table.clone()));
+        }
+
+        cache.table.clone()
     }
 }
 
-/// Without an answer, the old table stays.
-async fn refresh(client: Client, old: Option<Arc<Table>>) {
-    let answer = client.send(&Request::get("/v1/partitions")).await;
-    let Ok(ring) = answer.and_then(|answer| answer.successful()?.json()) else { return };
-    // The table of a node that is cut off would leave the client no other member to turn to.
+/// Routing refreshes the table and checks members in background tasks. But a dump can be prepared outside a runtime.
+fn can_spawn_tasks() -> bool {
+    Handle::try_current().is_ok()
+}
+
+/// Reads the ring from an endpoint, and replaces the routing table. After a failure, the old table stays.
+async fn refresh(client: Client, old: Option<Arc<RoutingTable>>) {
+    let Ok(answer) = client.send(&Request::get("/v1/partitions")).await else { return };
+    let Ok(ring) = answer.successful().and_then(|answer| answer.json()) else { return };
+
+    // The ring of a node that is cut off would leave the client no other member to turn to.
     if old.is_some() && is_cut_off(&ring) {
         return;
     }
+
     let Some(router) = &client.shared.router else { return };
-    if router.routing == Routing::Always || router.members.include(&client.shared.endpoints, &ring.addresses).await {
-        let table = Table::new(ring, &client, old.as_deref());
-        router.table.lock().0 = table.map(Arc::new);
+    let endpoints = &client.shared.endpoints;
+    let may_route = router.routing == Routing::Always || router.known_members.include(endpoints, &ring.addresses).await;
+
+    if may_route {
+        let table = RoutingTable::new(ring, &client, old.as_deref());
+        router.cache.lock().table = table.map(Arc::new);
     }
 }
 
-/// Whether the node that has sent the ring sees at most half of the members. An earlier release sends no addresses.
+/// Whether the node that has sent the ring sees at most half of the members.
 pub(crate) fn is_cut_off(ring: &Ring) -> bool {
-    !ring.addresses.is_empty() && 2 * ring.addresses.iter().flatten().count() <= ring.addresses.len()
-}
-
-impl Table {
-    fn usable_replicas(&self, partition: usize) -> Vec<Arc<Member>> {
-        let members = self.replicas[partition].iter().filter_map(|&replica| self.members.get(replica)?.as_ref());
-        members.filter(|member| member.is_usable()).cloned().collect()
+    // A node of an earlier release sends no addresses.
+    if ring.addresses.is_empty() {
+        return false;
     }
 
-    /// Members that stay keep their connections. A node of an earlier release gives no addresses.
+    let members_seen = ring.addresses.iter().flatten().count();
+    2 * members_seen <= ring.addresses.len()
+}
+
+impl RoutingTable {
+    /// Builds the table from a node's ring. Returns `None` if its number of partitions is invalid. A node of an earlier
+    /// release sends no addresses, which gives a table without members.
     fn new(ring: Ring, client: &Client, old: Option<&Self>) -> Option<Self> {
         let replicas = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };
-        let partitions = PartitionCount::new(replicas.len().try_into().ok()?).ok()?;
-        let old = old.into_iter().flat_map(|old| old.members.iter().flatten());
-        let known: HashMap<_, _> =
-            old.map(|member| ((member.cluster(), member.endpoint().authority()), member)).collect();
-        // With one endpoint that needs TLS, no member gets a request without it.
-        let endpoints = &client.shared.endpoints;
-        let model = endpoints.iter().find(|endpoint| endpoint.is_tls()).unwrap_or(&endpoints[0]);
-        let member = |endpoint: Endpoint| match known.get(&(&*ring.cluster_id, endpoint.authority())) {
+        let partition_count = replicas.len().try_into().ok()?;
+        let partitions = PartitionCount::new(partition_count).ok()?;
+
+        // Members that stay are taken over from the old table, so that they keep their connections.
+        let old_members: HashMap<_, _> = old
+            .into_iter()
+            .flat_map(|old| old.members.iter().flatten())
+            .map(|member| ((member.cluster(), member.endpoint().authority()), member))
+            .collect();
+        let member_at = |endpoint: Endpoint| match old_members.get(&(&*ring.cluster_id, endpoint.authority())) {
             Some(&member) => Some(member.clone()),
             None => Member::new(endpoint, &ring.cluster_id, &client.shared.transport),
         };
-        let members = ring.addresses.iter().map(|address| member(model.beside(address.as_ref()?)?)).collect();
+
+        // Members advertise no scheme. If any endpoint uses TLS, no member gets a request without it.
+        let endpoints = &client.shared.endpoints;
+        let scheme_source = endpoints.iter().find(|endpoint| endpoint.is_tls()).unwrap_or(&endpoints[0]);
+
+        let mut members = Vec::with_capacity(ring.addresses.len());
+        for address in &ring.addresses {
+            let endpoint = address.as_ref().and_then(|address| scheme_source.beside(address));
+            members.push(endpoint.and_then(member_at));
+        }
+
         Some(Self { partitions, replicas, members })
+    }
+
+    fn usable_replicas(&self, partition: usize) -> Vec<Arc<Member>> {
+        let members = self.replicas[partition].iter().filter_map(|&replica| self.members.get(replica)?.as_ref());
+        members.filter(|member| member.is_usable()).cloned().collect()
     }
 }

@@ -1,4 +1,10 @@
-//! Numbers a client's writes, so that nodes can forget those that it has the answer to (docs/internals/retries.md).
+//! Numbers a client's writes, so that nodes can forget those that are finished (docs/internals/retries.md).
+//!
+//! To recognise a retry, a key keeps a *receipt* of each recent write. A busy key has no room for all of them. So the
+//! client sends its writes in *series*, one write of a series at a time. The header `Idempotency-Series: NAME:12` tells
+//! the nodes that writes 1 to 11 of that series will not be retried.
+//!
+//! `Attempts` takes a series for each write, and gives it back afterwards.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -6,14 +12,23 @@ use std::hash::{BuildHasher, RandomState};
 use parking_lot::Mutex;
 use rondo_ring::Token;
 
-/// A row keeps a receipt for each series that has written it. So a key always uses the series of one pool, which has only as many
-/// as its keys have had writes at once.
+/// The number of pools of series. A key stores a receipt for each series that has written it, so it should see few of
+/// them. It therefore always uses the same pool, which has only as many series as its keys have had concurrent writes.
 const POOLS: u64 = 1_024;
 
-/// Writes of which each begins after the one before it was answered at its first attempt.
+/// The extra pool for requests that have no single key.
+const KEYLESS_POOL: u64 = POOLS;
+
+/// The number of a write that is sent without the header. The next write of its series has the number 1.
+const UNNUMBERED: u32 = 0;
+
+/// A sequence of writes, each of which begins after the previous one got a final response at its first attempt.
 pub(crate) struct Series {
     name: u64,
+
+    /// The number of the write that has taken the series, or that will take it next.
     number: u32,
+
     pool: u64,
     has_ended: bool,
 }
@@ -21,11 +36,18 @@ pub(crate) struct Series {
 impl Series {
     /// The value of `Idempotency-Series`.
     pub(crate) fn header(&self) -> Option<String> {
-        (self.number > 0).then(|| format!("{:x}:{}", self.name, self.number))
+        if self.number == UNNUMBERED {
+            return None;
+        }
+
+        Some(format!("{:x}:{}", self.name, self.number))
     }
 
-    /// Makes the present write the last one, because it has several attempts. A replica that is cut off must not learn that it is
-    /// over, and forget its attempt. The attempts still name the series, so that the key can forget the previous write.
+    /// Makes the current write the last of its series, because it has several attempts.
+    ///
+    /// A replica that is cut off may have applied one of them. A later write of the series would let it forget the
+    /// receipt, which shows that its attempt is a duplicate. The attempts still name the series, so that the key can
+    /// forget the previous write.
     pub(crate) fn end(&mut self) {
         self.has_ended = true;
     }
@@ -36,24 +58,36 @@ impl Series {
 pub(crate) struct IdleSeries(Mutex<HashMap<u64, Vec<Series>>>);
 
 impl IdleSeries {
-    /// Takes a series for a write of this key. Requests without a single key share a pool.
+    /// Takes a series for a write of the key with this token, which is its hash on the ring.
     pub(crate) fn take(&self, key: Option<Token>) -> Series {
-        // The lower bits differ also within a group.
-        let pool = key.map_or(POOLS, |token| token.0 % POOLS);
+        let pool = match key {
+            // The low bits of a token differ even among the keys of one group.
+            Some(token) => token.0 % POOLS,
+            None => KEYLESS_POOL,
+        };
+
         let mut pools = self.0.lock();
-        // The first write of a pool may be the only one. It stays outside any series, which protects it better in a partition.
-        let number = u32::from(pools.contains_key(&pool));
-        let idle = pools.entry(pool).or_default().pop();
-        idle.unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number, pool, has_ended: false })
+        let is_first_write = !pools.contains_key(&pool);
+        if let Some(idle) = pools.entry(pool).or_default().pop() {
+            return idle;
+        }
+
+        // The first write of a pool may be the only one. It is sent outside any series, which protects it better in a
+        // network partition.
+        let number = if is_first_write { UNNUMBERED } else { 1 };
+        let random_name = RandomState::new().hash_one(0);
+
+        Series { name: random_name, number, pool, has_ended: false }
     }
 
-    /// Takes a series back after a write that will not be repeated.
+    /// Takes a series back after a write that will not be retried.
     pub(crate) fn give_back(&self, series: Series) {
         if series.has_ended {
             return;
         }
-        let next = series.number.checked_add(1).map(|number| Series { number, ..series });
-        self.0.lock().entry(series.pool).or_default().extend(next);
+        let Some(number) = series.number.checked_add(1) else { return };
+
+        self.0.lock().entry(series.pool).or_default().push(Series { number, ..series });
     }
 }
 

@@ -1,39 +1,48 @@
-//! The check of [`Client::checking`](crate::Client::checking), which chooses the node before the request is sent.
+//! Checks a node before it gets a request, for a client from [`Client::checking`](crate::Client::checking).
+//!
+//! The check reads the node's view of the ring. That shows both that the node responds, and which members it sees.
 
 use std::time::Instant;
 
 use rondo_api::Ring;
 
-use super::{Attempts, Way};
-use crate::error::Reach;
-use crate::hedging::Kind;
-use crate::http::transport::Reading;
+use super::{Attempts, Target};
+use crate::error::Delivery;
+use crate::hedging::RequestKind;
+use crate::http::transport::BodyMode;
 use crate::routing::is_cut_off;
 use crate::{Request, Result};
 
 impl Attempts {
-    /// Turns to a node that answers and sees most members. One that does not see them has not failed, so it still gets the
-    /// request if no other node is better.
-    pub(super) async fn check(&mut self) -> Result<()> {
-        let Some(silence) = self.patience.check_within else { return Ok(()) };
+    /// Moves to a node that responds and sees most members. A node that is cut off from them has not failed, so it
+    /// still gets the request if no other node is better.
+    pub(super) async fn check_node(&mut self) -> Result<()> {
+        let Some(timeout) = self.settings.check_timeout else { return Ok(()) };
         let request = Request::get("/v1/partitions");
 
         while !self.nodes[self.current].is_checked {
-            let is_cut_off = match self.race(&request, Kind::of(&request), silence, Reading::Whole).await {
+            let is_cut_off = match self.race(&request, RequestKind::of(&request), timeout, BodyMode::Whole).await {
                 Ok((answer, _)) => answer.json().is_ok_and(|ring: Ring| is_cut_off(&ring)),
-                // The only endpoint has responded. A node that has yet to join still serves some requests.
+                // The only endpoint has responded with an error. It gets the request all the same, because a node that
+                // has yet to join a cluster still serves some requests.
                 Err(error) if error.0.answer.is_some() && !error.is_busy() && self.nodes.len() == 1 => false,
                 Err(error) => return Err(error),
             };
-            self.reach = Reach::Sent;
+            self.best_delivery = Delivery::Sent;
 
             let node = &mut self.nodes[self.current];
             node.is_checked = true;
-            if let (Way::Endpoint(index), None, true) = (&node.way, node.ready_at, is_cut_off) {
-                self.client.shared.failed.lock()[*index] = Some(Instant::now());
-                self.turn();
+
+            // A node that has already failed is tried only when all have, so no better one is left to move to.
+            if is_cut_off
+                && !node.has_failed()
+                && let Target::Endpoint(index) = node.target
+            {
+                self.client.shared.failed_at.lock()[index] = Some(Instant::now());
+                self.move_to_next_node();
             }
         }
+
         Ok(())
     }
 }

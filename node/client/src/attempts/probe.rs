@@ -1,4 +1,7 @@
-//! Finds a connection for a hedge. Probes are cheap, so many can be sent where a request must not be.
+//! Finds a working connection for a *hedge*: the second attempt that runs beside a late one.
+//!
+//! The request itself must be sent only twice, but the next connection may lead to the same frozen node. So the client
+//! searches with *probes*: cheap requests for `/readyz`, of which it can send many.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,80 +10,96 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 
-use super::{Attempts, Way};
+use super::Attempts;
 use crate::Request;
 use crate::http::transport::Transport;
 
-/// Behind a load balancer, each probe can meet the frozen node again. So many must fit into a second.
+/// The number of probes that are sent in quick succession. Behind a load balancer, each probe can reach the frozen node
+/// again, so many must fit into a second.
 const QUICK_PROBES: usize = 10;
+
 const QUICK_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_INTERVAL: Duration = Duration::from_millis(500);
-const PROBE_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Where a hedge goes.
-pub(super) struct Spare {
+pub(super) struct HedgeTarget {
+    /// An index into `Attempts::nodes`.
     pub(super) node: usize,
+
     /// The connection that has responded, unless that is in the client's pool.
     pub(super) connection: Option<Arc<Transport>>,
 }
 
 impl Attempts {
-    /// Probes the other endpoints and then the present one, round after round, until one responds.
-    /// `measured_delay` is the time after which, by the client's measurements, such a request is late.
-    pub(super) async fn until_an_endpoint_responds(&self, measured_delay: Duration) -> Spare {
+    /// Probes the other endpoints and then the current one, again and again, until one responds. Earlier probes keep
+    /// running. `measured_delay` is the time after which such a request is late, by the client's measurements.
+    pub(super) async fn probe_until_response(&self, measured_delay: Duration) -> HedgeTarget {
         // On a slow cluster, a probe needs more time. Further ones would only add handshakes to the load.
         let usual_latency = measured_delay / 2;
         let mut probes = FuturesUnordered::new();
 
-        for (earlier, node) in self.endpoints_to_probe().into_iter().cycle().enumerate() {
+        for (earlier_probes, node) in self.endpoints_to_probe().into_iter().cycle().enumerate() {
             probes.push(self.probe(node));
 
-            let interval = if earlier + 1 < QUICK_PROBES { QUICK_INTERVAL } else { SLOW_INTERVAL };
-            if let Ok(spare) = timeout(interval.max(usual_latency), first_success(&mut probes)).await {
-                return spare;
+            let interval = if earlier_probes + 1 < QUICK_PROBES { QUICK_INTERVAL } else { SLOW_INTERVAL };
+            if let Ok(target) = timeout(interval.max(usual_latency), first_success(&mut probes)).await {
+                return target;
             }
         }
 
+        // There is no endpoint to probe, so the attempt gets no hedge.
         std::future::pending().await
     }
 
     fn endpoints_to_probe(&self) -> Vec<usize> {
-        let is_endpoint = |node: usize| matches!(self.nodes[node].way, Way::Endpoint(_));
-        let late = self.endpoint(self.current);
+        let mut nodes = Vec::from_iter((0..self.nodes.len()).filter(|&node| self.is_alternative_endpoint(node)));
 
-        // An endpoint that has sent a `Retry-After` gets no hedge before that time.
-        let may_be_asked = |node: usize| self.nodes[node].ready_at.is_none_or(|at| at <= self.began.elapsed());
-        let is_other = |&node: &usize| is_endpoint(node) && self.endpoint(node) != late && may_be_asked(node);
-        let mut nodes = Vec::from_iter((0..self.nodes.len()).filter(is_other));
-
+        // Endpoints that have not lost a race against a hedge come first, and then those whose loss is oldest.
         let hedging = self.client.shared.hedging.lock();
         nodes.sort_by_key(|&node| hedging.lost_at(self.endpoint(node)));
 
-        if is_endpoint(self.current) {
+        if self.nodes[self.current].is_endpoint() {
             nodes.push(self.current);
         }
         nodes
     }
 
-    async fn probe(&self, node: usize) -> Option<Spare> {
+    /// Whether this node is an endpoint at another address than the late attempt, and may get a hedge now.
+    fn is_alternative_endpoint(&self, node: usize) -> bool {
+        let candidate = &self.nodes[node];
+        if !candidate.is_endpoint() || self.endpoint(node) == self.endpoint(self.current) {
+            return false;
+        }
+
+        // A hedge respects the pause after a failure, which includes the endpoint's `Retry-After`.
+        candidate.retry_at.is_none_or(|retry_at| retry_at <= self.began.elapsed())
+    }
+
+    async fn probe(&self, node: usize) -> Option<HedgeTarget> {
         let pool = &self.client.shared.transport;
 
-        // The endpoint may be a load balancer, and all pooled connections may lead to the node that is late.
+        // The late endpoint gets a new connection. It may be a load balancer, and all pooled connections may lead to
+        // the node that is late.
         let connection = (node == self.current).then(|| Arc::new(pool.for_new_connection()));
 
         let transport = connection.as_ref().unwrap_or(pool);
-        let answer = transport.probe(self.endpoint(node), &Request::get("/readyz"), PROBE_WITHIN).await.ok()?;
+        let answer = transport.probe(self.endpoint(node), &Request::get("/readyz"), PROBE_TIMEOUT).await.ok()?;
 
-        // A proxy may refuse this path, but has still shown that the connection works.
-        (!answer.status.is_server_error()).then_some(Spare { node, connection })
+        // A 4xx counts as a success. A proxy may reject this path, but has still shown that the connection works.
+        if answer.status.is_server_error() {
+            return None;
+        }
+
+        Some(HedgeTarget { node, connection })
     }
 }
 
-/// Never returns if all probes fail.
-async fn first_success(probes: &mut FuturesUnordered<impl Future<Output = Option<Spare>>>) -> Spare {
+/// Waits for the first probe that succeeds. Never returns if all fail.
+async fn first_success(probes: &mut FuturesUnordered<impl Future<Output = Option<HedgeTarget>>>) -> HedgeTarget {
     while let Some(result) = probes.next().await {
-        if let Some(spare) = result {
-            return spare;
+        if let Some(target) = result {
+            return target;
         }
     }
 

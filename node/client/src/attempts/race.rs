@@ -1,4 +1,10 @@
-//! Races a late attempt against a hedge (K6). [`crate::hedging`] has the policy.
+//! Runs an attempt and, if it is late, races it against a *hedge*: a second attempt at another node or connection.
+//!
+//! A success ends the race at once. A rejection does not, because the other attempt may still be applied, so the client
+//! waits for that during a *grace period*. If the other attempt stays silent, the write is *in doubt*, and its error
+//! says `maybe_applied` (K6).
+//!
+//! [`crate::hedging`] decides when an attempt is late, and whether the client can afford a hedge.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,18 +14,21 @@ use futures_util::future::{Either, select};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
-use super::probe::Spare;
-use super::{Attempts, Patience, Sending, Way};
-use crate::error::Reach;
-use crate::hedging::{GRACE_MIN, Kind, Late, Verdict};
-use crate::http::transport::{Reading, Transport};
-use crate::series::Series;
+use super::exchange::Attempt;
+use super::probe::HedgeTarget;
+use super::{Attempts, RetrySettings, Target};
+use crate::error::Delivery;
+use crate::hedging::{GRACE_MIN, LateAttempt, RequestKind, Verdict};
+use crate::http::transport::{BodyMode, Transport};
 use crate::{Answer, Error, Lines, Request, Result};
+
+/// How often per hedge delay a late attempt checks whether it may be hedged by now.
+const ADMISSION_CHECKS_PER_DELAY: u32 = 4;
 
 type Response = Result<(Answer, Lines)>;
 
 /// An attempt that has ended, or was abandoned.
-struct Finish {
+struct FinishedAttempt {
     node: usize,
     connection: Option<Arc<Transport>>,
     began: Instant,
@@ -27,69 +36,81 @@ struct Finish {
     response: Response,
 }
 
-/// What a race needs to know of a response, or of one line of a batch.
+/// The attempts of a race that is over.
+struct FinishedRace {
+    first: FinishedAttempt,
+    hedge: Option<FinishedAttempt>,
+}
+
+/// What a race needs to know of a response, or of one line of a batch's response.
 #[derive(Deserialize)]
-struct Summary {
+struct ResultSummary {
     status: u16,
+
+    /// Whether the node guarantees that no attempt of the write was applied, and that none will be.
     #[serde(default, rename = "final")]
     is_final: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Delays {
-    /// What the latency of similar requests calls for.
+    /// When the attempt is late, judging by the latency of similar requests.
     measured: Duration,
-    /// The same, or the client's minimum.
+
+    /// When the attempt is hedged: after `measured`, or after the client's minimum if that is longer.
     before_hedge: Duration,
 }
 
-impl Patience {
-    /// `None` for a request that is not hedged.
-    pub(super) fn hedged_kind(&self, request: &Request) -> Option<Kind> {
+impl RetrySettings {
+    /// Returns the kind by which the request's latency is measured, or `None` if the request is not hedged.
+    pub(super) fn hedged_kind(&self, request: &Request) -> Option<RequestKind> {
         self.hedge_after?;
 
-        // A hedge bypasses the check. That is safe only if the request needs a quorum, and a count costs too much.
-        let is_on_keys = request.path.starts_with("/v1/kv/") && !request.path.contains("count=");
-        if self.check_within.is_some() && !is_on_keys {
+        // A hedge bypasses the check of `Client::checking`, so it may reach a node that is cut off. That is safe only
+        // for a request on keys, which needs a quorum. A count needs one too, but costs too much to run twice.
+        let may_bypass_check = request.path.starts_with("/v1/kv/") && !request.path.contains("count=");
+        if self.check_timeout.is_some() && !may_bypass_check {
             return None;
         }
 
-        Kind::of(request)
+        RequestKind::of(request)
     }
 }
 
 impl Attempts {
-    /// Makes an attempt at the present node. If it has a kind and is late, it is hedged. The winner becomes the present node.
+    /// Makes an attempt at the current node. If it has a `hedged_kind` and is late, it is hedged. The winner becomes
+    /// the current node.
     pub(super) async fn race(
         &mut self,
         request: &Request,
-        kind: Option<Kind>,
-        silence: Duration,
-        reading: Reading,
+        hedged_kind: Option<RequestKind>,
+        attempt_timeout: Duration,
+        body_mode: BodyMode,
     ) -> Response {
-        let first = Sending::new(self.current, self.nodes[self.current].connection.clone(), silence, reading);
-        let Some((kind, delay_min)) = kind.zip(self.patience.hedge_after) else {
-            return self.exchange_at(request, &first).await;
+        let connection = self.nodes[self.current].connection.clone();
+        let first = Attempt::new(self.current, connection, attempt_timeout, body_mode);
+
+        let (Some(kind), Some(delay_min)) = (hedged_kind, self.settings.hedge_after) else {
+            return self.exchange(request, &first).await;
         };
 
         let measured = self.client.shared.hedging.lock().delay(kind);
         let delays = Delays { measured, before_hedge: measured.max(delay_min) };
-        let (winner, loser) = match self.run(request, delays, &first).await {
-            (first, Some(hedge)) if hedge.verdict(request) > first.verdict(request) => (hedge, Some(first)),
-            in_order => in_order,
+        let race = self.run_with_hedge(request, delays, &first).await;
+
+        // The hedge wins only if its result is better.
+        let (winner, loser) = match race.hedge {
+            Some(hedge) if hedge.verdict(request) > race.first.verdict(request) => (hedge, Some(race.first)),
+            hedge => (race.first, hedge),
         };
 
         self.current = winner.node;
         self.nodes[winner.node].connection.clone_from(&winner.connection);
 
-        if let Some(loser) = loser.filter(|loser| loser.may_have_done_more(&winner, request)) {
-            // A node's own words say more than that there was a race.
-            let described = [&winner, &loser].into_iter().find_map(Finish::unknown_outcome);
-            let error =
-                described.unwrap_or_else(|| abandoned(Reach::Silent).of_request(true).at(self.endpoint(loser.node)));
-
-            self.in_doubt.get_or_insert_with(|| error.clone());
-            self.loser_in_doubt = Some(error);
+        if let Some(loser) = loser
+            && loser.may_have_written_more(&winner, request)
+        {
+            self.record_loser_in_doubt(&winner, &loser);
         }
 
         if winner.response.is_ok() {
@@ -98,137 +119,183 @@ impl Attempts {
         winner.response
     }
 
-    /// Returns how the first attempt has ended, and the hedge if there was one.
-    async fn run(&self, request: &Request, delays: Delays, first: &Sending) -> (Finish, Option<Finish>) {
-        let delay = delays.before_hedge;
-        let late = Late { node: self.endpoint(first.node), began: first.began, delay };
-        let mut attempt = pin!(self.finish(request, first));
-
-        if let Either::Left((finish, _)) = select(&mut attempt, pin!(self.until_admitted(&late, first))).await {
-            return (finish, None);
-        }
-
-        // Boxed, because few requests get this far.
-        let Spare { node, connection } = match select(&mut attempt, Box::pin(self.spare(&late, delays))).await {
-            Either::Left((finish, _)) => {
-                self.acquit(&finish);
-                return (finish, None);
-            }
-            Either::Right((spare, _)) => spare,
+    fn record_loser_in_doubt(&mut self, winner: &FinishedAttempt, loser: &FinishedAttempt) {
+        // A node's own description tells the caller more than the fact that there was a race.
+        let described = winner.reported_unknown_outcome().or_else(|| loser.reported_unknown_outcome());
+        let error = match described {
+            Some(error) => error,
+            None => abandoned(Delivery::Silent).infer_outcome(true).with_endpoint(self.endpoint(loser.node)),
         };
 
-        self.series.lock().iter_mut().for_each(Series::end);
-        let second = Sending { is_hedge: true, ..Sending::new(node, connection, first.silence, first.reading) };
+        self.in_doubt.get_or_insert_with(|| error.clone());
+        self.loser_in_doubt = Some(error);
+    }
 
-        match select(attempt, Box::pin(self.finish(request, &second))).await {
-            Either::Left((finish, hedge)) => {
-                self.acquit(&finish);
+    /// Runs the first attempt, and a hedge if that is late. The first attempt keeps running through all three steps.
+    async fn run_with_hedge(&self, request: &Request, delays: Delays, first: &Attempt) -> FinishedRace {
+        let delay = delays.before_hedge;
+        let late = LateAttempt { node: self.endpoint(first.node), began: first.began, delay };
+        let mut running_first = pin!(self.run(request, first));
 
-                let grace = self.grace(request, &finish, &second, delay);
-                (finish, Some(within(grace, &second, hedge).await))
+        // 1. Wait until the attempt is late. Most attempts end here.
+        if let Either::Left((result, _)) = select(&mut running_first, pin!(self.until_admitted(&late, first))).await {
+            return FinishedRace { first: result, hedge: None };
+        }
+
+        // 2. Find a target for the hedge. The futures from here on are boxed, because few requests get this far.
+        let target = match select(&mut running_first, Box::pin(self.find_hedge_target(&late, delays))).await {
+            Either::Left((result, _)) => {
+                self.record_race_won(&result);
+                return FinishedRace { first: result, hedge: None };
             }
-            // A hedge must not fail a call that would have succeeded without it.
-            Either::Right((hedge, attempt)) if hedge.verdict(request) == Verdict::Failure => {
-                if hedge.response.as_ref().is_err_and(|error| error.0.reach < Reach::Silent) {
-                    self.avoid(node);
+            Either::Right((target, _)) => target,
+        };
+
+        // 3. Run both attempts.
+        if let Some(series) = self.series.lock().as_mut() {
+            series.end();
+        }
+        let mut hedge = Attempt::new(target.node, target.connection, first.timeout, first.body_mode);
+        hedge.is_hedge = true;
+
+        match select(running_first, Box::pin(self.run(request, &hedge))).await {
+            Either::Left((first_result, running_hedge)) => {
+                self.record_race_won(&first_result);
+
+                let grace = self.grace_period(request, &first_result, &hedge, delay);
+                let hedge_result = finish_within(grace, &hedge, running_hedge).await;
+                FinishedRace { first: first_result, hedge: Some(hedge_result) }
+            }
+
+            // A hedge must not fail a call that would have succeeded without it, so the first attempt gets its full
+            // time.
+            Either::Right((hedge_result, running_first)) if hedge_result.verdict(request) == Verdict::Failure => {
+                if hedge_result.has_failed_to_connect() {
+                    self.record_race_lost(hedge.node);
                 }
-                (attempt.await, Some(hedge))
-            }
-            Either::Right((hedge, attempt)) => {
-                // Other calls must leave the node now, even if this one still waits for it.
-                self.avoid(first.node);
 
-                let grace = self.grace(request, &hedge, first, delay);
-                (within(grace, first, attempt).await, Some(hedge))
+                FinishedRace { first: running_first.await, hedge: Some(hedge_result) }
+            }
+
+            Either::Right((hedge_result, running_first)) => {
+                // Other calls must avoid the late node from now on, even if this one still waits for it.
+                self.record_race_lost(first.node);
+
+                let grace = self.grace_period(request, &hedge_result, first, delay);
+                let first_result = finish_within(grace, first, running_first).await;
+                FinishedRace { first: first_result, hedge: Some(hedge_result) }
             }
         }
     }
 
-    async fn finish(&self, request: &Request, sending: &Sending) -> Finish {
-        Finish::of(sending, self.exchange_at(request, sending).await)
+    async fn run(&self, request: &Request, attempt: &Attempt) -> FinishedAttempt {
+        let response = self.exchange(request, attempt).await;
+        FinishedAttempt::new(attempt, response)
     }
 
-    /// Waits until the attempt is late and the budget allows a hedge.
-    async fn until_admitted(&self, late: &Late<'_>, first: &Sending) {
+    /// Waits until the attempt is late and the client's budget allows a hedge.
+    async fn until_admitted(&self, late: &LateAttempt<'_>, first: &Attempt) {
         sleep(late.delay).await;
+
         loop {
             let is_silent = first.received_at.lock().elapsed() >= late.delay;
             if is_silent && self.client.shared.hedging.lock().admit(late, Instant::now()) {
                 return;
             }
-            sleep(late.delay / 4).await;
+
+            sleep(late.delay / ADMISSION_CHECKS_PER_DELAY).await;
         }
     }
 
-    async fn spare(&self, late: &Late<'_>, delays: Delays) -> Spare {
-        match self.spare_member(late) {
-            Some(node) => Spare { node, connection: None },
-            None => self.until_an_endpoint_responds(delays.measured).await,
+    async fn find_hedge_target(&self, late: &LateAttempt<'_>, delays: Delays) -> HedgeTarget {
+        match self.member_for_hedge(late) {
+            Some(node) => HedgeTarget { node, connection: None },
+            None => self.probe_until_response(delays.measured).await,
         }
     }
 
-    /// The best other node, if that is a member. It is known to respond, so it needs no probe.
-    fn spare_member(&self, late: &Late<'_>) -> Option<usize> {
+    /// Returns the best other node, if that is a member from the routing table. Unlike an endpoint, a member is known
+    /// to respond, so it needs no probe.
+    fn member_for_hedge(&self, late: &LateAttempt<'_>) -> Option<usize> {
         let hedging = self.client.shared.hedging.lock();
-        let is_member = |node: usize| matches!(self.nodes[node].way, Way::Replica(_));
-        let untried = (0..self.nodes.len()).filter(|&node| self.nodes[node].ready_at.is_none());
+        let is_member = |node: usize| !self.nodes[node].is_endpoint();
 
-        // An endpoint can be another name of a member, or a proxy for it. Two members are certainly two nodes.
-        let rank = |&node: &usize| (hedging.lost_at(self.endpoint(node)), is_member(node) != is_member(self.current));
-        let best = untried.filter(|&node| self.endpoint(node) != late.node).min_by_key(rank)?;
+        let untried = (0..self.nodes.len()).filter(|&node| !self.nodes[node].has_failed());
+        let others = untried.filter(|&node| self.endpoint(node) != late.node);
+
+        let best = others.min_by_key(|&node| {
+            // An endpoint can be another name of a member, or a proxy for it. Two members are certainly two nodes.
+            let may_be_late_node = is_member(node) != is_member(self.current);
+            (hedging.lost_at(self.endpoint(node)), may_be_late_node)
+        })?;
+
         is_member(best).then_some(best)
     }
 
-    /// How long a result waits for the other attempt.
-    fn grace(&self, request: &Request, result: &Finish, other: &Sending, delay: Duration) -> Duration {
-        let verdict = result.verdict(request);
-        if verdict == Verdict::Success || result.is_final_rejection(request) {
+    /// Returns how long to wait for the other attempt, once one has finished.
+    fn grace_period(
+        &self,
+        request: &Request,
+        finished: &FinishedAttempt,
+        other: &Attempt,
+        delay: Duration,
+    ) -> Duration {
+        let verdict = finished.verdict(request);
+        if verdict == Verdict::Success || finished.is_final_rejection(request) {
             return Duration::ZERO;
         }
 
-        // Its connection has just responded to a probe, so this hedge will end soon.
-        if other.is_hedge && matches!(self.nodes[other.node].way, Way::Endpoint(_)) {
+        // A hedge to an endpoint uses a connection that has just responded to a probe, so it will end soon.
+        if other.is_hedge && self.nodes[other.node].is_endpoint() {
             return Duration::MAX;
         }
 
         // The other attempt has sent nothing, so it cannot change the result.
-        if verdict == Verdict::Refusal && !other.progress.has_connected() {
+        if verdict == Verdict::Rejection && !other.connection_status.has_connected() {
             return Duration::ZERO;
         }
 
-        if self.patience.needs_certainty {
-            return self.patience.silence;
+        if self.settings.needs_certainty {
+            return self.settings.attempt_timeout;
         }
 
         // On a slow cluster, the first attempt takes about as long as the hedge did.
-        let hedge_took = if other.is_hedge { Duration::ZERO } else { result.ended - result.began };
+        let hedge_took = if other.is_hedge { Duration::ZERO } else { finished.ended - finished.began };
         GRACE_MIN.max(delay).max(2 * hedge_took)
     }
 
-    /// Notes that a late attempt has won its race, against the probes or against the hedge.
-    fn acquit(&self, first: &Finish) {
+    /// Records that a late attempt has ended before the probes or the hedge. If it got a response, its node is not to
+    /// blame for the delay.
+    fn record_race_won(&self, first: &FinishedAttempt) {
         if first.response.is_ok() {
-            self.client.shared.hedging.lock().acquit(self.endpoint(first.node));
+            self.client.shared.hedging.lock().stop_avoiding(self.endpoint(first.node));
         }
     }
 
-    /// Keeps later requests from a node that has lost a race. A replica can be an endpoint too.
-    fn avoid(&self, loser: usize) {
+    /// Makes later requests avoid a node that has lost a race, both as an endpoint and as a member.
+    fn record_race_lost(&self, loser: usize) {
         let now = Instant::now();
-        self.client.shared.hedging.lock().avoid(self.endpoint(loser), now);
-        for node in (0..self.nodes.len()).filter(|&node| self.endpoint(node) == self.endpoint(loser)) {
-            match &self.nodes[node].way {
-                Way::Endpoint(index) => self.client.shared.failed.lock()[*index] = Some(now),
-                Way::Replica(member) => member.avoid(),
+        let address = self.endpoint(loser);
+        self.client.shared.hedging.lock().avoid(address, now);
+
+        for node in (0..self.nodes.len()).filter(|&node| self.endpoint(node) == address) {
+            match &self.nodes[node].target {
+                Target::Endpoint(index) => self.client.shared.failed_at.lock()[*index] = Some(now),
+                Target::Member(member) => member.avoid(),
             }
         }
     }
 }
 
-impl Finish {
-    fn of(sending: &Sending, response: Response) -> Self {
-        let connection = sending.connection.clone();
-        Self { node: sending.node, connection, began: sending.began, ended: Instant::now(), response }
+impl FinishedAttempt {
+    fn new(attempt: &Attempt, response: Response) -> Self {
+        Self {
+            node: attempt.node,
+            connection: attempt.connection.clone(),
+            began: attempt.began,
+            ended: Instant::now(),
+            response,
+        }
     }
 
     fn verdict(&self, request: &Request) -> Verdict {
@@ -239,19 +306,26 @@ impl Finish {
         self.results(request).iter().map(|result| result.status).collect()
     }
 
-    /// Whether no other attempt can be applied.
+    fn has_failed_to_connect(&self) -> bool {
+        self.response.as_ref().is_err_and(|error| !error.0.delivery.may_have_arrived())
+    }
+
+    /// Whether the node guarantees that no other attempt can be applied.
     fn is_final_rejection(&self, request: &Request) -> bool {
         let results = self.results(request);
         !results.is_empty() && results.iter().all(|result| result.is_final)
     }
 
-    /// The result of the request, or that of each line of a batch. Empty without a response.
-    fn results(&self, request: &Request) -> Vec<Summary> {
-        const UNREADABLE: Summary = Summary { status: 502, is_final: false };
+    /// The result of the request, or that of each line of a batch. Empty if the attempt got no final response.
+    fn results(&self, request: &Request) -> Vec<ResultSummary> {
+        /// A line that cannot be parsed counts as 502 Bad Gateway.
+        const UNREADABLE: ResultSummary = ResultSummary { status: 502, is_final: false };
 
         let Ok((answer, _)) = &self.response else { return Vec::new() };
-        if request.path != "/v1/batch" || !answer.status.is_success() {
-            return vec![Summary { status: answer.status.as_u16(), is_final: answer.is_final_rejection() }];
+
+        let has_lines = request.path == "/v1/batch" && answer.status.is_success();
+        if !has_lines {
+            return vec![ResultSummary { status: answer.status.as_u16(), is_final: answer.is_final_rejection() }];
         }
 
         let lines = answer.body.trim_ascii().split(|&byte| byte == b'\n');
@@ -259,32 +333,43 @@ impl Finish {
     }
 
     /// The error with which a node has reported that the outcome is unknown.
-    fn unknown_outcome(&self) -> Option<Error> {
-        let error = self.response.as_ref().err()?;
-        (error.maybe_applied() && error.problem().is_some()).then(|| error.clone())
+    fn reported_unknown_outcome(&self) -> Option<Error> {
+        match &self.response {
+            Err(error) if error.maybe_applied() && error.problem().is_some() => Some(error.clone()),
+            _ => None,
+        }
     }
 
-    /// Whether this loser may have written something that the winner does not report.
-    fn may_have_done_more(&self, winner: &Self, request: &Request) -> bool {
+    /// Whether this attempt, which has lost its race, may have written something that the winner does not report.
+    fn may_have_written_more(&self, winner: &Self, request: &Request) -> bool {
+        if !request.is_write {
+            return false;
+        }
+
         match &self.response {
-            _ if !request.is_write => false,
+            // A batch has a status for each line, so the two attempts can have applied different lines.
             Ok((answer, _)) if answer.status.is_success() => self.statuses(request) != winner.statuses(request),
-            Ok((answer, _)) => answer.error().of_request(true).maybe_applied(),
-            Err(error) => error.clone().of_request(true).maybe_applied(),
+            Ok((answer, _)) => answer.error().infer_outcome(true).maybe_applied(),
+            Err(error) => error.clone().infer_outcome(true).maybe_applied(),
         }
     }
 }
 
-/// Abandons an attempt after this time. That closes its connection, so a node that wakes up can drop the request.
-async fn within(time: Duration, sending: &Sending, attempt: impl Future<Output = Finish>) -> Finish {
-    if let Ok(finish) = timeout(time, attempt).await {
-        return finish;
+/// Waits for a running attempt, and abandons it after this time. That closes its connection, so a frozen node can drop
+/// the request when it wakes up.
+async fn finish_within(
+    time: Duration,
+    attempt: &Attempt,
+    running: impl Future<Output = FinishedAttempt>,
+) -> FinishedAttempt {
+    if let Ok(finished) = timeout(time, running).await {
+        return finished;
     }
 
-    let reach = if sending.progress.has_connected() { Reach::Silent } else { Reach::NotConnected };
-    Finish::of(sending, Err(abandoned(reach)))
+    let delivery = if attempt.connection_status.has_connected() { Delivery::Silent } else { Delivery::NotConnected };
+    FinishedAttempt::new(attempt, Err(abandoned(delivery)))
 }
 
-fn abandoned(reach: Reach) -> Error {
-    Error::unanswered(reach, "another node responded first")
+fn abandoned(delivery: Delivery) -> Error {
+    Error::no_response(delivery, "another node responded first")
 }

@@ -1,10 +1,10 @@
-//! Repeats an attempt that has got a 401 if the token file offers another token (K7).
+//! Retries an attempt that got a 401, if the client's token file offers another access token (K7).
 
 use std::time::Duration;
 
 use http::StatusCode;
 
-use super::{Attempts, Limit};
+use super::{Attempts, TimeLimit};
 use crate::credentials::token_file::Replacement;
 use crate::{Answer, Request};
 
@@ -12,38 +12,45 @@ use crate::{Answer, Request};
 const TOKENS_MAX: usize = 4;
 
 impl Attempts {
-    /// Takes note of how a node has answered the token. Returns true if the request must be sent again with another one. That is
-    /// safe for any request, because a 401 means that nothing was done.
+    /// Records whether a node has accepted the token. Returns true if the request must be sent again with another one.
+    /// That is safe for any request, because a 401 means that nothing was done.
     pub(super) async fn replace_token(
         &mut self,
         request: &Request,
         answer: &Answer,
-        refused: &mut Vec<String>,
+        rejected: &mut Vec<String>,
     ) -> bool {
-        let (Some(file), Some(token)) = (self.client.token_file(), &self.token) else { return false };
+        let Some(file) = self.client.token_file() else { return false };
+        let Some(token) = &self.file_token else { return false };
+
+        // The request has brought its own credentials, so the file's token was not sent.
         if request.has_header("Authorization") {
             return false;
         }
+
         if answer.status != StatusCode::UNAUTHORIZED {
-            // Other paths, such as those of the probes, take any token.
+            // Only the API checks tokens. Other paths, such as `/readyz`, accept any.
             if request.path.starts_with("/v1/") {
-                file.note_accepted(token);
+                file.record_accepted(token);
             }
             return false;
         }
-        refused.push(token.clone());
-        if refused.len() == TOKENS_MAX {
+
+        rejected.push(token.clone());
+        if rejected.len() == TOKENS_MAX {
             return false;
         }
-        // Half of the time remains for the request itself.
-        let patience = match self.patience.limit {
-            Limit::Within(all) => all.saturating_sub(self.began.elapsed()) / 2,
-            Limit::RetryFor(_) => Duration::MAX,
+
+        // Half of the remaining time is kept for the request itself.
+        let wait_max = match self.settings.time_limit {
+            TimeLimit::Within(total) => total.saturating_sub(self.began.elapsed()) / 2,
+            TimeLimit::RetryFor(_) => Duration::MAX,
         };
-        self.token = match file.replace(refused, patience).await {
-            None => return false,
-            Some(Replacement::New(token)) => Some(token),
-            Some(Replacement::Previous(token)) => {
+        let Some(replacement) = file.find_replacement(rejected, wait_max).await else { return false };
+
+        self.file_token = match replacement {
+            Replacement::New(token) => Some(token),
+            Replacement::Previous(token) => {
                 let warning =
                     format!("the access token in {} was rejected; trying the previous one", file.path().display());
                 (self.client.shared.on_warning)(&warning);

@@ -1,10 +1,11 @@
-//! An addition that counts at most once (K2).
+//! Adds to a number, so that the addition counts at most once even if it is retried (K2).
 //!
-//! From cluster version 8 on, nodes keep receipts, and refuse a retry whose first attempt they may have forgotten. An
-//! addition asks for that version, and is then repeated like any other write.
+//! From cluster version 8 on, a key keeps a *receipt* of each recent write, by which it recognises a retry. It rejects
+//! a retry whose first attempt it may have forgotten. An addition requires that version in a header, and is then
+//! retried like any other write.
 //!
-//! A cluster below it refuses that request. The client then reads the key first, and gives that context with each
-//! retry, so that a node can tell what it may have forgotten.
+//! An older cluster rejects that header. The client then reads the key first, and sends the context of that read with
+//! each retry, in the parameter `repeats`. From it, a node can tell whether it may have forgotten the first attempt.
 
 use std::time::{Duration, Instant};
 
@@ -15,106 +16,145 @@ use super::keys::kinds::Add;
 use super::operation::Operation;
 use crate::{Attempts, Call, Client, Error, ErrorKind, Request, Result};
 
-/// How many retries the nodes may leave open. They do not say whether that is because they have forgotten.
-const UNDECIDED_MAX: usize = 5;
+/// A cluster below the version in this header rejects the request.
+pub(super) const MIN_VERSION_HEADER: &str = "Rondo-Min-Version";
 
-pub(super) const MIN_VERSION: &str = "Rondo-Min-Version";
-/// After a refusal of that header, the client does without receipts for this long.
+/// The first cluster version that keeps receipts.
+const RECEIPTS_VERSION: &str = "8";
+
+/// After a cluster has rejected [`RECEIPTS_VERSION`], the client does without receipts for this long.
 const WITHOUT_RECEIPTS_FOR: Duration = Duration::from_secs(60);
 
+/// How many responses with an unknown outcome are retried without receipts. Such a response does not say whether the
+/// node has forgotten the first attempt, in which case no retry can help.
+const UNKNOWN_OUTCOMES_MAX: usize = 5;
+
 impl Client {
-    /// The request in a form that only a cluster with receipts carries out. `None` if that was refused a short time ago.
-    pub(super) fn with_receipts(&self, request: &Request) -> Option<Request> {
-        let may_have_them = self.shared.lacked_receipts.lock().is_none_or(|at| at.elapsed() > WITHOUT_RECEIPTS_FOR);
-        may_have_them.then(|| request.clone().header(MIN_VERSION, "8"))
-    }
-
-    /// Whether the error is the refusal of such a request. The client then remembers it.
-    pub(super) fn refuses_receipts(&self, error: &Error) -> bool {
-        let is_refused = refuses_min_version(error);
-        if is_refused {
-            *self.shared.lacked_receipts.lock() = Some(Instant::now());
+    /// Returns the request in a form that only a cluster with receipts accepts, or `None` if the cluster has recently
+    /// rejected that form.
+    pub(super) fn requiring_receipts(&self, request: &Request) -> Option<Request> {
+        let lacked_receipts_at = *self.shared.lacked_receipts_at.lock();
+        if lacked_receipts_at.is_some_and(|at| at.elapsed() <= WITHOUT_RECEIPTS_FOR) {
+            return None;
         }
-        is_refused
-    }
-}
 
-/// Whether the cluster has a lower version than the request has asked for.
-pub(super) fn refuses_min_version(error: &Error) -> bool {
-    error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some(MIN_VERSION))
+        Some(request.clone().header(MIN_VERSION_HEADER, RECEIPTS_VERSION))
+    }
+
+    /// Returns whether this error rejects a request that has required receipts. If so, the client remembers that.
+    pub(super) fn detect_missing_receipts(&self, error: &Error) -> bool {
+        if !error.rejects_parameter(MIN_VERSION_HEADER) {
+            return false;
+        }
+
+        *self.shared.lacked_receipts_at.lock() = Some(Instant::now());
+        true
+    }
 }
 
 impl Call<Add> {
-    /// Changes nothing and fails with [`ErrorKind::ConditionFailed`] if the sum would be lower. The bucket must be linearizable.
+    /// Changes nothing and fails with [`ErrorKind::ConditionFailed`] if the sum would be below `lowest`. The bucket
+    /// must be linearizable.
     pub fn min(self, lowest: i64) -> Self {
         self.set(|operation| operation.min = Some(lowest))
     }
 
-    /// The same if the sum would be higher.
+    /// Changes nothing and fails with [`ErrorKind::ConditionFailed`] if the sum would be above `highest`. The bucket
+    /// must be linearizable.
     pub fn max(self, highest: i64) -> Self {
         self.set(|operation| operation.max = Some(highest))
     }
 
     pub(super) async fn add_once(self) -> Result<i64> {
         let operation = self.operation?;
-        let request = operation.without_value();
+        let request = operation.request_without_value();
         let mut attempts = Attempts::new(&self.client, &request);
-        if let Some(request) = self.client.with_receipts(&request).map(Request::overlapping) {
-            match attempts.succeed(&request).await {
-                Err(error) if self.client.refuses_receipts(&error) => {}
-                answer => return answer?.json().map_err(|error| attempts.last(error, &request)),
-            }
-        }
-        Self::add_after_read(attempts, &operation).await
-    }
 
-    /// Earlier attempts have asked for receipts. If an upgrade lets one of them pass after all, it has the same
-    /// `Idempotency-Key` as the following ones.
-    async fn add_after_read(mut attempts: Attempts, operation: &Operation) -> Result<i64> {
-        let (first, mut seen, mut undecided, mut is_sent) = (operation.without_value(), None, 0, false);
-        // A further read could use up what a rate limit allows, each time.
-        let mut is_limited = false;
-        loop {
-            if !(is_sent && attempts.maybe_applied() || is_limited) {
-                match read(&mut attempts, operation).await {
-                    Ok(context) => seen = context,
-                    Err(error) => {
-                        attempts.failed(error).await?;
-                        continue;
-                    }
-                }
+        if let Some(request) = self.client.requiring_receipts(&request) {
+            let request = request.allowing_hedge();
+
+            match attempts.send_expecting_success(&request).await {
+                Ok(answer) => return answer.json().map_err(|error| attempts.final_error(error, &request)),
+                Err(error) if self.client.detect_missing_receipts(&error) => {}
+                Err(error) => return Err(error),
             }
-            let request =
-                first.clone().query("repeats", seen.as_deref().filter(|_| is_sent && attempts.maybe_applied()));
-            is_sent = true;
-            let error = match attempts.attempt(&request).await.and_then(|answer| answer.successful()?.json()) {
-                Ok(sum) => return Ok(sum),
-                Err(error) => attempts.last(error, &request),
-            };
-            is_limited = error.name() == Some("rate-limited");
-            undecided +=
-                usize::from(error.problem().is_some_and(|problem| problem.outcome.as_deref() == Some("unknown")));
-            let is_stuck = seen.is_none() || undecided > UNDECIDED_MAX;
-            // A node of an earlier release refuses `repeats`.
-            let is_too_old = error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some("repeats"));
-            if error.maybe_applied() && (is_stuck && error.may_pass() || is_too_old) {
-                return Err(error.with_kind(ErrorKind::Unavailable));
-            }
-            attempts.failed(error).await?;
         }
+
+        // The same `attempts` go on, and with them the same `Idempotency-Key`. That matters if an upgrade lets one of
+        // the attempts above be applied after all.
+        add_without_receipts(attempts, &operation).await
     }
 }
 
-/// Returns the key's context. Without one, the addition is still made, but not repeated: it may need fewer replicas.
-async fn read(attempts: &mut Attempts, operation: &Operation) -> Result<Option<String>, Error> {
+/// Adds in a cluster below version 8.
+async fn add_without_receipts(mut attempts: Attempts, operation: &Operation) -> Result<i64> {
+    let addition = operation.request_without_value();
+
+    let mut context = None;
+    let mut is_sent = false;
+    let mut is_rate_limited = false;
+    let mut unknown_outcomes = 0;
+
+    loop {
+        // A retry needs the context from before the attempt that may have been applied, so it does not read again.
+        // Neither does a call that is rate-limited: each further read could use up what the limit allows.
+        let is_retry = is_sent && attempts.maybe_applied();
+        if !is_retry && !is_rate_limited {
+            match read_context(&mut attempts, operation).await {
+                Ok(read) => context = read,
+                Err(error) => {
+                    attempts.failed(error).await?;
+                    continue;
+                }
+            }
+        }
+
+        let mut request = addition.clone();
+        if is_retry {
+            request = request.query("repeats", context.as_deref());
+        }
+
+        is_sent = true;
+        let result = attempts.attempt(&request).await;
+        let error = match result.and_then(|answer| answer.successful()?.json()) {
+            Ok(sum) => return Ok(sum),
+            Err(error) => attempts.final_error(error, &request),
+        };
+
+        is_rate_limited = error.problem_name() == Some("rate-limited");
+        if error.problem().is_some_and(|problem| problem.outcome.as_deref() == Some("unknown")) {
+            unknown_outcomes += 1;
+        }
+
+        if error.maybe_applied() {
+            // A node of an earlier release does not know `repeats`.
+            if error.rejects_parameter("repeats") {
+                return Err(error.with_kind(ErrorKind::Unavailable));
+            }
+
+            let cannot_retry = context.is_none() || unknown_outcomes > UNKNOWN_OUTCOMES_MAX;
+            if error.may_pass() && cannot_retry {
+                return Err(error.with_kind(ErrorKind::Unavailable));
+            }
+        }
+
+        attempts.failed(error).await?;
+    }
+}
+
+/// Reads the key's context. If this returns `None`, the addition is still sent, but it cannot be retried safely.
+async fn read_context(attempts: &mut Attempts, operation: &Operation) -> Result<Option<String>> {
     let request = Request::object(Method::GET, &operation.bucket, &operation.key);
-    match attempts.attempt(&request.query("field", operation.field.as_deref())).await {
+    let request = request.query("field", operation.field.as_deref());
+
+    match attempts.attempt(&request).await {
         Ok(answer) if answer.status.is_success() || is_absence(&answer.error()) => {
             Ok(answer.header("Rondo-Context").map(String::from))
         }
-        // The addition gets the error that says more.
+        // The read is rejected. The addition will get an error that tells the caller more.
         Ok(_) => Ok(None),
-        Err(error) if error.name() == Some("quorum-unavailable") => Ok(None),
+        // The addition may need fewer replicas than the read.
+        Err(error) if error.problem_name() == Some("quorum-unavailable") => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -1,182 +1,98 @@
-//! Many operations in few requests. Only the lines that may still pass are repeated.
+//! Sends many operations in few requests to `POST /v1/batch`.
+//!
+//! Each operation is a *line* of JSON, and gets its own result. A [`Slot`] holds a line and its result so far. The line
+//! is *open* until it has a final result, and a retry sends only the open lines.
+//!
+//! Operations on one key must keep their order, even if one of them is retried. So they go into separate requests, each
+//! of which is finished before the next begins.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap, HashSet};
+mod slot;
+
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
-use http::{Method, StatusCode};
-use rondo_ring::Token;
-use serde::Deserialize;
-use serde_json::json;
-use serde_json::value::{RawValue, to_raw_value};
+use http::Method;
 
-use super::keys::is_absence;
+use super::line::Line;
 use super::operation::{Operation, Verb};
 use super::stored::Stored;
-use crate::error::Reach;
-use crate::http::response::problem;
-use crate::idempotency::{KEY, is_mark};
-use crate::{
-    Answer, Attempts, Call, Client, Entry, Error, ErrorKind, IdempotencyKey, Problem, Request, Result, Version,
-};
+use crate::error::Delivery;
+use crate::idempotency::is_idempotency_header;
+use crate::{Answer, Attempts, BatchLine, Client, Entry, Error, IdempotencyKey, Request, Result, Version};
+use slot::Slot;
 
-/// A line without effect. It keeps the place of one that is done, because a node recognises a repeated write by the
-/// `Idempotency-Key` and the number of its line.
-const DONE: &[u8] = br#"{"end":true}"#;
+/// A line without effect. In a retry, it stands in for a line that is finished. The other lines must keep their
+/// positions, because a node recognises a retried write by the `Idempotency-Key` and the number of its line.
+const PLACEHOLDER_LINE: &[u8] = br#"{"end":true}"#;
+
 const REQUEST_LINES_MAX: usize = 1_000;
-/// A longer line goes alone.
+
+/// The most bytes of lines in one request. A longer line gets a request of its own.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// An operation of a batch or of a transaction. Each [`Call`] turns into one.
-#[derive(Debug)]
-pub struct BatchLine(pub(super) Result<Line>);
-
-#[derive(Debug)]
-pub(super) struct Line {
-    pub(super) text: Bytes,
-    pub(super) verb: Verb,
-    pub(super) token: Token,
-    /// Whether a failed condition is a success if the key has no value.
-    pub(super) only_confirms_absence: bool,
-}
-
-/// The fields of a line, as they are written.
-pub(super) type Members = BTreeMap<String, Box<RawValue>>;
-
-impl Line {
-    pub(super) fn of_text(text: String) -> Result<Self> {
-        BatchLine::raw(text).0
-    }
-
-    pub(super) fn members(&self) -> Result<Members> {
-        serde_json::from_slice(&self.text).map_err(Error::invalid)
-    }
-
-    /// The line with these fields, and with further ones that are texts.
-    pub(super) fn with_texts(mut members: Members, texts: &[(&str, &str)]) -> Result<Self> {
-        for (name, text) in texts {
-            members.insert((*name).into(), to_raw_value(text).map_err(Error::invalid)?);
-        }
-        Self::of_text(serde_json::to_string(&members).map_err(Error::invalid)?)
-    }
-}
-
-/// The headers with the caller's own idempotency key. There are none without one.
-type Marks = [(String, String)];
-
-impl BatchLine {
-    /// Takes a line of JSON as `POST /v1/batch` does, such as one of a dump.
-    pub fn raw(text: impl Into<Bytes>) -> Self {
-        #[derive(Deserialize)]
-        struct Names<'a> {
-            #[serde(borrow)]
-            op: Cow<'a, str>,
-            bucket: Cow<'a, str>,
-            key: Cow<'a, str>,
-        }
-
-        #[derive(Deserialize)]
-        struct EndOfDump {
-            end: bool,
-        }
-
-        let text: Bytes = text.into();
-        let text = text.slice_ref(text.trim_ascii());
-        let end = || serde_json::from_slice(&text).is_ok_and(|line: EndOfDump| line.end);
-        let nothing = || end().then(|| Names { op: "get".into(), bucket: "".into(), key: "".into() });
-        let names = serde_json::from_slice(&text).ok().or_else(nothing).filter(|_| !text.contains(&b'\n'));
-        let Some(Names { op, bucket, key }) = names else {
-            return Self(Err(Error::invalid(
-                "each line of a batch must be a single line of JSON with op, bucket and key",
-            )));
-        };
-        let verb = match &*rondo_text::word(&op) {
-            "get" => Verb::Get,
-            "add" => Verb::Add,
-            _ => Verb::Put,
-        };
-        let token = Token::of(bucket.as_bytes(), key.as_bytes());
-        Self(Ok(Line { token, verb, text: text.clone(), only_confirms_absence: false }))
-    }
-
-    /// Fails if a batch cannot have this line. That tells which line is at fault before any is sent.
-    pub fn checked(self) -> Result<Self> {
-        self.0.map(|line| Self(Ok(line)))
-    }
-
-    fn of(operation: Result<Operation>) -> Self {
-        Self(operation.and_then(|operation| {
-            if operation.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(KEY)) {
-                return Err(Error::invalid(
-                    "a call in a batch cannot have its own idempotency key; use batch_with_key",
-                ));
-            }
-            if let Some(name) = operation.beyond_a_line() {
-                return Err(Error::invalid(format!(
-                    "{name} cannot be used in a batch, in a transaction or with an expiry time"
-                )));
-            }
-            let token = Token::of(operation.bucket.as_bytes(), operation.key.as_bytes());
-            let only_confirms_absence = operation.condition.only_confirms_absence(operation.op);
-            Ok(Line { text: operation.line(), verb: operation.op, token, only_confirms_absence })
-        }))
-    }
-}
-
-impl<K> From<Call<K>> for BatchLine {
-    fn from(call: Call<K>) -> Self {
-        Self::of(call.operation)
-    }
-}
-
-/// A line during the attempts.
-struct Slot {
-    line: Line,
-    result: Result<Entry>,
-    /// The node's line from which the result is.
-    answer: Option<Bytes>,
-    is_open: bool,
-    /// Whether the line was retried or hedged.
-    was_resent: bool,
-}
+/// The headers of the whole batch, such as the caller's own idempotency key. Usually there are none.
+type BatchHeaders = [(String, String)];
 
 /// The success of a write that was sent as a line.
 pub(super) struct WrittenLine {
     pub(super) version: Version,
-    /// Whether the node has marked it as the answer of an earlier attempt.
+
+    /// Whether the node has marked the result as that of an earlier attempt.
     pub(super) is_replayed: bool,
+
     /// Whether this call has retried or hedged the write.
     pub(super) was_resent: bool,
 }
 
+/// The request for one attempt.
+struct PreparedRequest {
+    request: Request,
+
+    /// Whether it requires a cluster that keeps receipts. Only such a cluster recognises the retry of an addition.
+    requires_receipts: bool,
+}
+
 impl Client {
-    /// Carries out any number of operations, and returns a result for each. It is no [`transaction`](Self::transaction). Operations on the same
-    /// key keep their order. The entry of a write has no values, except that of an addition, which has the sum.
+    /// Runs any number of operations, and returns a result for each. Unlike in a [`transaction`](Self::transaction),
+    /// some can succeed while others fail. Operations on the same key keep their order. The entry of a write has no
+    /// values, except that of an addition, which has the sum.
     ///
-    /// A request has up to 1,000 operations with 4 MiB. When one runs out of time, the remaining ones are not sent.
+    /// The operations are sent in requests of up to 1,000 operations and 4 MiB. If a request times out, the remaining
+    /// ones are not sent.
     ///
     /// # Errors
-    /// If no node has answered any line.
+    /// Fails as a whole if an operation is invalid, or if no node has returned a result for any operation.
     pub async fn batch(&self, lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Result<Entry>>> {
-        Ok(self.carry_out(slots(lines)?, &[]).await?.into_iter().map(|slot| slot.result).collect())
+        let slots = into_slots(lines)?;
+        let slots = self.run_batch(slots, &[]).await?;
+
+        Ok(slots.into_iter().map(|slot| slot.result).collect())
     }
 
-    /// Like [`batch`](Self::batch), but each operation counts once even if the same batch is sent again with this key. The
-    /// batch is one request, so it has at most 10,000 operations with 64 MiB. An operation that has failed is not repeated
-    /// once a later one on its key is decided.
+    /// Like [`batch`](Self::batch), but each operation counts once, even if the same batch is sent again with this
+    /// idempotency key.
+    ///
+    /// The batch is one request, so it is limited to 10,000 operations and 64 MiB. An operation that has failed is not
+    /// retried once a later one on the same key has its final result.
     pub async fn batch_with_key(
         &self,
         key: impl Into<IdempotencyKey>,
         lines: impl IntoIterator<Item = impl Into<BatchLine>>,
     ) -> Result<Vec<Result<Entry>>> {
-        let (marks, slots) = (key.into().headers()?, slots(lines)?);
-        Ok(self.carry_out(slots, &marks).await?.into_iter().map(|slot| slot.result).collect())
+        let headers = key.into().headers()?;
+        let slots = into_slots(lines)?;
+        let slots = self.run_batch(slots, &headers).await?;
+
+        Ok(slots.into_iter().map(|slot| slot.result).collect())
     }
 
-    /// Like [`batch`](Self::batch), but each result is a line of JSON as `POST /v1/batch` answers it. An operation that may
-    /// have been carried out without a clear answer has the status 503 and the `outcome` `unknown`.
+    /// Like [`batch`](Self::batch), but each result is a line of JSON, as in the response of `POST /v1/batch`. An
+    /// operation that failed but may have been applied has the status 503 and the `outcome` `unknown`.
     pub async fn batch_raw(&self, lines: Vec<BatchLine>) -> Result<Vec<Bytes>> {
-        Ok(self.carry_out(slots(lines)?, &[]).await?.into_iter().map(Slot::into_text).collect())
+        let slots = into_slots(lines)?;
+        let slots = self.run_batch(slots, &[]).await?;
+
+        Ok(slots.into_iter().map(Slot::into_text).collect())
     }
 
     /// Like [`batch_with_key`](Self::batch_with_key), with the results of [`batch_raw`](Self::batch_raw).
@@ -185,85 +101,146 @@ impl Client {
         key: impl Into<IdempotencyKey>,
         lines: Vec<BatchLine>,
     ) -> Result<Vec<Bytes>> {
-        let (marks, slots) = (key.into().headers()?, slots(lines)?);
-        Ok(self.carry_out(slots, &marks).await?.into_iter().map(Slot::into_text).collect())
+        let headers = key.into().headers()?;
+        let slots = into_slots(lines)?;
+        let slots = self.run_batch(slots, &headers).await?;
+
+        Ok(slots.into_iter().map(Slot::into_text).collect())
     }
 
-    /// Sends a write as a batch of one line, which takes over its idempotency key.
-    pub(super) async fn write_line(&self, mut operation: Operation, headers: &[(&str, &str)]) -> Result<WrittenLine> {
-        let mut marks = Vec::from_iter(operation.headers.extract_if(.., |(name, _)| is_mark(name)));
-        marks.extend(headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
-        let slots = slots([BatchLine::of(Ok(operation))])?;
-        let Slot { result, answer, was_resent, .. } = self.carry_out(slots, &marks).await?.remove(0);
-        let answer = answer.and_then(|answer| serde_json::from_slice::<Stored>(&answer).ok());
-        Ok(WrittenLine { version: result?.version, is_replayed: answer.is_some_and(|it| it.replayed), was_resent })
+    /// Sends a write as a batch of one line. The write's idempotency key becomes that of the batch.
+    pub(super) async fn write_line(
+        &self,
+        mut operation: Operation,
+        extra_headers: &[(&str, &str)],
+    ) -> Result<WrittenLine> {
+        let mut headers = Vec::from_iter(operation.headers.extract_if(.., |(name, _)| is_idempotency_header(name)));
+        headers.extend(extra_headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
+
+        let slot = Slot::new(Line::of_operation(operation)?);
+        let slot = self.run_batch(vec![slot], &headers).await?.remove(0);
+
+        let stored = slot.response_line.and_then(|line| serde_json::from_slice::<Stored>(&line).ok());
+        Ok(WrittenLine {
+            version: slot.result?.version,
+            is_replayed: stored.is_some_and(|stored| stored.replayed),
+            was_resent: slot.was_resent,
+        })
     }
 
-    async fn carry_out(&self, mut slots: Vec<Slot>, marks: &Marks) -> Result<Vec<Slot>> {
-        let (mut has_results, mut failure) = (false, None);
-        // A node knows a line by the key of its request and its place in that, so a batch with a key is not divided.
-        let is_divided = marks.is_empty() || slots.is_empty();
-        let requests = if is_divided { requests(&mut slots) } else { vec![slots.iter_mut().collect()] };
-        for mut request in requests {
-            failure = match (failure, self.exchange(&mut request, marks, &mut has_results).await) {
-                (Some(earlier), Err(error)) => Some(error.after(Error::maybe_applied(&earlier))),
-                (earlier, result) => result.err().or(earlier),
-            };
-            // In an outage, each further request would take the whole timeout too.
-            if request.iter().any(|slot| slot.is_open) {
+    /// Sends all lines, one request after another, and returns the slots with their results.
+    async fn run_batch(&self, mut slots: Vec<Slot>, headers: &BatchHeaders) -> Result<Vec<Slot>> {
+        let requests = if headers.is_empty() || slots.is_empty() {
+            split_into_requests(&mut slots)
+        } else {
+            // A node recognises a line by the idempotency key of its request and its position in that. So a batch with
+            // the caller's own key must be one request.
+            vec![slots.iter_mut().collect()]
+        };
+
+        let mut has_results = false;
+        let mut failure: Option<Error> = None;
+
+        for mut request_slots in requests {
+            if let Err(error) = self.send_with_retries(&mut request_slots, headers, &mut has_results).await {
+                let earlier_maybe_applied = failure.as_ref().is_some_and(Error::maybe_applied);
+                failure = Some(error.or_maybe_applied(earlier_maybe_applied));
+            }
+
+            // Lines that are still open have run out of time. In an outage, each further request would take the whole
+            // timeout too.
+            if request_slots.iter().any(|slot| slot.is_open) {
                 break;
             }
         }
-        failure.filter(|_| !has_results).map_or(Ok(slots), Err)
+
+        // Once any line has a result, the caller needs all of them, and finds the failure in the lines that it
+        // affected.
+        match failure {
+            Some(error) if !has_results => Err(error),
+            _ => Ok(slots),
+        }
     }
 
-    /// Sends one request with its retries. Lines stay open if no node has decided on them in time.
-    async fn exchange(&self, slots: &mut [&mut Slot], marks: &Marks, has_results: &mut bool) -> Result<()> {
-        let mut attempts = Attempts::new(self, &request(slots, marks));
-        let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
+    /// Sends one request, and retries its open lines. They stay open if they get no final result in time. Sets
+    /// `has_results` as soon as a node responds with results.
+    async fn send_with_retries(
+        &self,
+        slots: &mut [&mut Slot],
+        headers: &BatchHeaders,
+        has_results: &mut bool,
+    ) -> Result<()> {
+        let mut attempts = Attempts::new(self, &build_request(slots, headers));
+
         loop {
-            let exact = has_additions.then(|| self.with_receipts(&request(slots, marks))).flatten();
-            let has_receipts = exact.is_some();
-            slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
-            let mut request = exact.unwrap_or_else(|| request(slots, marks));
-            request.may_overlap &= has_receipts || !has_additions;
+            let PreparedRequest { request, requires_receipts } = self.prepare_request(slots, headers);
             let result = attempts.attempt(&request).await;
-            slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.was_resent = attempts.has_resent());
-            if let Some(doubt) = &attempts.loser_in_doubt {
-                slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.note(Err(doubt.clone()), None));
-            }
+            record_duplicate_attempts(slots, &attempts);
+
             let failure = match result.and_then(Answer::successful) {
                 Ok(answer) => {
                     *has_results = true;
+
                     let open_before = count_open(slots);
-                    let Some(failure) = note_results(slots, &answer.body) else { return Ok(()) };
-                    // A busy node may take only a few lines at a time.
+                    let Some(failure) = record_results(slots, &answer.body) else { return Ok(()) };
+
+                    // A busy node may take only a few lines at a time. That is still progress.
                     if count_open(slots) < open_before {
-                        attempts.extend();
+                        attempts.restart_time_limit();
                     }
                     failure
                 }
-                Err(error) if has_receipts && self.refuses_receipts(&error) => continue,
+
+                // The cluster is too old for receipts. The client remembers that, so the next request does without.
+                Err(error) if requires_receipts && self.detect_missing_receipts(&error) => continue,
+
                 Err(error) => {
-                    slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.note(Err(error.clone()), None));
-                    error.of_request(request.is_write)
+                    fail_open_lines(slots, &error);
+                    error.infer_outcome(request.is_write)
                 }
             };
-            slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
-            give_up_overtaken(slots);
-            if count_open(slots) == 0 {
-                return Err(attempts.last(failure, &request));
+
+            for slot in slots.iter_mut() {
+                slot.close_if_unsafe_to_retry(requires_receipts);
             }
-            // Such a limit lets other keys through meanwhile, so it is no reason to give up.
-            if failure.name() == Some("rate-limited") {
-                attempts.extend();
+            give_up_overtaken(slots);
+
+            if count_open(slots) == 0 {
+                return Err(attempts.final_error(failure, &request));
+            }
+
+            // A rate limit lets other keys through meanwhile, so it is no reason to give up.
+            if failure.problem_name() == Some("rate-limited") {
+                attempts.restart_time_limit();
             }
             attempts.failed(failure).await?;
         }
     }
+
+    /// Builds the request for the next attempt, so that no addition can count twice (K2).
+    fn prepare_request(&self, slots: &mut [&mut Slot], headers: &BatchHeaders) -> PreparedRequest {
+        let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
+        if !has_additions {
+            return PreparedRequest { request: build_request(slots, headers), requires_receipts: false };
+        }
+
+        if let Some(request) = self.requiring_receipts(&build_request(slots, headers)) {
+            return PreparedRequest { request, requires_receipts: true };
+        }
+
+        // Below cluster version 8, there are no receipts. An addition that may have been applied is then not retried,
+        // and the request is not hedged.
+        for slot in slots.iter_mut() {
+            slot.close_if_unsafe_to_retry(false);
+        }
+
+        let mut request = build_request(slots, headers);
+        request.may_overlap = false;
+        PreparedRequest { request, requires_receipts: false }
+    }
 }
 
-fn slots(lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Slot>> {
+fn into_slots(lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Slot>> {
     lines.into_iter().map(|line| line.into().0.map(Slot::new)).collect()
 }
 
@@ -271,133 +248,140 @@ fn count_open(slots: &[&mut Slot]) -> usize {
     slots.iter().filter(|slot| slot.is_open).count()
 }
 
-/// In a batch that is not divided, the retry of a line must not come after the later lines on its key.
+/// Closes each line that is followed by a finished line on the same key, because its retry would reverse their order.
+/// This can happen only in a batch that is not split into requests.
 fn give_up_overtaken(slots: &mut [&mut Slot]) {
-    let mut decided = HashSet::new();
+    let mut finished_keys = HashSet::new();
+
     for slot in slots.iter_mut().rev() {
-        slot.is_open &= !decided.contains(&slot.line.token);
+        if finished_keys.contains(&slot.line.token) {
+            slot.is_open = false;
+        }
+
         if !slot.is_open {
-            decided.insert(slot.line.token);
+            finished_keys.insert(slot.line.token);
         }
     }
 }
 
-/// No request has a key twice. A node goes on after a line that it refuses, so its retry would come after later ones.
-fn requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
-    let mut requests: Vec<(usize, Vec<&mut Slot>)> = Vec::new();
-    // The first request that may take a further line of each key, and of any key.
-    let (mut first_for, mut first) = (HashMap::new(), 0);
+/// The lines that [`split_into_requests`] has assigned to one request so far.
+#[derive(Default)]
+struct PlannedRequest<'a> {
+    bytes: usize,
+    slots: Vec<&'a mut Slot>,
+}
+
+impl PlannedRequest<'_> {
+    fn has_room_for(&self, line_bytes: usize) -> bool {
+        self.bytes + line_bytes <= REQUEST_BYTES_MAX && self.slots.len() < REQUEST_LINES_MAX
+    }
+}
+
+/// Distributes the lines over requests, so that no request is too large or has a key twice. A node goes on after a line
+/// that it rejects, so the retry of that line would come after later lines of the same request.
+fn split_into_requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
+    let mut requests: Vec<PlannedRequest<'_>> = Vec::new();
+
+    // The index of the first request that may take a further line: of any key, and of each key that has one already.
+    let mut first_with_room = 0;
+    let mut first_for_key = HashMap::new();
+
     for slot in slots {
-        let (size, mut place) = (slot.line.text.len(), first.max(*first_for.get(&slot.line.token).unwrap_or(&0)));
-        while requests
-            .get(place)
-            .is_some_and(|(bytes, lines)| bytes + size > REQUEST_BYTES_MAX || lines.len() == REQUEST_LINES_MAX)
-        {
-            place += 1;
-            first = place;
+        let line_bytes = slot.line.text.len();
+        let after_same_key = first_for_key.get(&slot.line.token).copied().unwrap_or(0);
+        let mut index = first_with_room.max(after_same_key);
+
+        while index < requests.len() && !requests[index].has_room_for(line_bytes) {
+            index += 1;
+            first_with_room = index;
         }
-        requests.resize_with(requests.len().max(place + 1), Default::default);
-        first_for.insert(slot.line.token, place + 1);
-        requests[place].0 += size;
-        requests[place].1.push(slot);
+        if index == requests.len() {
+            requests.push(PlannedRequest::default());
+        }
+
+        first_for_key.insert(slot.line.token, index + 1);
+        requests[index].bytes += line_bytes;
+        requests[index].slots.push(slot);
     }
-    requests.into_iter().map(|(_, lines)| lines).collect()
+
+    requests.into_iter().map(|request| request.slots).collect()
 }
 
-fn request(slots: &[&mut Slot], marks: &Marks) -> Request {
-    let lines = Vec::from_iter(slots.iter().map(|slot| if slot.is_open { &slot.line.text[..] } else { DONE }));
+fn build_request(slots: &[&mut Slot], headers: &BatchHeaders) -> Request {
     let mut request = Request::new(Method::POST, "/v1/batch").header("Content-Type", "application/x-ndjson");
     request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
     request.keys = slots.len().max(1);
-    // With several lines on one key, one attempt could overtake the other.
+
+    // A hedge is safe only if all keys differ. With several lines on one key, one attempt could overtake the other.
     let mut keys = HashSet::new();
     request.may_overlap = slots.iter().all(|slot| keys.insert(slot.line.token));
-    request.token = if let [only] = slots { Some(only.line.token) } else { None };
-    request.with_headers(marks).body(lines.join(&b'\n'))
+
+    // A single line can go straight to a replica of its key.
+    if let [only] = slots {
+        request.token = Some(only.line.token);
+    }
+
+    let lines = slots.iter().map(|slot| if slot.is_open { &slot.line.text[..] } else { PLACEHOLDER_LINE });
+    let body = Vec::from_iter(lines).join(&b'\n');
+
+    request.with_headers(headers).body(body)
 }
 
-/// Gives the open lines their results. Returns the failure of one that stays open.
-fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
-    let answers = body.split(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]));
-    for (slot, answer) in slots.iter_mut().zip(answers).filter(|(slot, _)| slot.is_open) {
-        let stored = serde_json::from_slice::<Stored>(answer).ok();
-        if stored.as_ref().is_some_and(|stored| stored.is_final) {
-            slot.clear_doubt();
+/// Tells the open lines whether they were sent more than once, and whether the attempt that lost a race between a
+/// request and its hedge may have applied them.
+fn record_duplicate_attempts(slots: &mut [&mut Slot], attempts: &Attempts) {
+    for slot in slots.iter_mut().filter(|slot| slot.is_open) {
+        slot.was_resent = attempts.has_resent();
+    }
+
+    if let Some(error) = &attempts.loser_in_doubt {
+        fail_open_lines(slots, error);
+    }
+}
+
+/// Gives each open line the error of the whole request.
+fn fail_open_lines(slots: &mut [&mut Slot], error: &Error) {
+    for slot in slots.iter_mut().filter(|slot| slot.is_open) {
+        slot.record(Err(error.clone()), None);
+    }
+}
+
+/// Gives the open lines their results from a response. If any line stays open, returns the failure of one.
+fn record_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
+    let mut response_lines = body.split(|&byte| byte == b'\n');
+
+    for slot in slots.iter_mut() {
+        let response_line = response_lines.next().unwrap_or_default();
+        if !slot.is_open {
+            continue;
         }
 
-        match stored.and_then(|stored| result_of(&slot.line, stored)) {
-            Some(result) => slot.note(result.map_err(Error::within_response), Some(body.slice_ref(answer))),
-            // The node has ended before it could answer.
+        let stored = serde_json::from_slice::<Stored>(response_line).ok();
+
+        // A final rejection guarantees that no attempt of the line was applied.
+        if stored.as_ref().is_some_and(|stored| stored.is_final) {
+            slot.clear_maybe_applied();
+        }
+
+        match stored.and_then(|stored| slot.line.interpret_result(stored)) {
+            Some(result) => slot.record(result.map_err(Error::within_response), Some(body.slice_ref(response_line))),
+            // The node stopped before it got to this line.
             None => {
-                slot.note(Err(Error::unanswered(Reach::Sent, "the response has no result for this operation")), None)
+                let error = Error::no_response(Delivery::Sent, "the response has no result for this operation");
+                slot.record(Err(error), None);
             }
         }
     }
-    // If one line may have been carried out, the next attempt must be marked as a retry.
+
+    // Prefer the failure of a line that may have been applied, so that the next attempt is marked as a retry.
     let failures = slots.iter().filter(|slot| slot.is_open).filter_map(|slot| slot.result.as_ref().err());
     failures.min_by_key(|failure| !failure.maybe_applied()).cloned()
 }
 
-pub(super) fn result_of(line: &Line, mut stored: Stored) -> Option<Result<Entry>> {
-    let status = StatusCode::from_u16(stored.status).ok()?;
-    let error = (!status.is_success()).then(|| Error::from(problem(status, stored.error.take().unwrap_or_default())));
-    let is_answer = |error: &Error| match line.verb {
-        Verb::Get => is_absence(error) || error.kind() == ErrorKind::Conflict,
-        _ => line.only_confirms_absence && status == StatusCode::PRECONDITION_FAILED && stored.etag.is_none(),
-    };
-    Some(match error {
-        Some(error) if !is_answer(&error) => Err(error),
-        _ => stored.entry(),
-    })
-}
-
-impl Slot {
-    fn new(line: Line) -> Self {
-        let unsent =
-            Error::new(ErrorKind::Unavailable, "the operation was not sent, because earlier operations failed");
-        Self { line, result: Err(unsent), answer: None, is_open: true, was_resent: false }
-    }
-
-    fn maybe_applied(&self) -> bool {
-        self.result.as_ref().is_err_and(Error::maybe_applied)
-    }
-
-    fn clear_doubt(&mut self) {
-        if let Err(error) = &mut self.result {
-            error.0.maybe_applied = false;
-        }
-    }
-
-    fn note(&mut self, result: Result<Entry>, answer: Option<Bytes>) {
-        self.result = result.map_err(|error| {
-            let mut error = error.of_request(true).after(self.maybe_applied());
-            // The error may be that of a whole request, in which other lines write.
-            error.0.maybe_applied &= self.line.verb != Verb::Get;
-            error
-        });
-        (self.answer, self.is_open) = (answer, self.result.as_ref().is_err_and(Error::may_pass));
-    }
-
-    /// Gives up an addition whose retry could count twice (K2).
-    fn guard_addition(&mut self, has_receipts: bool) {
-        self.is_open &= has_receipts || self.line.verb != Verb::Add || !self.maybe_applied();
-    }
-
-    fn into_text(self) -> Bytes {
-        let error = match self.result {
-            Err(error) if error.maybe_applied() || self.answer.is_none() => error,
-            _ => return self.answer.unwrap_or_default(),
-        };
-        let own =
-            || problem(StatusCode::SERVICE_UNAVAILABLE, Problem { detail: error.to_string(), ..Problem::default() });
-        let mut problem = error.problem().filter(|_| !error.maybe_applied()).cloned().unwrap_or_else(own);
-        problem.outcome = Some(if error.maybe_applied() { "unknown" } else { "not-applied" }.into());
-        json!({"status": problem.status, "error": problem}).to_string().into()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn slot(op: &str, key: impl ToString, bytes: usize) -> Slot {
@@ -412,8 +396,8 @@ mod tests {
         let repeated = |op, has_receipts| {
             answers.map(|answer| {
                 let mut slot = slot(op, "k", 0);
-                note_results(&mut [&mut slot], &answer.into());
-                slot.guard_addition(has_receipts);
+                record_results(&mut [&mut slot], &answer.into());
+                slot.close_if_unsafe_to_retry(has_receipts);
                 slot.is_open
             })
         };
@@ -425,14 +409,14 @@ mod tests {
     fn a_line_is_not_repeated_after_a_later_one_on_its_key() {
         let mut slots = Vec::from_iter("aaab".chars().map(|key| slot("put", key, 0)));
         let mut slots = Vec::from_iter(&mut slots);
-        note_results(&mut slots, &[429, 204, 429, 429].map(|it| json!({"status": it}).to_string()).join("\n").into());
+        record_results(&mut slots, &[429, 204, 429, 429].map(|it| json!({"status": it}).to_string()).join("\n").into());
         give_up_overtaken(&mut slots);
         assert_eq!(Vec::from_iter(slots.iter().map(|slot| slot.is_open)), [false, false, true, true]);
     }
 
     #[test]
     fn a_request_is_limited_and_has_no_key_twice() {
-        let sizes = |mut slots: Vec<Slot>| Vec::from_iter(requests(&mut slots).iter().map(Vec::len));
+        let sizes = |mut slots: Vec<Slot>| Vec::from_iter(split_into_requests(&mut slots).iter().map(Vec::len));
         assert_eq!(sizes("aabbca".chars().map(|key| slot("put", key, 0)).collect()), [3, 2, 1]);
         assert_eq!(sizes((0..=REQUEST_LINES_MAX).map(|key| slot("put", key, 0)).collect()), [REQUEST_LINES_MAX, 1]);
         let bytes = [REQUEST_BYTES_MAX, 0, 0, REQUEST_BYTES_MAX].into_iter().enumerate();

@@ -1,4 +1,4 @@
-//! The indexes of a bucket, one at a time.
+//! Lists, adds and drops the secondary indexes of a bucket.
 
 use futures_util::future::BoxFuture;
 use http::Method;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{Client, Request, Result, encoded};
 
-/// A new index. Its methods set options, and `await` adds it.
+/// A new index. Its methods set options. Await it to add the index.
 #[derive(Clone, Debug)]
 #[must_use = "an index is not added until this is awaited"]
 pub struct AddIndex {
@@ -17,43 +17,48 @@ pub struct AddIndex {
 }
 
 impl Client {
-    /// Returns the indexes of a bucket, by name.
+    /// Returns the indexes of a bucket, sorted by name.
     pub async fn indexes(&self, bucket: &str) -> Result<Vec<Index>> {
         let request = Request::get(format!("/v1/buckets/{}/indexes", encoded(bucket)));
-        Ok(self.send(&request).await?.successful()?.json::<IndexList>()?.indexes)
+        let list: IndexList = self.send(&request).await?.successful()?.json()?;
+
+        Ok(list.indexes)
     }
 
-    /// Adds an index of one to three JSON Pointers, and leaves the others as they are. If the bucket has this index already,
-    /// nothing changes. Another one of this name is the problem `index-exists`.
+    /// Adds an index on one to three fields, given as JSON Pointers. The bucket's other indexes stay as they are.
+    ///
+    /// If the bucket has this index already, nothing changes. If it has a different index of this name, the call fails
+    /// with the problem `index-exists`.
     pub fn add_index(&self, bucket: &str, name: &str, fields: &[&str]) -> AddIndex {
-        let request = request(Method::PUT, bucket, name).header("Content-Type", "application/json");
+        let request = index_request(Method::PUT, bucket, name).header("Content-Type", "application/json");
         AddIndex { client: self.clone(), request, definition: json!({ "fields": fields }) }
     }
 
-    /// Drops an index, and returns it. If there is none of this name, that is the problem `no-such-index`.
+    /// Drops an index, and returns it. If there is none of this name, the call fails with the problem `no-such-index`.
     pub async fn drop_index(&self, bucket: &str, name: &str) -> Result<Index> {
-        self.send(&request(Method::DELETE, bucket, name)).await?.successful()?.json()
+        let request = index_request(Method::DELETE, bucket, name);
+        self.send(&request).await?.successful()?.json()
     }
 }
 
-fn request(method: Method, bucket: &str, name: &str) -> Request {
+fn index_request(method: Method, bucket: &str, name: &str) -> Request {
     Request::new(method, format!("/v1/buckets/{}/indexes/{}", encoded(bucket), encoded(name)))
 }
 
 impl AddIndex {
-    /// Compares texts without regard to case.
+    /// Compares strings without regard to case.
     pub fn ignore_case(self) -> Self {
-        self.with("ignore_case", true)
+        self.with_option("ignore_case", true)
     }
 
-    /// Leaves out the keys that lack a later field.
+    /// Leaves out the keys that lack any indexed field. By default, only the first field is required.
     pub fn skip_missing(self) -> Self {
-        self.with("keep_missing", false)
+        self.with_option("keep_missing", false)
     }
 
-    /// Does not let the pointers lead through arrays.
+    /// Does not follow the JSON Pointers through arrays.
     pub fn no_arrays(self) -> Self {
-        self.with("through_arrays", false)
+        self.with_option("through_arrays", false)
     }
 
     /// Replaces an index of this name that has another definition.
@@ -61,7 +66,7 @@ impl AddIndex {
         Self { request: self.request.flag("replace", true), ..self }
     }
 
-    fn with(mut self, option: &str, is_on: bool) -> Self {
+    fn with_option(mut self, option: &str, is_on: bool) -> Self {
         self.definition[option] = is_on.into();
         self
     }
@@ -73,6 +78,10 @@ impl IntoFuture for AddIndex {
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { client, request, definition } = self;
-        Box::pin(async move { client.send(&request.body(definition.to_string())).await?.successful()?.json() })
+
+        Box::pin(async move {
+            let request = request.body(definition.to_string());
+            client.send(&request).await?.successful()?.json()
+        })
     }
 }

@@ -29,13 +29,13 @@ impl<T> Items<T> {
 }
 
 impl Items<Listed> {
-    /// `skipped` is where the stream notes that number.
-    pub(super) fn counting(self, skipped: Arc<AtomicUsize>) -> Self {
+    /// Sets the counter behind [`skipped`](Self::skipped), which the stream updates.
+    pub(super) fn with_skipped_counter(self, skipped: Arc<AtomicUsize>) -> Self {
         Self { skipped, ..self }
     }
 
-    /// The number of keys that a query can miss because they exceed a limit of its index. It is known after the
-    /// first [`next`](Self::next). [`Listing::skipped`](crate::Listing::skipped) lists them.
+    /// Returns the number of keys that a query may have missed because they exceed a limit of its index. It is known
+    /// after the first [`next`](Self::next). [`Listing::skipped`](crate::Listing::skipped) lists them.
     pub fn skipped(&self) -> usize {
         self.skipped.load(Ordering::Relaxed)
     }

@@ -1,4 +1,8 @@
-//! The calls on one key.
+//! The calls on one key, such as `get` and `put`, and their options.
+//!
+//! A [`Call`] collects its options in an `Operation`. Its type parameter is the *kind* of the call, which decides what
+//! options it has and what it returns. Awaiting it sends the operation: reads in `read.rs`, additions in `add.rs`, and
+//! other writes here.
 
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -13,12 +17,15 @@ use self::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Renew, Replaces
 use super::operation::{Operation, Verb};
 use crate::{Attempts, Client, Entry, Error, IdempotencyKey, IntoValue, Result, Version};
 
-/// The `ttl` of a value that is not to expire.
+/// The `ttl` of a value that never expires.
 const NO_TTL: &str = "none";
 
-/// The kinds of a [`Call`], and the groups of them that share options.
+const NANOSECONDS_PER_SECOND: u128 = 1_000_000_000;
+
+/// The kinds of a [`Call`]. Each enum is a kind, and each trait is a group of kinds that share some options.
 #[allow(missing_docs, reason = "the methods of `Client` and `Call` describe them")]
 pub mod kinds {
+    /// Takes the list of groups, and then each kind with the groups that it belongs to.
     macro_rules! kinds {
         ($($group:ident),+; $($kind:ident: $($of:ident),+;)+) => {
             $(pub trait $group {})+
@@ -51,12 +58,15 @@ pub mod kinds {
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Call<K> {
     pub(super) client: Client,
+
+    /// An error if an argument is invalid. The call returns it when it is awaited.
     pub(super) operation: Result<Operation>,
+
     kind: PhantomData<K>,
 }
 
 impl Client {
-    /// Reads all values of a key. A key without one is no error.
+    /// Reads all values of a key. A key without a value gives an empty entry, and not an error.
     pub fn get(&self, bucket: &str, key: &str) -> Call<Get> {
         self.call(Verb::Get, bucket, key, Ok(Operation::default()))
     }
@@ -67,7 +77,7 @@ impl Client {
         self.call(Verb::Put, bucket, key, operation)
     }
 
-    /// Deletes a key, also one without a value.
+    /// Deletes a key. This also succeeds if the key has no value.
     pub fn delete(&self, bucket: &str, key: &str) -> Call<Delete> {
         self.call(Verb::Delete, bucket, key, Ok(Operation::default()))
     }
@@ -76,101 +86,132 @@ impl Client {
     /// needs `conflict=merge` or `mode=linearizable`.
     pub fn patch(&self, bucket: &str, key: &str, changes: impl Serialize) -> Call<Patch> {
         // Any other JSON would replace the whole document.
-        self.call(Verb::Patch, bucket, key, patching(changes, '{', "a patch must be a JSON object"))
+        let operation = patch_operation(changes, '{', "a patch must be a JSON object");
+        self.call(Verb::Patch, bucket, key, operation)
     }
 
-    /// Applies all steps of a JSON Patch (RFC 6902) in a linearizable bucket. If a `test` fails or a path is missing, it
-    /// applies none, and fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed).
+    /// Applies all steps of a JSON Patch (RFC 6902) in a linearizable bucket. If a `test` fails or a path is missing,
+    /// it applies none, and fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed).
     pub fn json_patch(&self, bucket: &str, key: &str, steps: impl Serialize) -> Call<Patch> {
-        self.call(Verb::Patch, bucket, key, patching(steps, '[', "a JSON Patch must be an array"))
+        let operation = patch_operation(steps, '[', "a JSON Patch must be an array");
+        self.call(Verb::Patch, bucket, key, operation)
     }
 
     /// Gives a value a new TTL, counted from now and rounded up to whole seconds. Returns `None` if the key has no
-    /// value. A batch cannot have this call.
+    /// value. This call cannot be part of a batch.
     pub fn renew(&self, bucket: &str, key: &str, duration: Duration) -> Call<Renew> {
-        self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(seconds(duration)), ..Operation::default() }))
+        let operation = Operation { ttl: Some(format_ttl(duration)), ..Operation::default() };
+        self.call(Verb::Renew, bucket, key, Ok(operation))
     }
 
     /// Removes the TTL of a value, and is otherwise like [`renew`](Self::renew).
     pub fn persist(&self, bucket: &str, key: &str) -> Call<Renew> {
-        self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(NO_TTL.into()), ..Operation::default() }))
+        let operation = Operation { ttl: Some(NO_TTL.into()), ..Operation::default() };
+        self.call(Verb::Renew, bucket, key, Ok(operation))
     }
 
     /// Adds to a number, and returns the sum. The bucket needs `conflict=merge` or `mode=linearizable`.
     pub fn add(&self, bucket: &str, key: &str, amount: i64) -> Call<Add> {
-        self.call(Verb::Add, bucket, key, Ok(Operation { add: Some(amount), ..Operation::default() }))
+        let operation = Operation { add: Some(amount), ..Operation::default() };
+        self.call(Verb::Add, bucket, key, Ok(operation))
     }
 
+    /// Creates a call. `operation` has the fields that are special to its kind, or the error of an argument.
     pub(super) fn call<K>(&self, op: Verb, bucket: &str, key: &str, operation: Result<Operation>) -> Call<K> {
         // Without a key, the path would be that of the whole bucket.
-        let operation = match bucket.is_empty() || key.is_empty() {
-            true => Err(Error::invalid("neither bucket nor key may be empty")),
-            false => operation.map(|rest| Operation { op, bucket: bucket.into(), key: key.into(), ..rest }),
+        let operation = if bucket.is_empty() || key.is_empty() {
+            Err(Error::invalid("neither bucket nor key may be empty"))
+        } else {
+            operation.map(|rest| Operation { op, bucket: bucket.into(), key: key.into(), ..rest })
         };
+
         Call { client: self.clone(), operation, kind: PhantomData }
     }
 }
 
-fn patching(patch: impl Serialize, first: char, otherwise: &str) -> Result<Operation> {
-    let patch = Some(to_raw_value(&patch).map_err(Error::of_value)?).filter(|patch| patch.get().starts_with(first));
-    Ok(Operation { patch: Some(patch.ok_or_else(|| Error::invalid(otherwise))?), ..Operation::default() })
+/// Serializes a patch. Fails with `error_message` unless its JSON begins with `opening_bracket`.
+fn patch_operation(patch: impl Serialize, opening_bracket: char, error_message: &str) -> Result<Operation> {
+    let patch = to_raw_value(&patch).map_err(Error::of_value)?;
+    if !patch.get().starts_with(opening_bracket) {
+        return Err(Error::invalid(error_message));
+    }
+
+    Ok(Operation { patch: Some(patch), ..Operation::default() })
 }
 
-fn seconds(duration: Duration) -> String {
-    duration.as_nanos().div_ceil(1_000_000_000).to_string()
+/// Formats a TTL as whole seconds, rounded up.
+fn format_ttl(duration: Duration) -> String {
+    duration.as_nanos().div_ceil(NANOSECONDS_PER_SECOND).to_string()
 }
 
 impl<K> Call<K> {
-    /// Sets whether only the replicas count, `"strict"`, or also fallbacks, `"sloppy"`. This is a [`header`](Self::header).
+    /// Sets the kind of quorum: `"strict"` counts only the replicas, and `"sloppy"` also counts fallbacks. This sets a
+    /// [`header`](Self::header), so the same restrictions apply.
     pub fn quorum(self, kind: &str) -> Self {
         self.header("Rondo-Quorum", kind)
     }
 
-    /// Adds any header of the API, such as `Range`, `If-Unmodified-Since` or `traceparent`. Neither a call in a batch nor
-    /// a value with a time of expiry can have one.
+    /// Adds any header of the API, such as `Range`, `If-Unmodified-Since` or `traceparent`. A call in a batch cannot
+    /// have headers, and neither can the put of a value with an expiry time.
     pub fn header(self, name: &str, value: &str) -> Self {
         self.set(|operation| operation.headers.push((name.into(), value.into())))
     }
 
+    /// Changes the operation, unless the call has an error already.
     pub(super) fn set(mut self, change: impl FnOnce(&mut Operation)) -> Self {
-        self.operation.iter_mut().next().map(change);
+        if let Ok(operation) = &mut self.operation {
+            change(operation);
+        }
         self
     }
 
     async fn write(self) -> Result<Version> {
         let operation = self.operation?;
-        let Some(request) = operation.request() else {
-            return Ok(self.client.write_line(operation, &[]).await?.version);
+
+        // Some values, such as those with an expiry time, can be written only as a line of a batch.
+        let Some(request) = operation.to_request() else {
+            let written = self.client.write_line(operation, &[]).await?;
+            return Ok(written.version);
         };
+
         let mut attempts = Attempts::new(&self.client, &request);
         let answer = attempts.send(&request).await?;
+
+        // A delete or renewal that expects no value is sent with a condition that always fails (`condition.rs`). It has
+        // succeeded if the 412 has no ETag.
         let is_absent = answer.status == StatusCode::PRECONDITION_FAILED && answer.etag().is_none();
-        let is_confirmed = is_absent && operation.condition.only_confirms_absence(operation.op);
-        let answer = if is_confirmed { Ok(answer) } else { answer.successful() };
-        answer.and_then(|answer| Version::of_answer(&answer)).map_err(|error| attempts.last(error, &request))
+        let confirms_absence = is_absent && operation.condition.only_confirms_absence(operation.op);
+
+        let is_success = answer.status.is_success() || confirms_absence;
+        let version = if is_success { Version::of_answer(&answer) } else { Err(answer.error()) };
+        version.map_err(|error| attempts.final_error(error, &request))
     }
 }
 
 impl Call<Renew> {
     async fn renew(self) -> Result<Option<Version>> {
         match self.write().await {
-            Ok(version) => Ok(version.etag.is_some().then_some(version)),
+            Ok(version) if version.etag.is_none() => Ok(None),
+            Ok(version) => Ok(Some(version)),
             Err(error) if is_absence(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Makes a key that no other client has. Such keys sort by the time at which they were made, like those of
-/// `POST /v1/kv/{bucket}`. Unlike that request, a `put` under this key can be repeated.
+/// Generates a unique key. Such keys sort by the time of their creation, like those of `POST /v1/kv/{bucket}`. Unlike
+/// that request, a `put` under this key is safe to retry.
 pub fn new_key() -> Result<String> {
     let random = getrandom::u64().map_err(|error| Error::invalid(format!("cannot get random bytes: {error}")))?;
-    Ok(format!("{:014x}{random:016x}", jiff::Timestamp::now().as_microsecond()))
+    let microseconds = jiff::Timestamp::now().as_microsecond();
+
+    Ok(format!("{microseconds:014x}{random:016x}"))
 }
 
-/// Whether a 404 is for a key without a value. That of a proxy or of a wrong path is not.
+/// Whether the error says that a key or a field has no value. Not every 404 does: it can also come from a proxy or from
+/// a wrong path.
 pub(super) fn is_absence(error: &Error) -> bool {
-    matches!(error.name(), Some("no-such-key" | "deleted" | "no-such-field"))
+    matches!(error.problem_name(), Some("no-such-key" | "deleted" | "no-such-field"))
 }
 
 impl<K: HasField> Call<K> {
@@ -186,8 +227,8 @@ impl<K: Writes> Call<K> {
         self.set(|operation| operation.w = Some(replicas.to_string()))
     }
 
-    /// Names the write, so that it counts once even if the call is made again, by any client. A call in a batch has no key
-    /// of its own: use [`Client::batch_with_key`].
+    /// Gives the write an idempotency key, so that it counts once even if any client makes the call again. A call in a
+    /// batch cannot have its own: use [`Client::batch_with_key`].
     pub fn idempotency_key(self, key: impl Into<IdempotencyKey>) -> Self {
         match key.into().headers() {
             Ok(headers) => self.set(|operation| operation.headers.extend(headers)),
@@ -197,13 +238,13 @@ impl<K: Writes> Call<K> {
 }
 
 impl<K: Replaces> Call<K> {
-    /// Replaces only what an earlier call on this key has seen. Other values stay as siblings.
+    /// Replaces only the values that an earlier call on this key has seen. Other values stay as siblings.
     pub fn after(self, seen: &impl AsRef<Version>) -> Self {
         self.set(|operation| operation.context.clone_from(&seen.as_ref().context))
     }
 
-    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key was written since an earlier call has seen it.
-    /// If that call has seen no value, the condition is that the key has none.
+    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key was written after an earlier call
+    /// saw it. If that call saw no value, the condition is that the key has none.
     pub fn if_unchanged(self, seen: &impl AsRef<Version>) -> Self {
         self.set(|operation| operation.condition.unchanged_since = Some(seen.as_ref().clone()))
     }
@@ -213,13 +254,14 @@ impl<K: Replaces> Call<K> {
         self.set(|operation| operation.condition.needs_value = true)
     }
 
-    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) unless the field at this JSON Pointer has this value. Call
-    /// it once for each field. The bucket must be linearizable.
+    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) unless the field at this JSON Pointer has this
+    /// value. Call it once for each field. The bucket must be linearizable.
     pub fn if_field(self, pointer: &str, value: impl Serialize) -> Self {
         match serde_json::to_string(&value) {
-            // Raw JSON can have line ends between its tokens.
             Ok(json) => {
-                self.set(|operation| operation.condition.fields.push((pointer.into(), json.replace('\n', " "))))
+                // Raw JSON can have line breaks between its tokens, but an operation of a batch must be one line.
+                let one_line = json.replace('\n', " ");
+                self.set(|operation| operation.condition.fields.push((pointer.into(), one_line)))
             }
             Err(error) => Self { operation: Err(Error::of_value(error)), ..self },
         }
@@ -236,22 +278,23 @@ impl<K: kinds::MayNeedAbsence> Call<K> {
 impl<K: Stores> Call<K> {
     /// Sets the TTL of the value. It is rounded up to whole seconds.
     pub fn ttl(self, duration: Duration) -> Self {
-        self.set(|operation| operation.ttl = Some(seconds(duration)))
+        self.set(|operation| operation.ttl = Some(format_ttl(duration)))
     }
 
-    /// Lets the value stay for good, whatever TTL it has had or its bucket gives.
+    /// Stores the value without a TTL, even if it had one or its bucket has a default TTL.
     pub fn no_ttl(self) -> Self {
         self.set(|operation| operation.ttl = Some(NO_TTL.into()))
     }
 }
 
 impl<K: Edits> Call<K> {
-    /// Gives the `ttl` only to a new key. An existing one keeps its TTL.
+    /// Applies the `ttl` only if the key is new. An existing key keeps its TTL.
     pub fn keep_ttl(self) -> Self {
         self.set(|operation| operation.keep_ttl = true)
     }
 }
 
+/// Makes each kind of call awaitable. `Kind => method -> Output` names the method that sends it, and its result.
 macro_rules! awaitable {
     ($($kind:ident => $method:ident -> $output:ty,)+) => {$(
         impl IntoFuture for Call<$kind> {

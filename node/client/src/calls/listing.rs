@@ -1,4 +1,7 @@
-//! The keys of a bucket, a page at a time. Any node can give the next page.
+//! Lists or counts the keys of a bucket, a page at a time.
+//!
+//! Each page ends with a cursor, from which any node can serve the next page. `query.rs` adds the options that make a
+//! listing a *query* on a secondary index, and `dump.rs` reads a listing with its values.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -10,8 +13,10 @@ use rondo_ring::KeyGroup;
 
 use crate::{Client, Item, Items, Page, Request, Result, encoded};
 
+/// The most keys in one page.
 const PAGE_KEYS: u64 = 1_000;
-/// The keys that one request counts. It ends well within a timeout, and another node can go on after it.
+
+/// The most keys that one request counts, so that it ends well within a timeout. Any node can count the next ones.
 const COUNTED_KEYS: u64 = 10_000;
 
 /// A listing. Its methods set options, and [`keys`](Self::keys) or [`pages`](Self::pages) reads it.
@@ -20,7 +25,10 @@ const COUNTED_KEYS: u64 = 10_000;
 pub struct Listing {
     pub(super) client: Client,
     pub(super) bucket: String,
+
+    /// The request with the parameters that all pages share.
     pub(super) request: Request,
+
     pub(super) after: Option<String>,
     pub(super) limit: u64,
     pub(super) is_reverse: bool,
@@ -32,22 +40,24 @@ pub struct Listing {
 pub enum Listed {
     /// A key, with its ETag and size.
     Key(Item<'static>),
-    /// The name of a folder, through its delimiter.
+
+    /// The name of a folder, up to and including its delimiter.
     Folder(String),
 }
 
-/// What [`Listing::count`] has found.
+/// The result of [`Listing::count`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counted {
     /// The number of keys and folders, up to the listing's limit.
     pub hits: u64,
-    /// The number of keys that a query can miss because they exceed a limit of its index.
+
+    /// The number of keys that a query may have missed because they exceed a limit of its index.
     pub skipped: usize,
 }
 
 impl Listed {
-    /// The key, or the name of the folder.
+    /// Returns the key, or the name of the folder.
     pub fn name(&self) -> &str {
         match self {
             Self::Key(item) => &item.key,
@@ -57,15 +67,17 @@ impl Listed {
 }
 
 impl Client {
-    /// Lists the keys of a bucket that begin with `prefix`, in byte order. [`Listing::index`] finds keys by their fields instead.
+    /// Lists the keys of a bucket that begin with `prefix`, in byte order. [`Listing::index`] finds keys by their
+    /// fields instead.
     ///
     /// In a grouped bucket, a prefix such as `room42/` asks only the replicas of that group.
     pub fn list(&self, bucket: &str, prefix: &str) -> Listing {
         let request = Request::get(format!("/v1/kv/{}", encoded(bucket))).query("prefix", Some(prefix));
-        let (request, bucket) = (request.within(KeyGroup::of_prefix(bucket, prefix)), bucket.to_owned());
+        let request = request.routed_to_group(KeyGroup::of_prefix(bucket, prefix));
+
         Listing {
             client: self.clone(),
-            bucket,
+            bucket: bucket.to_owned(),
             request,
             after: None,
             limit: u64::MAX,
@@ -76,9 +88,10 @@ impl Client {
 }
 
 impl Listing {
-    /// Shows keys that are equal through this text after the prefix as one folder.
+    /// Groups keys into folders. Keys that are equal up to the first occurrence of `text` after the prefix are listed
+    /// as one folder.
     pub fn delimiter(self, text: &str) -> Self {
-        self.with("delimiter", text)
+        self.with_parameter("delimiter", text)
     }
 
     /// Begins after this key.
@@ -88,7 +101,7 @@ impl Listing {
 
     /// Ends before this key.
     pub fn end(self, key: &str) -> Self {
-        self.with("end", key)
+        self.with_parameter("end", key)
     }
 
     /// Ends after this number of keys and folders.
@@ -98,77 +111,144 @@ impl Listing {
 
     /// Begins with the highest key.
     pub fn reverse(self) -> Self {
-        Self { is_reverse: true, ..self.with("reverse", "true") }
+        Self { is_reverse: true, ..self.with_parameter("reverse", "true") }
     }
 
-    /// Shows only keys with several values.
+    /// Lists only keys with several values.
     pub fn siblings(self) -> Self {
-        self.with("siblings", "true")
+        self.with_parameter("siblings", "true")
     }
 
-    /// Gives each page a `watch_id`. A watch after it has every write that the listing may lack.
+    /// Gives each page a `watch_id`. A watch that begins after that id reports every write that the listing may lack.
     pub fn watched(self) -> Self {
-        self.with("watch", "true")
+        self.with_parameter("watch", "true")
     }
 
-    /// Sets how many replicas must answer: a number, or a word such as `"all"`.
+    /// Sets how many replicas must respond: a number, or a word such as `"all"`.
     pub fn r(self, replicas: impl Display) -> Self {
         Self { request: self.request.header("Rondo-R", replicas.to_string()), ..self }
     }
 
     /// Sets whether fallbacks count within a group: `"strict"` or `"sloppy"`.
     pub fn quorum(self, kind: &str) -> Self {
-        self.with("quorum", kind)
+        self.with_parameter("quorum", kind)
     }
 
-    /// Returns the pages. One can be empty although more follow. In a query, the first one counts the `skipped` keys.
+    /// Returns the pages. A page can be empty even though more follow. In a query, the first page has the number of
+    /// `skipped` keys.
     pub fn pages(self) -> Items<Page<'static>> {
-        let first = self.request.clone().query("after", self.after.as_deref());
-        Items::new(stream::try_unfold((self, Some(first)), |(mut rest, next)| async move {
-            let Some(next) = next.filter(|_| rest.limit > 0) else { return Ok(None) };
-            let next = next.query("limit", Some(&rest.limit.min(PAGE_KEYS).to_string()));
-            let page: Page<'static> = rest.client.send(&next).await?.successful()?.json()?;
-            let count = page.items.len() + page.folders.as_deref().map_or(0, <[_]>::len);
-            rest.limit = rest.limit.saturating_sub(count as u64);
-            let next = page.next.as_deref().map(|cursor| rest.request.clone().query("cursor", Some(cursor)));
-            Ok(Some((page, (rest, next))))
+        let first_request = self.request.clone().query("after", self.after.as_deref());
+        let pager = Pager { listing: self, next_request: Some(first_request) };
+
+        Items::new(stream::try_unfold(pager, |mut pager| async move {
+            let page = pager.next_page().await?;
+            Ok(page.map(|page| (page, pager)))
         }))
     }
 
     /// Counts the keys and folders without fetching them.
     pub async fn count(self) -> Result<Counted> {
-        let (counting, mut counted) = (self.request.flag("count", true), Counted::default());
-        let mut next = Some(counting.clone().query("after", self.after.as_deref()));
-        while let Some(request) = next.filter(|_| counted.hits < self.limit) {
-            let request = request.query("limit", Some(&(self.limit - counted.hits).min(COUNTED_KEYS).to_string()));
+        let count_request = self.request.flag("count", true);
+        let mut request = count_request.clone().query("after", self.after.as_deref());
+        let mut counted = Counted::default();
+
+        while counted.hits < self.limit {
+            let limit = (self.limit - counted.hits).min(COUNTED_KEYS);
+            request = request.query("limit", Some(&limit.to_string()));
             let part: Count = self.client.send(&request).await?.successful()?.json()?;
+
             counted.hits += part.count;
             counted.skipped = counted.skipped.max(part.skipped.unwrap_or(0));
-            next = part.next.map(|cursor| counting.clone().query("cursor", Some(&cursor)));
+
+            let Some(cursor) = part.next else { break };
+            request = count_request.clone().query("cursor", Some(&cursor));
         }
+
         Ok(counted)
     }
 
-    /// Returns keys and folders in their order.
+    /// Returns the keys and folders one by one, in the order of the listing.
     pub fn keys(self) -> Items<Listed> {
-        let (is_reverse, is_query, skipped) = (self.is_reverse, self.is_query, Arc::<AtomicUsize>::default());
-        let noted = skipped.clone();
-        let of_page = move |page: Page<'static>| {
-            noted.fetch_max(page.skipped.unwrap_or(0), Ordering::Relaxed);
-            let folders = page.folders.unwrap_or_default().into_owned().into_iter().map(Listed::Folder);
-            let mut all: Vec<_> = page.items.into_iter().map(Listed::Key).chain(folders).collect();
-            // A query has no folders, and its keys are in the order of their fields.
-            if !is_query {
-                all.sort_by(
-                    |one, other| if is_reverse { other.name().cmp(one.name()) } else { one.name().cmp(other.name()) },
-                );
-            }
-            stream::iter(all.into_iter().map(Result::Ok))
-        };
-        Items::new(self.pages().map_ok(of_page).try_flatten()).counting(skipped)
+        let order = self.order();
+        let skipped = Arc::new(AtomicUsize::new(0));
+        let skipped_in_stream = skipped.clone();
+
+        let pages = self.pages().map_ok(move |page| {
+            skipped_in_stream.fetch_max(page.skipped.unwrap_or(0), Ordering::Relaxed);
+
+            let listed = merge_keys_and_folders(page, order);
+            stream::iter(listed.into_iter().map(Result::Ok))
+        });
+
+        Items::new(pages.try_flatten()).with_skipped_counter(skipped)
     }
 
-    pub(super) fn with(self, name: &str, value: &str) -> Self {
+    fn order(&self) -> ListingOrder {
+        if self.is_query {
+            ListingOrder::ByIndex
+        } else if self.is_reverse {
+            ListingOrder::Descending
+        } else {
+            ListingOrder::Ascending
+        }
+    }
+
+    pub(super) fn with_parameter(self, name: &str, value: &str) -> Self {
         Self { request: self.request.query(name, Some(value)), ..self }
     }
+}
+
+/// Fetches the pages of a listing.
+struct Pager {
+    /// The listing. Its `limit` is the number of keys and folders that may still come.
+    listing: Listing,
+
+    /// The request for the next page, without its limit. `None` after the last page.
+    next_request: Option<Request>,
+}
+
+impl Pager {
+    async fn next_page(&mut self) -> Result<Option<Page<'static>>> {
+        let listing = &mut self.listing;
+        if listing.limit == 0 {
+            return Ok(None);
+        }
+        let Some(request) = self.next_request.take() else { return Ok(None) };
+
+        let limit = listing.limit.min(PAGE_KEYS);
+        let request = request.query("limit", Some(&limit.to_string()));
+        let page: Page<'static> = listing.client.send(&request).await?.successful()?.json()?;
+
+        let folders = page.folders.as_deref().unwrap_or_default();
+        let received = page.items.len() + folders.len();
+        listing.limit = listing.limit.saturating_sub(received as u64);
+
+        if let Some(cursor) = page.next.as_deref() {
+            self.next_request = Some(listing.request.clone().query("cursor", Some(cursor)));
+        }
+        Ok(Some(page))
+    }
+}
+
+#[derive(Clone, Copy)]
+enum ListingOrder {
+    Ascending,
+    Descending,
+    ByIndex,
+}
+
+/// Merges the two lists of a page into one.
+fn merge_keys_and_folders(page: Page<'static>, order: ListingOrder) -> Vec<Listed> {
+    let keys = page.items.into_iter().map(Listed::Key);
+    let folders = page.folders.unwrap_or_default().into_owned().into_iter().map(Listed::Folder);
+    let mut listed: Vec<_> = keys.chain(folders).collect();
+
+    match order {
+        ListingOrder::Ascending => listed.sort_by(|one, other| one.name().cmp(other.name())),
+        ListingOrder::Descending => listed.sort_by(|one, other| other.name().cmp(one.name())),
+        // A query has no folders, and its keys are already in the order of their fields.
+        ListingOrder::ByIndex => {}
+    }
+
+    listed
 }

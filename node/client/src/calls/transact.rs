@@ -1,121 +1,189 @@
-//! Reads keys, and commits what a function makes of them unless one has changed (K2).
+//! Read-modify-write on several keys: [`Client::transact`].
+//!
+//! It reads the keys, calls the caller's function, and sends the calls that this returns as one transaction. Each key
+//! that was read gets the condition that it is unchanged. If a condition fails, it starts over, but only if the
+//! transaction can no longer be applied (K2). A *line* is one call of a transaction, as JSON.
 
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::batch::{Line, Members};
+use super::line::{Line, LineFields};
 use super::operation::Verb;
-use super::transaction::lines;
+use super::transaction::transaction_lines;
 use super::update::ATTEMPTS_MAX;
-use crate::attempts::Pauses;
+use crate::attempts::JitteredBackoff;
 use crate::{BatchLine, Client, Entry, Error, ErrorKind, Result};
 
 /// The fields of a line that are conditions.
 const CONDITIONS: [&str; 3] = ["if_match", "if_none_match", "if_fields"];
 
-/// A bucket and a key.
-type Name<'a> = (&'a str, &'a str);
+type BucketAndKey<'a> = (&'a str, &'a str);
 
 impl Client {
-    /// Reads keys of linearizable buckets at one instant, and passes their entries to `decide`. The calls that it returns are one
-    /// [`transaction`](Self::transaction), which happens only if none of these keys has changed. Otherwise it all begins again.
-    /// That includes the keys that had no value, and those that no call writes. Returns an entry for each call.
+    /// Reads a consistent snapshot of keys in linearizable buckets, and passes their entries to `decide`. The calls
+    /// that it returns run as one [`transaction`](Self::transaction). Returns an entry for each call.
+    ///
+    /// The transaction is applied only if none of the keys has changed, including those that had no value and those
+    /// that no call writes. Otherwise, `transact` starts over.
     ///
     /// A call on a key that was read must have no condition of its own. Calls on other keys may have one.
     ///
     /// # Errors
-    /// That of `decide` or of a refused call, after which nothing has changed. [`ErrorKind::Conflict`] after 100 attempts. With
-    /// [`Error::maybe_applied`], the transaction may have happened, and a further call could make it twice.
+    /// - The error of `decide`, or that of a rejected call. Nothing has changed.
+    /// - [`ErrorKind::Conflict`] after 100 attempts.
+    /// - An error with [`Error::maybe_applied`]. The transaction may have been applied, so calling `transact` again
+    ///   could apply it twice.
     pub async fn transact<L: IntoIterator<Item = C>, C: Into<BatchLine>>(
         &self,
+
         keys: &[(&str, &str)],
         mut decide: impl FnMut(&[Entry]) -> Result<L, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Vec<Entry>> {
-        let reads = lines(keys.iter().map(|(bucket, key)| self.get(bucket, key)))?;
-        let (mut seen, mut pauses) = (self.commit(None, &reads).await?, Pauses::default());
+        let reads = transaction_lines(keys.iter().map(|(bucket, key)| self.get(bucket, key)))?;
+        let mut seen = self.run_transaction(None, &reads).await?;
+        let mut backoff = JitteredBackoff::default();
+
         for _ in 0..ATTEMPTS_MAX {
-            let calls = lines(decide(&seen).map_err(Error::of_value)?)?;
+            let calls = transaction_lines(decide(&seen).map_err(Error::of_value)?)?;
+
             // The keys were read at one instant, so there is nothing left to confirm.
             if calls.is_empty() {
                 return Ok(Vec::new());
             }
-            let count = calls.len();
-            let lacks_etag = seen.iter().any(|entry| entry.version.etag.is_none());
-            let client = if lacks_etag { &self.needing_certainty() } else { self };
-            let error = match client.commit(None, &guarded(calls, keys, &seen)?).await {
-                Ok(results) => return Ok(results.into_iter().take(count).collect()),
-                Err(error) if error.problem().is_some_and(|problem| matches!(problem.status, 409 | 412)) => error,
+
+            let error = match self.commit_if_unchanged(calls, keys, &seen).await {
+                Ok(results) => return Ok(results),
+                Err(error) if error.has_status(409) || error.has_status(412) => error,
                 Err(error) => return Err(error),
             };
-            let changed = changed_key(&error, keys).map(|place| &seen[place]);
-            // An attempt without an answer may still be on its way. Only an ETag that has gone rules it out, because that never returns.
-            if error.maybe_applied() && changed.is_none_or(|entry| entry.version.etag.is_none()) {
+
+            // An attempt that got no response may still be on its way. It is certain to fail only if it needs an ETag
+            // that has been replaced, because an ETag never returns. The absence of a value can return.
+            let changed = index_of_changed_key(&error, keys);
+            let has_lost_etag = changed.is_some_and(|index| seen[index].version.etag.is_some());
+            if error.maybe_applied() && !has_lost_etag {
                 return Err(error.with_kind(ErrorKind::Unavailable));
             }
-            sleep(pauses.next()).await;
-            let present = self.commit(None, &reads).await?;
-            // A node names any one of the lines that fail. That may be a call that `decide` has made of an outdated value.
-            let is_same = present.iter().zip(&seen).all(|(now, before)| now.version.etag == before.version.etag);
-            if changed.is_none() && is_same {
+
+            sleep(backoff.next_pause()).await;
+            let current = self.run_transaction(None, &reads).await?;
+
+            // A node names only one of the lines that fail. That may be a call which `decide` has derived from an
+            // outdated value. So its rejection is the result only if the keys are still as they were read.
+            if changed.is_none() && have_same_etags(&current, &seen) {
                 return Err(error);
             }
-            seen = present;
+            seen = current;
         }
+
         let why =
             format!("a concurrent write changed a key before each of {ATTEMPTS_MAX} attempts; nothing has changed");
         Err(Error::new(ErrorKind::Conflict, why))
     }
+
+    /// Runs the calls as a transaction, on the condition that `keys` still have the entries in `seen`.
+    async fn commit_if_unchanged(
+        &self,
+
+        calls: Vec<Line>,
+        keys: &[BucketAndKey<'_>],
+        seen: &[Entry],
+    ) -> Result<Vec<Entry>> {
+        let call_count = calls.len();
+        let lines = with_conditions(calls, keys, seen)?;
+
+        // A key without a value has no ETag whose replacement would rule out a late attempt. So after a rejection, the
+        // client has to wait for the other attempt of a hedged request.
+        let lacks_etag = seen.iter().any(|entry| entry.version.etag.is_none());
+        let client = if lacks_etag { &self.needing_certainty() } else { self };
+        let mut results = client.run_transaction(None, &lines).await?;
+
+        // The remaining results are those of the added checks.
+        results.truncate(call_count);
+        Ok(results)
+    }
 }
 
-/// Gives each key that was read the condition that it is unchanged: in the call that writes it, or in a check after all calls.
-fn guarded(calls: Vec<Line>, keys: &[Name<'_>], seen: &[Entry]) -> Result<Vec<Line>> {
-    let (mut unwritten, mut lines) = (Vec::from_iter(keys.iter().zip(seen)), Vec::new());
+fn have_same_etags(current: &[Entry], seen: &[Entry]) -> bool {
+    current.iter().zip(seen).all(|(current, seen)| current.version.etag == seen.version.etag)
+}
+
+/// Gives each key that was read the condition that it is unchanged: in the call that writes it, or else in a check
+/// after all calls.
+fn with_conditions(calls: Vec<Line>, keys: &[BucketAndKey<'_>], seen: &[Entry]) -> Result<Vec<Line>> {
+    let mut unwritten = Vec::from_iter(keys.iter().zip(seen));
+    let mut lines = Vec::new();
+
     for call in calls {
         if call.verb == Verb::Get {
             return Err(Error::invalid(
                 "the function passed to transact must not return a get; add the key to the keys to read instead",
             ));
         }
-        let members = call.members()?;
-        let (bucket, key) = (text(&members, "bucket"), text(&members, "key"));
-        let Some(place) = unwritten.iter().position(|(name, _)| **name == (bucket.as_str(), key.as_str())) else {
+
+        let fields = call.fields()?;
+        let bucket = string_field(&fields, "bucket");
+        let key = string_field(&fields, "key");
+
+        // A call on a key that was not read stays as it is.
+        let Some(index) = unwritten.iter().position(|(name, _)| **name == (bucket.as_str(), key.as_str())) else {
             lines.push(call);
             continue;
         };
-        if CONDITIONS.iter().any(|name| members.get(*name).is_some_and(|json| json.get() != "null")) {
+
+        if has_condition(&fields) {
             return Err(Error::invalid(format!("{bucket}/{key} was read, so its call cannot have another condition")));
         }
-        lines.push(unchanged(members, unwritten.remove(place).1)?);
+
+        let (_, entry) = unwritten.remove(index);
+        lines.push(require_unchanged(fields, entry)?);
     }
+
     for ((bucket, key), entry) in unwritten {
-        let check = Line::of_text(json!({"op": "check", "bucket": bucket, "key": key}).to_string())?;
-        lines.push(unchanged(check.members()?, entry)?);
+        let check = Line::parse(json!({"op": "check", "bucket": bucket, "key": key}).to_string())?;
+        lines.push(require_unchanged(check.fields()?, entry)?);
     }
+
     Ok(lines)
 }
 
-fn unchanged(members: Members, entry: &Entry) -> Result<Line> {
-    match &entry.version.etag {
-        Some(etag) => Line::with_texts(members, &[("if_match", etag.as_str())]),
-        // A node refuses this condition on a delete, which would have no effect under it.
-        None if rondo_text::is_word(&text(&members, "op"), "delete") => {
-            Line::with_texts(members, &[("op", "check"), ("if_none_match", "*")])
-        }
-        None => Line::with_texts(members, &[("if_none_match", "*")]),
+fn has_condition(fields: &LineFields) -> bool {
+    CONDITIONS.iter().any(|&name| fields.get(name).is_some_and(|json| json.get() != "null"))
+}
+
+/// Builds a line with these fields, and with the condition that its key still has this entry.
+fn require_unchanged(fields: LineFields, entry: &Entry) -> Result<Line> {
+    if let Some(etag) = &entry.version.etag {
+        return Line::of_fields(fields, &[("if_match", etag.as_str())]);
     }
+
+    // The delete of a key without a value has no effect, so a node rejects `if_none_match` on it. A check does the
+    // same.
+    if rondo_text::is_word(&string_field(&fields, "op"), "delete") {
+        return Line::of_fields(fields, &[("op", "check"), ("if_none_match", "*")]);
+    }
+
+    Line::of_fields(fields, &[("if_none_match", "*")])
 }
 
-fn text(members: &Members, name: &str) -> String {
-    members.get(name).and_then(|json| serde_json::from_str(json.get()).ok()).unwrap_or_default()
+/// Returns the value of a field, or an empty string if the field is missing or not a string.
+fn string_field(fields: &LineFields, name: &str) -> String {
+    fields.get(name).and_then(|json| serde_json::from_str(json.get()).ok()).unwrap_or_default()
 }
 
-/// The place of the key that was read and whose condition has failed, if that is the cause of the error.
-fn changed_key(error: &Error, keys: &[Name<'_>]) -> Option<usize> {
-    let line = error.failed_line().filter(|_| error.name() == Some("condition-failed"))?;
-    // A put whose time of expiry has passed gets this problem too, and would get it again.
+/// If the transaction was rejected because one of the keys that were read has changed, returns its index in `keys`.
+fn index_of_changed_key(error: &Error, keys: &[BucketAndKey<'_>]) -> Option<usize> {
+    if error.problem_name() != Some("condition-failed") {
+        return None;
+    }
+
+    // A put whose expiry time has passed gets this problem too, with the name of a parameter. It would get it again.
     if error.problem().is_some_and(|problem| problem.parameter.is_some()) {
         return None;
     }
-    let (bucket, key) = line.bucket.zip(line.key)?;
+
+    let line = error.failed_line()?;
+    let bucket = line.bucket?;
+    let key = line.key?;
     keys.iter().position(|name| *name == (bucket.as_str(), key.as_str()))
 }

@@ -1,4 +1,6 @@
-//! Calls on several keys of which all take effect, or none (docs/reference/api-transactions.md).
+//! Sends calls on several keys of which all take effect, or none (docs/reference/api-transactions.md).
+//!
+//! As in a batch, each call is a *line* of JSON. But a transaction is always one request, and is retried as a whole.
 
 use std::borrow::Cow;
 
@@ -7,115 +9,162 @@ use http::Method;
 use rondo_api::transaction::{FailedLine, PATH};
 use serde::Deserialize;
 
-use super::batch::{Line, result_of};
 use super::keys::kinds::Check;
+use super::line::Line;
 use super::operation::{Operation, Verb};
 use crate::{Attempts, BatchLine, Call, Client, Entry, Error, IdempotencyKey, Request, Result};
 
 impl Client {
-    /// A call for a [`transaction`](Self::transaction) that changes nothing. It needs a condition.
+    /// Creates a call for a [`transaction`](Self::transaction) that only tests a condition, and changes nothing. Set
+    /// the condition with a method such as [`Call::if_unchanged`].
     pub fn check(&self, bucket: &str, key: &str) -> Call<Check> {
         self.call(Verb::Check, bucket, key, Ok(Operation::default()))
     }
 
-    /// Carries out all of up to 100 calls in linearizable buckets, or none. Each key appears once. If one call is a `get`, all
-    /// must be, and they read at one instant. Returns an entry for each call, as a [`batch`](Self::batch) does.
+    /// Applies all of these calls, or none. Returns an entry for each call, as [`batch`](Self::batch) does.
+    ///
+    /// A transaction has up to 100 calls, on different keys in linearizable buckets. If one call is a `get`, all must
+    /// be, and they read a consistent snapshot.
     ///
     /// # Errors
-    /// Nothing has changed, unless [`Error::maybe_applied`] is true. [`Error::failed_line`] names the call that was refused.
+    /// After an error, nothing has changed unless [`Error::maybe_applied`] is true. [`Error::failed_line`] identifies
+    /// the call that was rejected.
     pub async fn transaction(&self, calls: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Entry>> {
-        self.commit(None, &lines(calls)?).await
+        let lines = transaction_lines(calls)?;
+        self.run_transaction(None, &lines).await
     }
 
-    /// Like [`transaction`](Self::transaction), but it counts once even if the same calls are sent again with this key.
+    /// Like [`transaction`](Self::transaction), but it counts once, even if the same calls are sent again with this
+    /// idempotency key.
     pub async fn transaction_with_key(
         &self,
         key: impl Into<IdempotencyKey>,
         calls: impl IntoIterator<Item = impl Into<BatchLine>>,
     ) -> Result<Vec<Entry>> {
-        self.commit(Some(key.into()), &lines(calls)?).await
+        let key = key.into();
+        let lines = transaction_lines(calls)?;
+        self.run_transaction(Some(key), &lines).await
     }
 
-    /// The same, with or without a key. Each result is a line of JSON as `POST /v1/transaction` answers it.
+    /// Like [`transaction`](Self::transaction), with or without an idempotency key. Each result is a line of JSON, as
+    /// in the response of `POST /v1/transaction`.
     pub async fn transaction_raw(&self, key: Option<IdempotencyKey>, calls: Vec<BatchLine>) -> Result<Vec<Bytes>> {
-        self.send_lines(key, &lines(calls)?).await
+        let lines = transaction_lines(calls)?;
+        self.send_transaction(key, &lines).await
     }
 
-    pub(super) async fn commit(&self, key: Option<IdempotencyKey>, lines: &[Line]) -> Result<Vec<Entry>> {
+    pub(super) async fn run_transaction(&self, key: Option<IdempotencyKey>, lines: &[Line]) -> Result<Vec<Entry>> {
         if lines.is_empty() {
             return Ok(Vec::new());
         }
-        let answers = self.send_lines(key, lines).await?;
-        let entry = |(line, answer): (&Line, &Bytes)| {
-            let result = serde_json::from_slice(answer).ok().and_then(|stored| result_of(line, stored));
-            let unreadable = || Err(Error::not_rondo("a line is not a result"));
-            result.unwrap_or_else(unreadable).map_err(|error| error.after(line.verb != Verb::Get))
-        };
-        lines.iter().zip(&answers).map(entry).collect()
+
+        let results = self.send_transaction(key, lines).await?;
+        lines.iter().zip(&results).map(|(line, result)| parse_result(line, result)).collect()
     }
 
-    /// Every cluster that takes transactions keeps receipts. So all of them are repeated like a put, also those that add (K2).
-    async fn send_lines(&self, key: Option<IdempotencyKey>, lines: &[Line]) -> Result<Vec<Bytes>> {
+    /// Sends a transaction, and returns the result of each line as JSON.
+    ///
+    /// Every cluster that has transactions also recognises retries by their `Idempotency-Key`. So a transaction is
+    /// retried and hedged like a put, even if it has additions (K2).
+    async fn send_transaction(&self, key: Option<IdempotencyKey>, lines: &[Line]) -> Result<Vec<Bytes>> {
         let body = Vec::from_iter(lines.iter().map(|line| &line.text[..])).join(&b'\n');
+
         let mut request = Request::new(Method::POST, PATH).header("Content-Type", "application/x-ndjson").body(body);
         request.is_write = lines.iter().any(|line| line.verb != Verb::Get);
         request.may_overlap = true;
         request.keys = lines.len().max(1);
         request.token = primary(lines).map(|line| line.token);
-        let request = key.into_iter().try_fold(request, Request::idempotency_key)?;
-        let mut attempts = Attempts::new(self, &request);
-        let body = attempts.succeed(&request).await?.body;
-        let answers = body.split(|&byte| byte == b'\n').filter(|answer| !answer.is_empty());
-        let answers = Vec::from_iter(answers.map(|answer| body.slice_ref(answer)));
-        if answers.len() != lines.len() {
-            let error = Error::not_rondo(format!("{} results for {} lines", answers.len(), lines.len()));
-            return Err(attempts.last(error, &request));
+        if let Some(key) = key {
+            request = request.idempotency_key(key)?;
         }
-        Ok(answers)
+
+        let mut attempts = Attempts::new(self, &request);
+        let body = attempts.send_expecting_success(&request).await?.body;
+
+        let results = body.split(|&byte| byte == b'\n').filter(|result| !result.is_empty());
+        let results = Vec::from_iter(results.map(|result| body.slice_ref(result)));
+        if results.len() != lines.len() {
+            let error = Error::not_rondo(format!("{} results for {} lines", results.len(), lines.len()));
+            return Err(attempts.final_error(error, &request));
+        }
+
+        Ok(results)
     }
 }
 
 impl Error {
-    /// The call because of which a transaction was refused.
+    /// If a transaction was rejected, returns the call that caused the rejection.
     pub fn failed_line(&self) -> Option<FailedLine> {
         self.0.answer.as_ref()?.json().ok()
     }
 }
 
-/// The lines of a transaction.
-pub(super) fn lines(calls: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Line>> {
-    calls.into_iter().map(|call| call.into().0.and_then(without_refusal_as_answer)).collect()
+/// Reads the result of one line from the response to a successful transaction.
+fn parse_result(line: &Line, json: &[u8]) -> Result<Entry> {
+    let stored = serde_json::from_slice(json).ok();
+    let result = match stored.and_then(|stored| line.interpret_result(stored)) {
+        Some(result) => result,
+        None => Err(Error::not_rondo("a line is not a result")),
+    };
+
+    // The response was a success, so an error here must not suggest that a write was not applied.
+    let is_write = line.verb != Verb::Get;
+    result.map_err(|error| error.or_maybe_applied(is_write))
 }
 
-/// The line of the transaction's primary: the lowest key that is written, or else the lowest key. Its leader has most of the steps,
-/// so a request that goes there needs the fewest messages.
-fn primary(lines: &[Line]) -> Option<&Line> {
-    #[derive(Deserialize)]
-    struct Names<'a> {
-        #[serde(borrow)]
-        op: Cow<'a, str>,
-        #[serde(borrow)]
-        bucket: Cow<'a, str>,
-        #[serde(borrow)]
-        key: Cow<'a, str>,
-    }
-
-    let ranked = lines.iter().filter_map(|line| {
-        let Names { op, bucket, key } = serde_json::from_slice(&line.text).ok()?;
-        let only_reads = line.verb == Verb::Get || rondo_text::is_word(&op, "check");
-        Some(((only_reads, bucket, key), line))
-    });
-    ranked.min_by(|(one, _), (other, _)| one.cmp(other)).map(|(_, line)| line)
+pub(super) fn transaction_lines(calls: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Line>> {
+    calls.into_iter().map(|call| call.into().0.and_then(adapt_to_transaction)).collect()
 }
 
-/// Alone, the delete of a key that must be absent is a write whose refusal is its success. That would end a transaction.
-fn without_refusal_as_answer(line: Line) -> Result<Line> {
+/// Turns a delete on the condition that the key has no value into a check of that condition.
+///
+/// Outside a transaction, such a delete has an `if_match` that always fails, and the client reads the outcome from the
+/// rejection (`condition.rs`). Here, that rejection would abort the whole transaction.
+fn adapt_to_transaction(line: Line) -> Result<Line> {
     if !line.only_confirms_absence {
         return Ok(line);
     }
-    let mut members = line.members()?;
-    members.remove("if_match");
-    Line::with_texts(members, &[("op", "check"), ("if_none_match", "*")])
+
+    let mut fields = line.fields()?;
+    fields.remove("if_match");
+    Line::of_fields(fields, &[("op", "check"), ("if_none_match", "*")])
+}
+
+/// Returns the line of the transaction's *primary*, the key that records its decision. That is the lowest key that is
+/// written, or else the lowest key. Its leader runs most of the steps, so a request that goes there needs the fewest
+/// messages.
+fn primary(lines: &[Line]) -> Option<&Line> {
+    let ranked = lines.iter().filter_map(|line| Some((PrimaryRank::of(line)?, line)));
+    let (_, line) = ranked.min_by(|(one, _), (other, _)| one.cmp(other))?;
+
+    Some(line)
+}
+
+/// Orders the lines of a transaction so that the primary comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PrimaryRank<'a> {
+    only_reads: bool,
+    bucket: Cow<'a, str>,
+    key: Cow<'a, str>,
+}
+
+impl<'a> PrimaryRank<'a> {
+    fn of(line: &'a Line) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Fields<'a> {
+            #[serde(borrow)]
+            op: Cow<'a, str>,
+            #[serde(borrow)]
+            bucket: Cow<'a, str>,
+            #[serde(borrow)]
+            key: Cow<'a, str>,
+        }
+
+        let Fields { op, bucket, key } = serde_json::from_slice(&line.text).ok()?;
+        let only_reads = line.verb == Verb::Get || rondo_text::is_word(&op, "check");
+
+        Some(Self { only_reads, bucket, key })
+    }
 }
 
 #[cfg(test)]
@@ -126,7 +175,7 @@ mod tests {
 
     fn place_of_primary(calls: &[(&str, &str, &str)]) -> Option<usize> {
         let line = |&(op, bucket, key): &(&str, &str, &str)| {
-            Line::of_text(json!({"op": op, "bucket": bucket, "key": key}).to_string()).unwrap()
+            Line::parse(json!({"op": op, "bucket": bucket, "key": key}).to_string()).unwrap()
         };
         let lines = Vec::from_iter(calls.iter().map(line));
         let token = primary(&lines)?.token;

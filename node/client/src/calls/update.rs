@@ -1,57 +1,75 @@
-//! Replaces a value by what a function makes of it (K2).
+//! Read-modify-write on one key: [`Client::update`] and [`Client::update_with_key`].
+//!
+//! An update reads the key, calls the caller's function, and writes the result on the condition that the key is
+//! unchanged. If the condition fails, it starts over, but only if its write has certainly not been applied (K2).
 
 use tokio::time::sleep;
 
-use super::add::{MIN_VERSION, refuses_min_version};
+use super::add::MIN_VERSION_HEADER;
 use super::batch::WrittenLine;
 use super::operation::Operation;
-use crate::attempts::Pauses;
+use crate::attempts::JitteredBackoff;
 use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request, Result, Value, Version, encoded};
 
-/// Most calls of the function.
+/// How often the caller's function is called at most.
 pub(super) const ATTEMPTS_MAX: usize = 100;
-/// From this cluster version on, nodes mark the answer to a retry as replayed.
+
+/// The first cluster version whose nodes mark the response to a retry as replayed.
 const REPLAYS_VERSION: &str = "10";
+
+/// The success of an update's write.
+struct Written {
+    version: Version,
+    stored_by: StoredBy,
+}
 
 /// The call that has stored the value of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoredBy {
     ThisCall,
-    /// A call with the same idempotency key has computed the same value before, and this one has got its answer.
+
+    /// An earlier call with the same idempotency key computed the same value, and the node has replayed its response.
     EarlierCall,
-    /// The answer does not tell.
-    Either,
+
+    /// The response does not tell.
+    Unknown,
 }
 
 impl StoredBy {
     fn of(written: &WrittenLine) -> Self {
-        match (written.is_replayed, written.was_resent) {
-            (false, _) => Self::ThisCall,
-            (true, false) => Self::EarlierCall,
-            // The answer may be that of this call's own first attempt.
-            (true, true) => Self::Either,
+        if !written.is_replayed {
+            return Self::ThisCall;
         }
+
+        // The replayed response may be that of this call's own first attempt.
+        if written.was_resent {
+            return Self::Unknown;
+        }
+
+        Self::EarlierCall
     }
 }
 
 impl Client {
-    /// Passes a key's entry to `change`, and stores the result unless the key was written meanwhile. Then it begins again.
-    /// Type, metadata and time of expiry stay, unless the result is a whole [`Value`].
+    /// Reads a key, passes its entry to `change`, and stores the result. If the key was written meanwhile, it starts
+    /// over. The value keeps its media type, metadata and expiry time, unless `change` returns a whole [`Value`].
     ///
     /// # Errors
-    /// That of `change`, after which nothing has changed. [`ErrorKind::Unavailable`] with [`Error::maybe_applied`] if a write
-    /// got no answer, the key has changed since, and no node can rule out that the write was applied.
+    /// - The error of `change`. Nothing has changed.
+    /// - [`ErrorKind::Unavailable`] with [`Error::maybe_applied`], if a write got no response, the key has changed
+    ///   since, and no node can rule out that the write was applied.
     pub async fn update<V: IntoValue>(
         &self,
         bucket: &str,
         key: &str,
         change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
-        self.update_as(None, bucket, key, change).await
+        self.run_update(None, bucket, key, change).await
     }
 
-    /// Like [`update`](Self::update), but the change is made once even if the call is made again with this idempotency key.
-    /// Such a retry calls `change` too, stores nothing, and returns the present entry. The bucket must be linearizable.
+    /// Like [`update`](Self::update), but the change is made once, even if the call is made again with this idempotency
+    /// key. Such a retry calls `change` too, but stores nothing and returns the current entry. The bucket must be
+    /// linearizable.
     pub async fn update_with_key<V: IntoValue>(
         &self,
         idempotency_key: impl Into<IdempotencyKey>,
@@ -59,91 +77,137 @@ impl Client {
         key: &str,
         change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
-        let name = idempotency_key.into();
-        // A retry writes another value than the first call. Only a register then knows the key after later writes.
-        if self.properties(bucket).await?["mode"] != "linearizable" {
+        let idempotency_key = idempotency_key.into();
+
+        // A retry reads the result of the first call, so it writes another value under the same idempotency key. After
+        // later writes, only a linearizable key still recognises that.
+        let properties = self.bucket_properties(bucket).await?;
+        if properties["mode"] != "linearizable" {
             let why = format!("an update with an idempotency key needs the bucket {bucket} to be linearizable");
             return Err(Error::new(ErrorKind::Refused, why));
         }
-        self.update_as(Some(name), bucket, key, change).await
+
+        self.run_update(Some(idempotency_key), bucket, key, change).await
     }
 
-    pub(super) async fn properties(&self, bucket: &str) -> Result<serde_json::Value> {
-        self.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?.successful()?.json()
+    pub(super) async fn bucket_properties(&self, bucket: &str) -> Result<serde_json::Value> {
+        let request = Request::get(format!("/v1/buckets/{}", encoded(bucket)));
+        self.send(&request).await?.successful()?.json()
     }
 
-    /// Writes under the caller's idempotency key. That is always a line, because a node does not take a line for the retry
-    /// of a plain request.
-    async fn write_with_key(&self, put: Operation) -> Result<(Version, StoredBy)> {
-        match self.write_line(put.clone(), &[(MIN_VERSION, REPLAYS_VERSION)]).await {
-            Ok(written) => Ok((written.version.clone(), StoredBy::of(&written))),
-            // Below that version, the absence of the mark means nothing.
-            Err(error) if refuses_min_version(&error) => {
-                Ok((self.write_line(put, &[]).await?.version, StoredBy::Either))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// The write has succeeded, so a failure of this read is not passed on.
-    async fn still_holds(&self, bucket: &str, key: &str, old: &Entry) -> bool {
-        self.get(bucket, key).await.is_ok_and(|present| present.version.etag == old.version.etag)
-    }
-
-    async fn update_as<V: IntoValue>(
+    async fn run_update<V: IntoValue>(
         &self,
-        name: Option<IdempotencyKey>,
+        idempotency_key: Option<IdempotencyKey>,
         bucket: &str,
         key: &str,
         mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
-        let mut pauses = Pauses::default();
+        let mut backoff = JitteredBackoff::default();
         let writer = self.needing_certainty();
+
         for _ in 0..ATTEMPTS_MAX {
             let old = self.get(bucket, key).await?;
-            let new = change(&old).map_err(Error::of_value)?.into_value()?;
-            let kept = old.values.last().filter(|_| !V::IS_WHOLE);
-            let new = kept.into_iter().fold(new, in_place_of);
+            let mut new = change(&old).map_err(Error::of_value)?.into_value()?;
+
+            let mut keeps_expiry = false;
+            if !V::IS_WHOLE
+                && let Some(old_value) = old.values.last()
+            {
+                new = with_metadata_of(new, old_value);
+                keeps_expiry = true;
+            }
+
             let put = writer.put(bucket, key, new.clone()).if_unchanged(&old);
-            let put = put.set(|operation| operation.is_expiry_exact = kept.is_some());
-            let written = match &name {
-                Some(name) => writer.write_with_key(put.idempotency_key(name.clone()).operation?).await,
-                None => put.await.map(|version| (version, StoredBy::ThisCall)),
-            };
-            match written {
-                Ok((version, stored_by)) if version.etag.is_some() => {
-                    let is_retry = match stored_by {
-                        // This call has read the very version that it is told of, so it has not written that.
-                        _ if version.etag == old.version.etag => true,
-                        StoredBy::ThisCall => false,
-                        StoredBy::EarlierCall => true,
-                        StoredBy::Either => self.still_holds(bucket, key, &old).await,
-                    };
-                    return Ok(if is_retry { old } else { Entry { version, values: vec![new] } });
+            let put = put.set(|operation| operation.is_expiry_exact = keeps_expiry);
+            let result = match &idempotency_key {
+                Some(idempotency_key) => {
+                    let operation = put.idempotency_key(idempotency_key.clone()).operation?;
+                    writer.write_with_key(operation).await
                 }
-                // The value has expired meanwhile, and nothing was written.
+                None => put.await.map(|version| Written { version, stored_by: StoredBy::ThisCall }),
+            };
+
+            match result {
+                Ok(written) if written.version.etag.is_some() => {
+                    if self.was_done_by_earlier_call(bucket, key, &old, &written).await {
+                        return Ok(old);
+                    }
+                    return Ok(Entry { version: written.version, values: vec![new] });
+                }
+
+                // The value has expired meanwhile, and nothing was written. Start over.
                 Ok(_) => {}
-                Err(error) if name.is_some() && error.name() == Some("idempotency-key-reused") => {
+
+                // An earlier call with this idempotency key has made the change, with another value than this call's.
+                Err(error) if idempotency_key.is_some() && error.problem_name() == Some("idempotency-key-reused") => {
                     return self.get(bucket, key).await;
                 }
+
                 Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
+
+                // The condition may have failed because of an earlier attempt of this very write. Starting over could
+                // make the change twice.
                 Err(error) if error.maybe_applied() => {
                     let why = format!("{bucket}/{key} has changed, perhaps by this update");
-                    return Err(Error::new(ErrorKind::Unavailable, why).after(true));
+                    return Err(Error::new(ErrorKind::Unavailable, why).or_maybe_applied(true));
                 }
+
+                // Another client has written the key. Start over.
                 Err(_) => {}
             }
-            sleep(pauses.next()).await;
+
+            sleep(backoff.next_pause()).await;
         }
+
         let why = format!(
             "a concurrent write changed {bucket}/{key} before each of {ATTEMPTS_MAX} attempts; nothing has changed"
         );
         Err(Error::new(ErrorKind::Conflict, why))
     }
+
+    /// Writes under the caller's idempotency key. The write is always sent as a line of a batch, which some values need
+    /// for their expiry time, because a node does not recognise a line as the retry of a plain request.
+    async fn write_with_key(&self, put: Operation) -> Result<Written> {
+        match self.write_line(put.clone(), &[(MIN_VERSION_HEADER, REPLAYS_VERSION)]).await {
+            Ok(line) => Ok(Written { stored_by: StoredBy::of(&line), version: line.version }),
+
+            // An older cluster does not mark replayed responses, so the absence of that mark means nothing.
+            Err(error) if error.rejects_parameter(MIN_VERSION_HEADER) => {
+                let line = self.write_line(put, &[]).await?;
+                Ok(Written { version: line.version, stored_by: StoredBy::Unknown })
+            }
+
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a successful write has stored nothing, because an earlier call with its idempotency key had made the
+    /// change. `old` is the entry that this call has read.
+    async fn was_done_by_earlier_call(&self, bucket: &str, key: &str, old: &Entry, written: &Written) -> bool {
+        // The response names the very version that this call has read, so this call has not written it.
+        if written.version.etag == old.version.etag {
+            return true;
+        }
+
+        match written.stored_by {
+            StoredBy::ThisCall => false,
+            StoredBy::EarlierCall => true,
+
+            // If the key still has the version that this call has read, this call has stored nothing. The write has
+            // succeeded either way, so a failure of this read is not passed on.
+            StoredBy::Unknown => {
+                let current = self.get(bucket, key).await;
+                current.is_ok_and(|current| current.version.etag == old.version.etag)
+            }
+        }
+    }
 }
 
-/// Only bytes can still have the encoding of the old value.
-fn in_place_of(new: Value, old: &Value) -> Value {
-    let content_encoding = old.content_encoding.clone().filter(|_| new.content_type == rondo_api::DEFAULT_TYPE);
+/// Returns the data of `new` with the media type, metadata and expiry time of `old`.
+fn with_metadata_of(new: Value, old: &Value) -> Value {
+    // Only raw bytes can still have the old encoding, such as gzip. Text and JSON are not encoded.
+    let is_raw_bytes = new.content_type == rondo_api::DEFAULT_TYPE;
+    let content_encoding = if is_raw_bytes { old.content_encoding.clone() } else { None };
+
     Value { data: new.data, content_encoding, ..old.clone() }
 }

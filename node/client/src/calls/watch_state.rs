@@ -1,4 +1,7 @@
-//! The file in which a watch keeps its place: one line with the id, and with the bucket and the prefix that it is good for.
+//! Saves the position of a watch in a file, so that the program can resume it after a restart.
+//!
+//! The file has one line: `POSITION BUCKET/PREFIX`. A position is the `id` of an event, or its `resume`: an id followed
+//! by further numbers, each after a hyphen.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -9,15 +12,23 @@ use percent_encoding::percent_decode_str;
 
 use crate::{Error, Result};
 
-/// A longer file is something else.
-const BYTES_MAX: u64 = 8 << 10;
-/// Lower ids are times in µs. The others are those of kept changes, which have three more digits.
+/// A longer file is not a state file.
+const FILE_BYTES_MAX: u64 = 8 << 10;
+
+/// The lowest id from a change feed. Lower ids are times in microseconds.
 const FEED_ID_MIN: u64 = 10_u64.pow(17);
 
+/// An id from a change feed is a time in microseconds with three more digits.
+const FEED_IDS_PER_MICROSECOND: u64 = 1_000;
+
+/// The state file of one watch.
 pub(super) struct WatchState {
     path: PathBuf,
+
     /// `BUCKET/PREFIX`, percent-encoded.
     watched: String,
+
+    /// The position that this watch has last written.
     saved: Option<String>,
 }
 
@@ -26,59 +37,98 @@ impl WatchState {
         Self { path, watched, saved: None }
     }
 
-    /// Returns the saved id. `None` if the file is missing or empty.
+    /// Returns the saved position, or `None` if the file is missing or empty.
     pub(super) fn load(&self) -> Result<Option<String>> {
-        let text = match rondo_text::read_file(&self.path, BYTES_MAX) {
+        let text = match rondo_text::read_file(&self.path, FILE_BYTES_MAX) {
+            Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| self.failed(format!("cannot be read: {error}")))?,
+            Err(error) => return Err(self.error(format!("cannot be read: {error}"))),
         };
-        let is_id = |place: &str| time_of(place).is_some();
-        match Vec::from_iter(rondo_text::trim(&text).split_whitespace())[..] {
+
+        let words = Vec::from_iter(rondo_text::trim(&text).split_whitespace());
+        match words[..] {
             [] => Ok(None),
-            [id] if is_id(id) => Ok(Some(id.into())),
-            [id, watched] if is_id(id) && percent_decode_str(watched).eq(percent_decode_str(&self.watched)) => {
-                Ok(Some(id.into()))
+            [position] if is_position(position) => Ok(Some(position.into())),
+            [position, watched] if is_position(position) => {
+                let is_same_watch = percent_decode_str(watched).eq(percent_decode_str(&self.watched));
+                if !is_same_watch {
+                    return Err(self.error(format!("is for {watched:?}, not for {:?}", self.watched)));
+                }
+
+                Ok(Some(position.into()))
             }
-            [id, watched] if is_id(id) => Err(self.failed(format!("is for {watched:?}, not for {:?}", self.watched))),
-            _ => Err(self.failed("must contain one line that starts with an event id or a listing's watch_id".into())),
+            _ => Err(self.error("must contain one line that starts with an event id or a listing's watch_id".into())),
         }
     }
 
-    /// Changes the file in one step, unless it has this id already.
-    pub(super) async fn save(&mut self, id: Option<&str>) -> Result<()> {
-        let Some(id) = id.filter(|id| self.saved.as_deref() != Some(id)) else { return Ok(()) };
-        let (path, line) = (self.path.clone(), format!("{id} {}\n", self.watched));
-        let is_own = self.saved.is_some();
-        let write = move || if is_own && overwrite(&path, &line).is_ok() { Ok(()) } else { replace(&path, &line) };
-        let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other);
-        written.and_then(|result| result).map_err(|error| self.failed(format!("cannot be written: {error}")))?;
-        self.saved = Some(id.into());
+    /// Writes the position atomically, unless it is saved already.
+    pub(super) async fn save(&mut self, position: Option<&str>) -> Result<()> {
+        let Some(position) = position else { return Ok(()) };
+        if self.saved.as_deref() == Some(position) {
+            return Ok(());
+        }
+
+        let path = self.path.clone();
+        let line = format!("{position} {}\n", self.watched);
+        let is_own_file = self.saved.is_some();
+
+        let writing = tokio::task::spawn_blocking(move || {
+            if is_own_file && overwrite_in_place(&path, &line).is_ok() {
+                return Ok(());
+            }
+            replace_file(&path, &line)
+        });
+
+        let written = writing.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        written.map_err(|error| self.error(format!("cannot be written: {error}")))?;
+
+        self.saved = Some(position.into());
         Ok(())
     }
 
-    fn failed(&self, what: String) -> Error {
+    fn error(&self, what: String) -> Error {
         Error::invalid(format!("the state file {} {what}", self.path.display()))
     }
 }
 
-/// The time of an id, or of the id with which a `resume` begins. `None` for any other text.
-pub(super) fn time_of(place: &str) -> Option<Timestamp> {
-    let number = |part: &str| part.parse().ok().filter(|_| part.bytes().all(|byte| byte.is_ascii_digit()));
-    let id = *place.split('-').map(number).collect::<Option<Vec<u64>>>()?.first()?;
-    Timestamp::from_microsecond((if id < FEED_ID_MIN { id } else { id / 1_000 }).try_into().ok()?).ok()
+fn is_position(text: &str) -> bool {
+    time_of_position(text).is_some()
 }
 
-/// Each event has another id, and a sync for each would slow a watch down. A line of the same length needs none: the
-/// id is in the first sector of the file, so a power loss leaves either the earlier one or this one.
-fn overwrite(path: &Path, line: &str) -> io::Result<()> {
+/// Returns the time in a position, or `None` if the text is not a position.
+pub(super) fn time_of_position(position: &str) -> Option<Timestamp> {
+    let numbers: Vec<u64> = position.split('-').map(parse_digits).collect::<Option<_>>()?;
+    let id = *numbers.first()?;
+
+    let microseconds = if id < FEED_ID_MIN { id } else { id / FEED_IDS_PER_MICROSECOND };
+    Timestamp::from_microsecond(microseconds.try_into().ok()?).ok()
+}
+
+/// Parses a number. Unlike `str::parse`, it rejects a plus sign.
+fn parse_digits(text: &str) -> Option<u64> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    text.parse().ok()
+}
+
+/// Overwrites a line of the same length, and fails for any other file.
+///
+/// Each event has a new position, and an fsync for each would slow a watch down. This write needs none: the position is
+/// in the first sector of the file, so a power loss leaves either the old one or the new one.
+fn overwrite_in_place(path: &Path, line: &str) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
-    let fits = file.metadata()?.len() == line.len() as u64;
-    if fits { file.write_all(line.as_bytes()) } else { Err(ErrorKind::InvalidInput.into()) }
+    if file.metadata()?.len() != line.len() as u64 {
+        return Err(ErrorKind::InvalidInput.into());
+    }
+
+    file.write_all(line.as_bytes())
 }
 
-/// A power loss may bring back the earlier line. That only repeats events.
-fn replace(path: &Path, line: &str) -> io::Result<()> {
-    // A symbolic link stays one.
+/// Replaces the file with a new one. A power loss may bring back the old line, which only repeats events.
+fn replace_file(path: &Path, line: &str) -> io::Result<()> {
+    // If the path is a symbolic link, its target is replaced, and the link stays.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.into());
 
     let mut temporary = path.clone().into_os_string();

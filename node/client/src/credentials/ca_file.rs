@@ -1,4 +1,4 @@
-//! Verifies the certificates of nodes with the CAs that a file has at the time of the handshake.
+//! Verifies the certificates of nodes against the CAs that a file has at the time of the handshake (K7).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,27 +8,30 @@ use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVe
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{DigitallySignedStruct, Error as TlsError, SignatureScheme};
 
-use super::{Followed, WRITTEN_WITHIN};
-use crate::http::tls::{provider, roots};
+use super::{ReloadingFile, WRITTEN_WITHIN};
+use crate::http::tls::{parse_roots, provider};
 use crate::{Error, Result};
 
-/// Leaves every decision to the standard verifier of rustls, and only chooses its roots.
+/// A verifier that leaves every decision to the standard one of rustls, and only chooses its roots.
 #[derive(Debug)]
-pub(crate) struct CaFile(Followed<Arc<WebPkiServerVerifier>>);
+pub(crate) struct CaFile(ReloadingFile<Arc<WebPkiServerVerifier>>);
 
 impl CaFile {
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        Followed::open(path, read).map(Self)
+        ReloadingFile::open(path, read_verifier).map(Self)
     }
 
+    /// Whether the file has changed so recently that another program may still be writing it.
     fn may_be_incomplete(&self) -> bool {
-        let modified = self.0.path.metadata().and_then(|file| file.modified());
-        modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < WRITTEN_WITHIN))
+        let Ok(modified) = self.0.path.metadata().and_then(|file| file.modified()) else { return false };
+        modified.elapsed().is_ok_and(|age| age < WRITTEN_WITHIN)
     }
 }
 
-fn read(path: &Path) -> Result<Arc<WebPkiServerVerifier>> {
-    let roots = roots(&rondo_text::read_pem(path).map_err(Error::invalid)?)?;
+fn read_verifier(path: &Path) -> Result<Arc<WebPkiServerVerifier>> {
+    let pem = rondo_text::read_pem(path).map_err(Error::invalid)?;
+    let roots = parse_roots(&pem)?;
+
     WebPkiServerVerifier::builder_with_provider(roots, provider()).build().map_err(Error::invalid)
 }
 
@@ -42,13 +45,21 @@ impl ServerCertVerifier for CaFile {
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
         let verify = |verifier: Arc<WebPkiServerVerifier>| {
-            let verified = verifier.verify_server_cert(certificate, intermediates, name, ocsp, now);
-            verified.inspect(|_| self.0.has_worked(&verifier))
+            let verified = verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)?;
+            self.0.record_success(&verifier);
+            Ok(verified)
         };
-        match verify(self.0.current()).or_else(|_| verify(self.0.reread())) {
-            // Only while the file is being written. A CA that was removed from it must not stay trusted.
+
+        if let Ok(verified) = verify(self.0.current()) {
+            return Ok(verified);
+        }
+
+        // The file may have got a new CA since it was last read.
+        match verify(self.0.reread()) {
+            // The roots that last worked count only while the file is being written, because a CA that was removed
+            // from it must not stay trusted.
             Err(_) if self.may_be_incomplete() => verify(self.0.fallback()),
-            verified => verified,
+            result => result,
         }
     }
 

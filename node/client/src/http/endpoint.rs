@@ -1,15 +1,22 @@
-//! The address of a node.
+//! Parses and formats the address of a node.
 
 use std::str::FromStr;
 
+use http::uri::{Authority, PathAndQuery};
+
 use crate::Error;
 
-/// Address of a node's client listener, or of a proxy before it.
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
+/// The address at which a node serves clients, or that of a proxy in front of it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
-    /// `host:port`.
+    /// `host:port`, in lower case.
     authority: String,
+
     is_tls: bool,
+
     /// The path under which a proxy serves the API, without a slash at its end. Empty for a node.
     prefix: String,
 }
@@ -18,33 +25,59 @@ impl FromStr for Endpoint {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        const EXPECTED: &str =
-            "expected http://HOST:PORT or https://HOST:PORT, optionally followed by a /PATH behind a proxy";
         let text = rondo_text::trim(text);
         let (is_tls, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
-            Some(_) => return Err(Error::invalid(EXPECTED)),
+            Some(_) => return Err(malformed()),
             None => (false, text),
         };
-        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        if !path.is_empty() && !path.parse::<http::uri::PathAndQuery>().is_ok_and(|parsed| parsed.path() == path) {
-            return Err(Error::invalid(EXPECTED));
+
+        let path_start = rest.find('/').unwrap_or(rest.len());
+        let (authority, path) = rest.split_at(path_start);
+        if !path.is_empty() && !is_plain_path(path) {
+            return Err(malformed());
         }
-        let parsed: http::uri::Authority = authority.parse().map_err(|_| Error::invalid(EXPECTED))?;
-        if parsed.host().is_empty() || authority.contains('@') || parsed.port().is_none() && parsed.host() != authority
-        {
-            return Err(Error::invalid(EXPECTED));
-        }
-        let port = if is_tls { 443 } else { 80 };
-        let authority = authority.to_ascii_lowercase();
-        let authority = if parsed.port().is_some() { authority } else { format!("{authority}:{port}") };
+
+        let authority = normalize_authority(authority, is_tls).ok_or_else(malformed)?;
         Ok(Self { authority, is_tls, prefix: path.trim_end_matches('/').into() })
     }
 }
 
+/// Whether this is a valid path without a query or a fragment.
+fn is_plain_path(path: &str) -> bool {
+    path.parse::<PathAndQuery>().is_ok_and(|parsed| parsed.path() == path)
+}
+
+/// Turns `host` or `host:port` into `host:port` in lower case. Returns `None` for any other text.
+fn normalize_authority(text: &str, is_tls: bool) -> Option<String> {
+    let parsed: Authority = text.parse().ok()?;
+
+    let has_user_name = text.contains('@');
+    if parsed.host().is_empty() || has_user_name {
+        return None;
+    }
+
+    let authority = text.to_ascii_lowercase();
+    if parsed.port().is_some() {
+        return Some(authority);
+    }
+
+    // Something follows the host, but it is not a valid port.
+    if parsed.host() != text {
+        return None;
+    }
+
+    let port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
+    Some(format!("{authority}:{port}"))
+}
+
+fn malformed() -> Error {
+    Error::invalid("expected http://HOST:PORT or https://HOST:PORT, optionally followed by a /PATH behind a proxy")
+}
+
 impl Endpoint {
-    /// True for `https://`.
+    /// Returns true for `https://`.
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
@@ -54,27 +87,41 @@ impl Endpoint {
         &self.authority
     }
 
-    /// The target of a request for this path of the API.
+    /// Returns the request target for a path of the API: the endpoint's own path, if it has one, followed by `path`.
     pub fn target(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
 
-    /// Another node of the same cluster, which is reached in the same way.
+    /// Returns the endpoint of another node at `host:port`, with the same scheme as this one. Returns `None` if the
+    /// address is invalid.
     pub fn beside(&self, authority: &str) -> Option<Self> {
-        let scheme = if self.is_tls { "https" } else { "http" };
+        let scheme = self.scheme();
         format!("{scheme}://{authority}").parse().ok()
     }
 
-    /// The host, for which a certificate must be valid.
+    /// Returns the host, for which the node's certificate must be valid. An IPv6 address has no brackets.
     pub fn host(&self) -> &str {
-        let host = self.authority.rsplit_once(':').map_or(&*self.authority, |(host, _)| host);
+        let host = match self.authority.rsplit_once(':') {
+            Some((host, _port)) => host,
+            None => &self.authority,
+        };
+
         host.trim_start_matches('[').trim_end_matches(']')
+    }
+
+    /// Whether the API is served under a path, as only a proxy does.
+    pub(crate) fn has_path(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
     }
 }
 
 impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}://{}{}", if self.is_tls { "https" } else { "http" }, self.authority, self.prefix)
+        write!(f, "{}://{}{}", self.scheme(), self.authority, self.prefix)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A request of the HTTP API.
+//! Builds a request of the HTTP API, together with what the client must know to route and retry it.
 
 use std::borrow::Cow;
 
@@ -8,36 +8,47 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rondo_ring::{KeyGroup, Token};
 
 /// Characters that are percent-encoded in bucket names and query parameters.
-const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED_IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
 /// Characters that are percent-encoded in keys. `/` is not one of them.
-const KEY: &AsciiSet = &NAME.remove(b'/');
+const ESCAPED_IN_KEYS: &AsciiSet = &ESCAPED_IN_NAMES.remove(b'/');
 
 /// A request for any route of `docs/reference/api.md`. [`Client::send`](crate::Client::send) sends it.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The method.
+    /// The HTTP method.
     pub method: Method,
-    /// Path and query, percent-encoded.
+
+    /// The path and the query, percent-encoded.
     pub path: String,
-    /// Names and values of headers.
+
+    /// The name and the value of each header.
     pub headers: Vec<(Cow<'static, str>, String)>,
+
     /// The body.
     pub body: Bytes,
-    /// The place of its key on the ring, if it can go straight to a replica.
+
+    /// The hash of its key on the ring, if the request can go straight to a replica.
     pub(crate) token: Option<Token>,
+
+    /// Whether it can change anything. A write gets an `Idempotency-Key`.
     pub(crate) is_write: bool,
+
     /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a retry harmless.
     pub(crate) sets_key: bool,
-    /// Whether two attempts may run at once, although the method is not a safe one.
+
+    /// Whether two attempts may run at once, as in a hedge, even if the HTTP method is not a safe one.
     pub(crate) may_overlap: bool,
-    /// For how many keys the response can have values. At least 1.
+
+    /// The number of keys for which the response can have values. At least 1.
     pub(crate) keys: usize,
 }
 
 impl Request {
-    /// Creates a request. The path begins with a slash.
+    /// Creates a request. The path must begin with a slash.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let (is_write, sets_key) = (!method.is_safe(), false);
+        let is_write = !method.is_safe();
+
         Self {
             method,
             path: path.into(),
@@ -45,7 +56,7 @@ impl Request {
             body: Bytes::new(),
             token: None,
             is_write,
-            sets_key,
+            sets_key: false,
             may_overlap: false,
             keys: 1,
         }
@@ -58,20 +69,20 @@ impl Request {
 
     /// Creates a request on a key.
     pub fn object(method: Method, bucket: &str, key: &str) -> Self {
-        let path = format!("/v1/kv/{}/{}", encoded(bucket), utf8_percent_encode(key, KEY));
-        let request = Self::new(method, path);
-        let token = Some(Token::of(bucket.as_bytes(), key.as_bytes()));
-        let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&request.method);
-        Self { token, sets_key, may_overlap: sets_key, ..request }
+        let path = format!("/v1/kv/{}/{}", encoded(bucket), utf8_percent_encode(key, ESCAPED_IN_KEYS));
+        let token = Token::of(bucket.as_bytes(), key.as_bytes());
+        let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&method);
+
+        Self { token: Some(token), sets_key, may_overlap: sets_key, ..Self::new(method, path) }
     }
 
-    /// Allows a hedge of a POST.
-    pub(crate) fn overlapping(self) -> Self {
+    /// Lets a POST be hedged, that is, sent a second time while the first attempt is still running.
+    pub(crate) fn allowing_hedge(self) -> Self {
         Self { may_overlap: true, ..self }
     }
 
     /// Lets a request on the keys of a group go straight to a replica.
-    pub(crate) fn within(self, group: Option<KeyGroup<'_>>) -> Self {
+    pub(crate) fn routed_to_group(self, group: Option<KeyGroup<'_>>) -> Self {
         Self { token: group.map(KeyGroup::token), ..self }
     }
 
@@ -82,31 +93,38 @@ impl Request {
         self
     }
 
-    pub(crate) fn with_headers(self, headers: &[(String, String)]) -> Self {
-        headers.iter().fold(self, |request, (name, text)| request.header(name.clone(), text))
+    pub(crate) fn with_headers(mut self, headers: &[(String, String)]) -> Self {
+        for (name, text) in headers {
+            self = self.header(name.clone(), text);
+        }
+        self
     }
 
     pub(crate) fn has_header(&self, name: &str) -> bool {
         self.headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name))
     }
 
-    /// Adds a header if it has a value.
+    /// Adds a header, unless `value` is `None`.
     #[must_use]
     pub fn optional(self, name: &'static str, value: Option<&str>) -> Self {
-        value.into_iter().fold(self, |request, value| request.header(name, value))
+        match value {
+            Some(value) => self.header(name, value),
+            None => self,
+        }
     }
 
-    /// Adds a parameter to the query if it has a value. Nodes of earlier releases refuse those that they do not know.
+    /// Adds a query parameter, unless `value` is `None`. Nodes of earlier releases reject parameters that they do not
+    /// know.
     #[must_use]
     pub fn query(mut self, name: &str, value: Option<&str>) -> Self {
         if let Some(value) = value {
-            let mark = if self.path.contains('?') { "&" } else { "?" };
-            self.path.extend([mark, name, "=", &encoded(value)]);
+            let separator = if self.path.contains('?') { "&" } else { "?" };
+            self.path.extend([separator, name, "=", &encoded(value)]);
         }
         self
     }
 
-    /// Adds a flag to the query if it is set.
+    /// Adds the query parameter `name=true` if `is_set` is true.
     #[must_use]
     pub fn flag(self, name: &str, is_set: bool) -> Self {
         self.query(name, is_set.then_some("true"))
@@ -119,7 +137,7 @@ impl Request {
         self
     }
 
-    /// Marks a POST that changes nothing, so that its outcome is never in doubt.
+    /// Declares that a POST changes nothing, so that its error never says that it may have been applied.
     #[must_use]
     pub fn only_reading(self) -> Self {
         Self { is_write: false, ..self }
@@ -128,7 +146,7 @@ impl Request {
 
 /// Percent-encodes a bucket name or a query parameter.
 pub fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, NAME).to_string()
+    utf8_percent_encode(text, ESCAPED_IN_NAMES).to_string()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A response, as a whole or line by line.
+//! Reads a response, either as a whole ([`Answer`]) or line by line ([`Lines`]).
 
 use std::time::{Duration, SystemTime};
 
@@ -9,19 +9,21 @@ use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::transport::{broken, silent};
+use super::transport::{broken_connection, timed_out};
 use crate::{Error, ErrorKind, Problem, Result};
 
-/// Longest line of a body, in bytes. One can have all siblings of a key, and JSON can double their size.
-const BYTES_MAX: usize = 1 << 30;
+/// The longest line of a body. A line can have all siblings of a key, and JSON can double their size.
+const LINE_BYTES_MAX: usize = 1 << 30;
 
-/// A response with any status.
+/// An HTTP response. Its status may be that of an error.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// The status.
+    /// The HTTP status.
     pub status: StatusCode,
+
     /// The headers.
     pub headers: HeaderMap,
+
     /// The body.
     pub body: Bytes,
 }
@@ -32,9 +34,10 @@ impl Answer {
         self.headers.get(name).and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
     }
 
-    /// Returns the ETag without its quotes, and without the `W/` of a proxy.
+    /// Returns the ETag without its quotes, and without the `W/` that a proxy may have added.
     pub fn etag(&self) -> Option<&str> {
-        Some(self.header("ETag")?.trim_start_matches("W/").trim_matches('"'))
+        let etag = self.header("ETag")?;
+        Some(etag.trim_start_matches("W/").trim_matches('"'))
     }
 
     /// Reads the body as JSON.
@@ -47,10 +50,12 @@ impl Answer {
         if self.status.is_success() { Ok(self) } else { Err(self.error()) }
     }
 
-    /// The error that a response describes which is no success.
+    /// Converts a response with an error status into the error that it describes.
     pub fn error(&self) -> Error {
-        let mut error = Error::from(problem(self.status, self.json().unwrap_or_default()));
-        error.0.retry_after = self.header("Retry-After").and_then(retry_after).unwrap_or_default();
+        let problem = complete_problem(self.status, self.json().unwrap_or_default());
+
+        let mut error = Error::from(problem);
+        error.0.retry_after = self.header("Retry-After").and_then(parse_retry_after).unwrap_or_default();
         error.0.answer = Some(self.clone());
         error
     }
@@ -60,101 +65,121 @@ impl Answer {
         self.headers.contains_key("Idempotency-Final")
     }
 
-    /// Fails for a page that is no stored value, such as the login form of a proxy.
-    pub(crate) fn refuse_web_page(&self) -> Result<()> {
-        let is_page = self.header("Content-Type").is_some_and(|kind| kind.starts_with("text/html"));
-        if self.status.is_success() && is_page && self.header("Rondo-Context").is_none() {
+    /// Fails for an HTML page that is not a stored value, such as the login form of a proxy.
+    pub(crate) fn reject_web_page(&self) -> Result<()> {
+        let is_html = self.header("Content-Type").is_some_and(|media_type| media_type.starts_with("text/html"));
+
+        // A stored value always comes with a context.
+        if self.status.is_success() && is_html && self.header("Rondo-Context").is_none() {
             return Err(Error::new(ErrorKind::NotRondo, "the response is not from Rondo"));
         }
         Ok(())
     }
 }
 
-/// Fills in what the error page of a proxy lacks.
-pub(crate) fn problem(status: StatusCode, mut described: Problem) -> Problem {
-    if described.title.is_empty() {
-        described.title = status.canonical_reason().unwrap_or("unknown status").into();
+/// Gives a problem this status, and a title if it has none. The error page of a proxy describes neither.
+pub(crate) fn complete_problem(status: StatusCode, mut problem: Problem) -> Problem {
+    if problem.title.is_empty() {
+        problem.title = status.canonical_reason().unwrap_or("unknown status").into();
     }
-    Problem { status: status.as_u16(), ..described }
+
+    problem.status = status.as_u16();
+    problem
 }
 
-/// Reads seconds or a date (RFC 9110, section 10.2.3).
-fn retry_after(text: &str) -> Option<Duration> {
-    let date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-    text.parse().ok().map(Duration::from_secs).or_else(date)
+/// Parses the value of `Retry-After`: seconds or a date (RFC 9110, section 10.2.3).
+fn parse_retry_after(text: &str) -> Option<Duration> {
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+
+    let date = httpdate::parse_http_date(text).ok()?;
+    date.duration_since(SystemTime::now()).ok()
 }
 
 /// The body of a response, which is read line by line.
 #[derive(Debug)]
 pub struct Lines {
     body: Incoming,
+
     /// Bytes that were received and not yet returned.
-    rest: BytesMut,
-    /// How many of these bytes are known to have no line break.
+    buffer: BytesMut,
+
+    /// How many bytes at the start of `buffer` are known to have no line break.
     searched: usize,
-    /// Longest wait for more bytes.
-    pub(crate) silence: Duration,
+
+    /// The longest wait for more bytes.
+    pub(crate) read_timeout: Duration,
+
     skipped: usize,
     watch_id: Option<String>,
 }
 
 impl Lines {
-    pub(crate) fn new(body: Incoming, headers: &HeaderMap, silence: Duration) -> Self {
+    pub(crate) fn new(body: Incoming, headers: &HeaderMap, read_timeout: Duration) -> Self {
         let header = |name: &str| headers.get(name)?.to_str().ok();
         let skipped = header("Rondo-Skipped").and_then(|count| count.parse().ok()).unwrap_or(0);
         let watch_id = header("Rondo-Watch-Id").map(str::to_owned);
-        Self { body, rest: BytesMut::new(), searched: 0, silence, skipped, watch_id }
+
+        Self { body, buffer: BytesMut::new(), searched: 0, read_timeout, skipped, watch_id }
     }
 
-    /// For a listing with `watch=true`, the id after which a watch has every write that the listing may lack.
+    /// For a listing with `watch=true`, returns an event id. A watch that begins after that id reports every write that
+    /// the listing may lack.
     pub fn watch_id(&self) -> Option<&str> {
         self.watch_id.as_deref()
     }
 
-    /// The number of keys that a query can miss because they exceed a limit of its index.
+    /// Returns the number of keys that a query may have missed because they exceed a limit of its index.
     pub fn skipped(&self) -> usize {
         self.skipped
     }
 
     /// Returns true if a complete line was received, so that [`next`](Self::next) does not wait.
     pub fn has_next(&self) -> bool {
-        self.rest[self.searched..].contains(&b'\n')
+        self.buffer[self.searched..].contains(&b'\n')
     }
 
     /// Returns the next line without its line break, or `None` at the end of the response.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
-            if let Some(end) = self.rest[self.searched..].iter().position(|&byte| byte == b'\n') {
-                let end = std::mem::take(&mut self.searched) + end;
-                return Ok(Some(self.rest.split_to(end + 1).freeze().slice(..end)));
+            if let Some(offset) = self.buffer[self.searched..].iter().position(|&byte| byte == b'\n') {
+                let line_break = self.searched + offset;
+                self.searched = 0;
+
+                let line = self.buffer.split_to(line_break + 1).freeze();
+                return Ok(Some(line.slice(..line_break)));
             }
-            self.searched = self.rest.len();
-            if !self.receive(BYTES_MAX).await? {
+
+            self.searched = self.buffer.len();
+            if !self.receive(LINE_BYTES_MAX).await? {
                 return Ok(None);
             }
         }
     }
 
-    /// Returns all that is left. It has the results for this many keys, and each of them can be large.
-    pub(crate) async fn whole(&mut self, keys: usize, on_progress: impl Fn()) -> Result<Bytes> {
-        while self.receive(BYTES_MAX.saturating_mul(keys)).await? {
+    /// Returns the rest of the body. It has the results for this many `keys`, each of which can be as large as a line.
+    pub(crate) async fn read_to_end(&mut self, keys: usize, on_progress: impl Fn()) -> Result<Bytes> {
+        while self.receive(LINE_BYTES_MAX.saturating_mul(keys)).await? {
             on_progress();
         }
+
         self.searched = 0;
-        Ok(self.rest.split().freeze())
+        Ok(self.buffer.split().freeze())
     }
 
-    /// Returns false at the end.
+    /// Adds the next part of the body to the buffer. Returns false at the end of the body.
     async fn receive(&mut self, bytes_max: usize) -> Result<bool> {
-        if self.rest.len() > bytes_max {
+        if self.buffer.len() > bytes_max {
             return Err(Error::not_rondo(format!("more than {bytes_max} bytes in one piece")));
         }
 
-        let frame = timeout(self.silence, self.body.frame()).await.map_err(|_| silent(self.silence))?;
+        let frame = timeout(self.read_timeout, self.body.frame()).await.map_err(|_| timed_out(self.read_timeout))?;
         let Some(frame) = frame else { return Ok(false) };
+        let frame = frame.map_err(|error| broken_connection(&error))?;
 
-        if let Some(piece) = frame.map_err(|error| broken(&error))?.data_ref() {
-            self.rest.extend_from_slice(piece);
+        if let Some(piece) = frame.data_ref() {
+            self.buffer.extend_from_slice(piece);
         }
         Ok(true)
     }
@@ -169,7 +194,10 @@ mod tests {
         let in_an_hour = httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(3_600));
         let headers = [(http::header::RETRY_AFTER, in_an_hour.parse().unwrap())].into_iter().collect();
         let error = Answer { status: StatusCode::BAD_GATEWAY, headers, body: "<html>".into() }.error();
-        assert_eq!((error.message(), error.kind(), error.name()), ("502 Bad Gateway", ErrorKind::Unavailable, None));
+        assert_eq!(
+            (error.message(), error.kind(), error.problem_name()),
+            ("502 Bad Gateway", ErrorKind::Unavailable, None)
+        );
         assert!(error.0.retry_after > Duration::from_secs(3_000));
     }
 }

@@ -30,32 +30,37 @@ impl Default for Authorities {
 impl Authorities {
     /// Reads the certificates in a PEM file. If the file is replaced later, new connections use its new content.
     pub fn of_file(file: impl AsRef<Path>) -> Result<Self> {
-        Ok(Self(Source::File(CaFile::open(file.as_ref())?.into())))
+        let file = CaFile::open(file.as_ref())?;
+        Ok(Self(Source::File(Arc::new(file))))
     }
 
     /// Reads the certificates in a text in PEM format.
     pub fn of_pem(text: &str) -> Result<Self> {
-        roots(text).map(Source::Fixed).map(Self)
+        let roots = parse_roots(text)?;
+        Ok(Self(Source::Fixed(roots)))
     }
 
-    /// Those of the system, which are read once. One that cannot be read is not trusted.
+    /// Returns the system's authorities, which are read once per process. Certificates that cannot be read are skipped.
     pub fn of_system() -> Self {
         static SYSTEM: LazyLock<Authorities> = LazyLock::new(|| {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             Authorities(Source::Fixed(Arc::new(roots)))
         });
+
         SYSTEM.clone()
     }
 
-    /// The settings of a connection that trusts these authorities.
+    /// Returns the TLS settings for a connection that trusts these authorities.
     pub fn config(&self) -> ClientConfig {
         let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().expect("invariant: `ring` has these versions");
+
         let builder = match &self.0 {
             Source::Fixed(roots) => builder.with_root_certificates(roots.clone()),
             Source::File(file) => builder.dangerous().with_custom_certificate_verifier(file.clone()),
         };
+
         builder.with_no_client_auth()
     }
 
@@ -65,11 +70,13 @@ impl Authorities {
 }
 
 /// Reads one or more certificates in PEM format.
-pub(crate) fn roots(text: &str) -> Result<Arc<RootCertStore>> {
+pub(crate) fn parse_roots(text: &str) -> Result<Arc<RootCertStore>> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
-        roots.add(certificate.map_err(Error::invalid)?).map_err(Error::invalid)?;
+        let certificate = certificate.map_err(Error::invalid)?;
+        roots.add(certificate).map_err(Error::invalid)?;
     }
+
     if roots.is_empty() {
         return Err(Error::invalid("there is no certificate in PEM format"));
     }

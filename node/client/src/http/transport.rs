@@ -1,4 +1,4 @@
-//! Connections, and one exchange over them (K5).
+//! A pool of connections, which sends one request and returns its response without any retry.
 
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,47 +18,60 @@ use tokio::time::{sleep, timeout};
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, ServiceExt, service_fn};
 
-use crate::error::Reach;
+use crate::error::Delivery;
 use crate::{Answer, Authorities, Endpoint, Error, Lines, Request, Result};
 
 /// A node that takes longer than this to accept a connection counts as unreachable.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// Nodes close a connection after 75 s without a request. A write must not be on its way at that moment.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long an idle connection stays in the pool. Nodes close one after 75 s without a request, and a write must not be
+/// on its way at that moment.
 const IDLE_MAX: Duration = Duration::from_secs(50);
-/// TCP keepalive finds a lost machine even while a stream may be silent.
+
+// TCP keepalive detects a lost machine even during a stream that is allowed to be silent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_RETRIES: u32 = 3;
+
 /// The time that a connection gets to return to its pool after a response.
 const RETURN_WITHIN: Duration = Duration::from_millis(20);
-/// A request gets more time by its size, because the client cannot see how far the upload is.
+
+/// The slowest upload that is allowed for. A large request gets more time, because the client cannot see the progress
+/// of its upload.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 256 << 10;
 
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 type Connector = BoxCloneSyncService<Uri, Stream, BoxError>;
 
+/// The name of a header and its value. Without a value, the header is not sent.
+pub(crate) type OptionalHeader<'a> = (&'a str, Option<&'a str>);
+
 /// Runs before a connection is opened. An error keeps it from being opened.
-pub(crate) type Guard = Arc<dyn Fn() -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
+pub(crate) type ConnectGuard = Arc<dyn Fn() -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
 
 /// A pool of HTTP/1.1 connections. Dropping a request closes its connection, which HTTP/2 would keep using.
 ///
-/// It takes a URI as it is. A client that is built on a URL type would resolve `.` and `..`, which are valid keys.
+/// It sends a URI unchanged (K5). An HTTP client that is built on a URL type would resolve `.` and `..`, which are
+/// valid keys.
 pub(crate) struct Transport {
     pool: Client<Connector, Full<Bytes>>,
     authorities: Authorities,
 }
 
-/// Whether the body of a success is read at once.
+/// How the body of a successful response is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum BodyMode {
+    /// The attempt reads all of it into the [`Answer`].
     Whole,
-    Lines,
+
+    /// The caller reads it from the [`Lines`].
+    Streamed,
 }
 
 /// Shows whether one request has got a connection. Until it has, nothing was sent.
 #[derive(Default)]
-pub(crate) struct Progress(OnceLock<CaptureConnection>);
+pub(crate) struct ConnectionStatus(OnceLock<CaptureConnection>);
 
-impl Progress {
+impl ConnectionStatus {
     pub(crate) fn has_connected(&self) -> bool {
         self.0.get().is_some_and(|capture| capture.connection_metadata().is_some())
     }
@@ -69,16 +82,17 @@ impl Transport {
         Self::build(authorities, None)
     }
 
-    /// An empty pool with the same authorities, which asks the guard before it opens a connection.
-    pub(crate) fn guarded(&self, guard: Guard) -> Self {
+    /// Returns an empty pool with the same authorities, which runs the guard before it opens a connection.
+    pub(crate) fn guarded(&self, guard: ConnectGuard) -> Self {
         Self::build(self.authorities.clone(), Some(guard))
     }
 
-    /// An empty pool for one request after another, which stays with its first connection while that is open.
+    /// Returns an empty pool for one request after another. It keeps using its first connection while that is open.
     pub(crate) fn for_new_connection(&self) -> Self {
         let has_connected = AtomicBool::new(false);
 
-        // A pool races a new connection against the return of the old one. Behind a load balancer, that could reach another node.
+        // After a response, a connection needs a moment to return to the pool. Meanwhile the pool would open a new one
+        // for the next request, and behind a load balancer, that could reach another node. So later connections wait.
         self.guarded(Arc::new(move || {
             let must_wait = has_connected.swap(true, Ordering::Relaxed);
             Box::pin(async move {
@@ -90,11 +104,11 @@ impl Transport {
         }))
     }
 
-    fn build(authorities: Authorities, guard: Option<Guard>) -> Self {
+    fn build(authorities: Authorities, guard: Option<ConnectGuard>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.set_keepalive(Some(KEEPALIVE_INTERVAL));
         tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
         tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
@@ -110,92 +124,125 @@ impl Transport {
         Self { pool, authorities }
     }
 
-    /// Sends a request with further headers, and returns the response with any status, before its body. `silence` limits each wait.
+    /// Sends a request, and returns the response with any status as soon as its headers have arrived. The body is left
+    /// in the [`Lines`]. `attempt_timeout` limits the wait for the headers, and for each part of the body.
     pub(crate) async fn exchange(
         &self,
+
         endpoint: &Endpoint,
         request: &Request,
-        further: &[(&str, Option<&str>)],
-        silence: Duration,
-        progress: &Progress,
+        extra_headers: &[OptionalHeader<'_>],
+        attempt_timeout: Duration,
+        status: &ConnectionStatus,
     ) -> Result<(Answer, Lines)> {
         if endpoint.is_tls() && self.authorities.is_empty() {
             let why =
                 "cannot connect: no certificate authority is trusted: provide a CA file (--ca-file, RONDO_CA_FILE)";
-            return Err(Error::unanswered(Reach::Distrusted, why));
+            return Err(Error::no_response(Delivery::Distrusted, why));
         }
 
-        let mut built =
-            build(endpoint, request, further).map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
-        progress.0.get_or_init(|| capture_connection(&mut built));
+        let mut http_request = build_request(endpoint, request, extra_headers)
+            .map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
+        status.0.get_or_init(|| capture_connection(&mut http_request));
 
-        let upload = Duration::from_secs((request.body.len() / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
-        let patience = silence.saturating_add(upload);
-        let response = timeout(patience, self.pool.request(built)).await.map_err(|_| silent(patience))?;
-        let (head, body) = response.map_err(|error| failed(&error, error.is_connect()))?.into_parts();
+        let upload_time = Duration::from_secs((request.body.len() / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
+        let wait_max = attempt_timeout.saturating_add(upload_time);
 
-        let lines = Lines::new(body, &head.headers, silence);
-        Ok((Answer { status: head.status, headers: head.headers, body: Bytes::new() }, lines))
+        let response = match timeout(wait_max, self.pool.request(http_request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) if error.is_connect() => return Err(failed_to_connect(&error)),
+            Ok(Err(error)) => return Err(broken_connection(&error)),
+            Err(_elapsed) => return Err(timed_out(wait_max)),
+        };
+
+        let (head, body) = response.into_parts();
+        let lines = Lines::new(body, &head.headers, attempt_timeout);
+        let answer = Answer { status: head.status, headers: head.headers, body: Bytes::new() };
+
+        Ok((answer, lines))
     }
 
-    /// Sends a GET without an access token, and reads the whole response, so that its connection can be used again.
-    pub(crate) async fn probe(&self, endpoint: &Endpoint, request: &Request, silence: Duration) -> Result<Answer> {
-        let (answer, mut body) = self.exchange(endpoint, request, &[], silence, &Progress::default()).await?;
-        body.whole(1, || ()).await?;
+    /// Sends a GET without an access token. Reads and discards the body, so that the connection can be used again.
+    pub(crate) async fn probe(&self, endpoint: &Endpoint, request: &Request, timeout: Duration) -> Result<Answer> {
+        let (answer, mut body) = self.exchange(endpoint, request, &[], timeout, &ConnectionStatus::default()).await?;
+        body.read_to_end(1, || ()).await?;
+
         Ok(answer)
     }
 }
 
-/// The time limit includes the TLS handshake, because the kernel accepts connections for a frozen process.
-async fn connect(https: HttpsConnector<HttpConnector>, guard: Option<Guard>, target: Uri) -> Result<Stream, BoxError> {
+/// Opens a connection. The timeout includes the TLS handshake, because the kernel accepts connections even for a frozen
+/// process.
+async fn connect(
+    https: HttpsConnector<HttpConnector>,
+    guard: Option<ConnectGuard>,
+    target: Uri,
+) -> Result<Stream, BoxError> {
     if let Some(guard) = guard {
         guard().await?;
     }
 
-    timeout(CONNECT_WITHIN, https.oneshot(target)).await.map_err(|_| "operation timed out")?
+    timeout(CONNECT_TIMEOUT, https.oneshot(target)).await.map_err(|_| "operation timed out")?
 }
 
-fn build(
+fn build_request(
     endpoint: &Endpoint,
     request: &Request,
-    further: &[(&str, Option<&str>)],
+    extra_headers: &[OptionalHeader<'_>],
 ) -> http::Result<http::Request<Full<Bytes>>> {
-    let mut builder = http::Request::builder().method(&request.method).uri(format!("{endpoint}{}", request.path));
-    // A proxy may normalise such a path to that of another key. The node then refuses the request.
-    if let Some(path) = request.path.split('?').next().filter(|path| path.contains("//") || path.contains("/.")) {
+    let uri = format!("{endpoint}{}", request.path);
+    let mut builder = http::Request::builder().method(&request.method).uri(uri);
+
+    // A proxy may normalise such a path to that of another key. With the original path in this header, the node notices
+    // that and rejects the request.
+    if let Some(path) = request.path.split('?').next()
+        && (path.contains("//") || path.contains("/."))
+    {
         builder = builder.header("X-Rondo-Path", path);
     }
-    let own = request.headers.iter().map(|(name, value)| (&**name, &**value));
-    let usual = [("User-Agent", Some(concat!("rondo/", env!("CARGO_PKG_VERSION")))), ("Accept", Some("*/*"))];
-    let further = usual
-        .iter()
-        .chain(further)
-        .filter_map(|&(name, value)| Some((name, value.filter(|_| !request.has_header(name))?)));
 
-    // `http` accepts only ASCII in a string, but metadata may be any UTF-8.
-    let builder = further.chain(own).fold(builder, |builder, (name, value)| builder.header(name, value.as_bytes()));
+    // Values are passed as bytes, because `http` accepts only ASCII in a string, and metadata may be any UTF-8.
+    let default_headers = [("User-Agent", Some(concat!("rondo/", env!("CARGO_PKG_VERSION")))), ("Accept", Some("*/*"))];
+    for &(name, value) in default_headers.iter().chain(extra_headers) {
+        if let Some(value) = value
+            && !request.has_header(name)
+        {
+            builder = builder.header(name, value.as_bytes());
+        }
+    }
+
+    for (name, value) in &request.headers {
+        builder = builder.header(&**name, value.as_bytes());
+    }
+
     builder.body(request.body.clone().into())
 }
 
-fn failed(error: &(dyn StdError + 'static), is_connect: bool) -> Error {
-    if !is_connect {
-        return broken(error);
+fn failed_to_connect(error: &(dyn StdError + 'static)) -> Error {
+    let cause = root_cause(error);
+
+    // The error of rustls can be recognised only by its text. It is wrapped in two `std::io` errors, which do not give
+    // it as their source.
+    let is_distrusted = cause.contains("invalid peer certificate");
+    let delivery = if is_distrusted { Delivery::Distrusted } else { Delivery::NotConnected };
+
+    Error::no_response(delivery, format!("cannot connect: {cause}"))
+}
+
+pub(crate) fn broken_connection(error: &(dyn StdError + 'static)) -> Error {
+    Error::no_response(Delivery::Sent, format!("the connection broke: {}", root_cause(error)))
+}
+
+pub(crate) fn timed_out(time: Duration) -> Error {
+    let rounded_seconds = (time.as_secs_f32() * 10.0).round() / 10.0;
+    Error::no_response(Delivery::Silent, format!("no response within {rounded_seconds} s"))
+}
+
+/// The message of the innermost cause. The outer ones say only that a request has failed.
+fn root_cause(mut error: &(dyn StdError + 'static)) -> String {
+    while let Some(source) = error.source() {
+        error = source;
     }
-    let cause = root(error);
-    // The error of rustls is inside two of `std::io`, which do not give it as their source.
-    let reach = if cause.contains("invalid peer certificate") { Reach::Distrusted } else { Reach::NotConnected };
-    Error::unanswered(reach, format!("cannot connect: {cause}"))
-}
 
-pub(crate) fn broken(error: &(dyn StdError + 'static)) -> Error {
-    Error::unanswered(Reach::Sent, format!("the connection broke: {}", root(error)))
-}
-
-pub(crate) fn silent(time: Duration) -> Error {
-    Error::unanswered(Reach::Silent, format!("no response within {} s", (time.as_secs_f32() * 10.0).round() / 10.0))
-}
-
-/// The innermost cause. The outer ones say only that a request has failed.
-fn root(error: &(dyn StdError + 'static)) -> String {
-    std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string()
+    error.to_string()
 }

@@ -1,4 +1,7 @@
-//! Tells whether the endpoints are members. Any other one may be a proxy that must see every request (K8).
+//! Finds out whether the client's endpoints are members of the cluster.
+//!
+//! By default, the client sends requests straight to replicas only if they all are. Any other endpoint may be a proxy
+//! that must see every request (K8).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,50 +13,69 @@ use tokio::time::timeout;
 
 use crate::Endpoint;
 
-/// A name that takes longer to resolve counts as having no address, until the table is read again.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
+/// A name that takes longer to resolve counts as having no address, until the routing table is refreshed.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The endpoints that were found to be members. They stay so, because the table has no address for a member that is down.
+/// The endpoints that were found to be members. They are remembered, because the ring has no address for a member
+/// while it is down.
 #[derive(Default)]
 pub(super) struct KnownMembers(Mutex<Vec<Endpoint>>);
 
 impl KnownMembers {
-    /// `addresses` are those that the members advertise, as `host:port`.
+    /// Returns whether all these endpoints are members, and remembers those that are. `addresses` are those that the
+    /// members advertise, as `host:port`.
     pub(super) async fn include(&self, endpoints: &[Endpoint], addresses: &[Option<String>]) -> bool {
         let mut are_all_members = true;
+
         for endpoint in endpoints {
             if self.0.lock().contains(endpoint) {
                 continue;
             }
+
             if is_member(endpoint, addresses).await {
                 self.0.lock().push(endpoint.clone());
             } else {
                 are_all_members = false;
             }
         }
+
         are_all_members
     }
 }
 
-/// Members advertise no scheme. But a port speaks either TLS or plain HTTP, so only the right scheme gets an answer there.
 async fn is_member(endpoint: &Endpoint, addresses: &[Option<String>]) -> bool {
-    let port = |of: &Endpoint| of.authority().rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
-    let members = addresses.iter().flatten().filter_map(|address| endpoint.beside(address));
-    let members = Vec::from_iter(members.filter(|member| port(member) == port(endpoint)));
-    let has_path = !endpoint.target("").is_empty();
-    if has_path || members.is_empty() {
+    // Only a proxy serves the API under a path.
+    if endpoint.has_path() {
         return false;
     }
-    if members.contains(endpoint) {
+
+    // Members advertise no scheme, so they get that of the endpoint. A port speaks either TLS or plain HTTP, so an
+    // endpoint with the wrong scheme would get no response anyway.
+    let members = addresses.iter().flatten().filter_map(|address| endpoint.beside(address));
+    let on_same_port = Vec::from_iter(members.filter(|member| port(member) == port(endpoint)));
+    if on_same_port.is_empty() {
+        return false;
+    }
+
+    if on_same_port.contains(endpoint) {
         return true;
     }
-    let own = resolve(endpoint).await;
-    join_all(members.iter().map(resolve)).await.concat().iter().any(|address| own.contains(address))
+
+    // Two names can stand for one address, such as `localhost` and `127.0.0.1`.
+    let endpoint_addresses = resolve(endpoint).await;
+    let member_addresses = join_all(on_same_port.iter().map(resolve)).await.concat();
+    member_addresses.iter().any(|address| endpoint_addresses.contains(address))
+}
+
+fn port(endpoint: &Endpoint) -> Option<u16> {
+    endpoint.authority().rsplit(':').next()?.parse().ok()
 }
 
 async fn resolve(endpoint: &Endpoint) -> Vec<SocketAddr> {
-    let found = timeout(RESOLVE_WITHIN, lookup_host(endpoint.authority())).await;
-    found.into_iter().flatten().flatten().collect()
+    match timeout(RESOLVE_TIMEOUT, lookup_host(endpoint.authority())).await {
+        Ok(Ok(addresses)) => addresses.collect(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
 }
 
 #[cfg(test)]

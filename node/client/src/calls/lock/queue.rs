@@ -1,184 +1,280 @@
-//! The order in which waiters get a lock. `_queue.py` of the Python client follows the same rules.
+//! Orders the clients that wait for a lock. `_queue.py` of the Python client follows the same rules.
 //!
-//! A queue is a key with the ids of its waiters, one in each line. Each waiter renews a short-lived key of its own, its
-//! sign. A waiter without a sign is removed by the next one. The signs of dead waiters expire side by side, so many of
-//! them hold up a queue no longer than one does.
+//! The order only says who may try. The conditional write of the lock decides who holds it. So a queue that is lost, or
+//! a client that ignores it, costs fairness but never safety.
 //!
-//! A write of the queue has a condition, and a distant waiter can lose that race again and again. So a waiter first draws
-//! a [ticket](super::tickets), which no other waiter can thwart. Those with only a ticket stand behind the queue, and each
-//! enters the ones before it together with itself. The queue is still needed, because clients of release 0.3.0 know
-//! nothing else.
+//! The waiters poll three kinds of keys in the lock's bucket:
 //!
-//! The queue only says who may try. The conditional write of the lock decides who has it. So a queue that is lost, or a
-//! client that ignores it, costs fairness but never safety.
+//! - The *queue* has the ids of the waiters, one in each line.
+//! - Each waiter renews a short-lived key of its own, its *heartbeat*. A waiter without one is removed by the next in
+//!   line. The heartbeats of dead waiters expire side by side, so many of them hold up a queue no longer than one does.
+//! - The [*tickets*](super::tickets) are a second list of ids. A write of the queue has a condition, and a distant
+//!   waiter can lose that race again and again. So a waiter first appends a ticket, which needs no condition. Waiters
+//!   with only a ticket stand behind the queue. When one enters the queue, it also enters those before it.
+//!
+//! Tickets alone would not do, because clients of release 0.3.0 know only the queue.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use super::tickets::{Tickets, ids_in};
-use crate::attempts::random_name;
-use crate::{Client, ErrorKind, Result, Version};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
 
-/// No lock has a name under `fences/`, so no fencing number has one of these.
+use super::host_name;
+use super::tickets::{Tickets, parse_ticket_ids};
+use crate::attempts::random_id;
+use crate::{Client, Entry, ErrorKind, Result, Version};
+
+// The counter of a lock is `fences/NAME`, and no lock's name begins with `fences/`. So no counter has these prefixes.
 const QUEUES: &str = "fences/fences/queues/";
 const TICKETS: &str = "fences/fences/ticket/";
-const SIGNS: &str = "fences/fences/waiters/";
-const SIGN_TTL: Duration = Duration::from_secs(5);
-const RENEW_AFTER: Duration = Duration::from_secs(1);
-/// A queue whose waiters have all died disappears after this time. Living ones join it again.
+const HEARTBEATS: &str = "fences/fences/waiters/";
+
+const HEARTBEAT_TTL: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A queue whose waiters have all died disappears after this time. Living waiters join it again.
 pub(super) const QUEUE_TTL: Duration = Duration::from_secs(7 * 86_400);
-/// Further waiters stand behind these in no order.
+
+/// The length of a full queue. Further waiters stand behind it in no order.
 const WAITERS_MAX: usize = 1_000;
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// While the queue stands still, a waiter polls this many times in the time for which it has not moved.
+const POLLS_PER_STANDSTILL: u32 = 8;
 
 /// One client's place in the queue of a lock.
-pub(super) struct QueueEntry {
+pub(super) struct Waiter {
     client: Client,
     bucket: String,
-    name: String,
+    lock_name: String,
     id: String,
     tickets: Tickets,
+
+    /// Whether this client has joined the queue, and not left it yet.
     is_waiting: bool,
-    renewed: Option<Instant>,
-    /// The version of the lock when this client first found it free, but reserved for another.
-    seen_free: Option<Version>,
-    /// The number of waiters before this one, and when that has last changed.
+
+    heartbeat_at: Option<Instant>,
+
+    /// The version of the lock when this client first found it free, but reserved for another waiter.
+    first_seen_version: Option<Version>,
+
+    /// The number of waiters before this one at the last poll.
     ahead: usize,
-    moved: Instant,
+
+    /// When `ahead` last changed.
+    moved_at: Instant,
 }
 
-impl QueueEntry {
+impl Waiter {
     pub(super) fn new(client: Client, bucket: &str, name: &str) -> Result<Self> {
         let tickets = Tickets { client: client.clone(), bucket: bucket.into(), key: format!("{TICKETS}{name}") };
-        let (bucket, name, id, moved) = (bucket.into(), name.into(), random_name()?, Instant::now());
+
         Ok(Self {
             client,
-            bucket,
-            name,
-            id,
+            bucket: bucket.into(),
+            lock_name: name.into(),
+            id: random_id()?,
             tickets,
             is_waiting: false,
-            renewed: None,
-            seen_free: None,
+            heartbeat_at: None,
+            first_seen_version: None,
             ahead: 0,
-            moved,
+            moved_at: Instant::now(),
         })
     }
 
-    /// Whether no living waiter stands before this client.
+    /// Polls the queue, and returns whether no living waiter stands before this client.
     pub(super) async fn is_first(&mut self) -> Result<bool> {
-        let ahead = match self.advance().await {
-            // A lock also works if its queue is refused, as for a name near the limit of keys.
+        let ahead = match self.poll().await {
+            Ok(ahead) => ahead,
+            // A lock also works if the nodes reject its queue, for example because the queue's key is too long.
             Err(error) if error.kind() == ErrorKind::Refused => 0,
-            result => result?,
+            Err(error) => return Err(error),
         };
+
         if ahead != self.ahead {
-            (self.ahead, self.moved) = (ahead, Instant::now());
+            self.ahead = ahead;
+            self.moved_at = Instant::now();
         }
         Ok(ahead == 0)
     }
 
-    /// Whether the last look has found a waiter before this client.
+    /// Whether the last poll has found a waiter before this client.
     pub(super) fn is_behind(&self) -> bool {
         self.ahead > 0
     }
 
-    /// Begins to wait after a failed attempt, once the lock is seen in use. Otherwise clients that are killed after a short
-    /// wait, one after the other, would keep each other from a free lock for ever.
+    /// Joins the queue after a failed attempt to take the lock.
     pub(super) async fn join(&mut self) {
-        if self.is_waiting || self.is_behind() && !self.sees_lock_in_use().await {
+        if self.is_waiting {
+            return;
+        }
+
+        // A client does not queue for a lock that is merely reserved. Otherwise, clients that are killed after a short
+        // wait could keep each other from a free lock for ever:
+        //
+        // 1. Ann dies in the queue, and her heartbeat lasts a few more seconds.
+        // 2. Bob joins behind her, and dies before her heartbeat has expired.
+        // 3. The next client joins behind Bob, and so on.
+        if self.is_behind() && !self.sees_lock_in_use().await {
             return;
         }
         self.is_waiting = true;
-        // The sign comes first, because an id without one is removed. The next look makes up for a failure.
-        if self.renew_sign().await.is_ok() && self.ahead < WAITERS_MAX {
-            self.tickets.draw(&self.id).await;
+
+        // The heartbeat comes first, because an id without one is removed. The next poll makes up for a failure.
+        if self.renew_heartbeat().await.is_ok() && self.ahead < WAITERS_MAX {
+            self.tickets.append(&self.id).await;
         }
     }
 
+    /// Whether the lock is held now, or has been since this client first looked at it.
     async fn sees_lock_in_use(&mut self) -> bool {
-        let Ok(lock) = self.client.get(&self.bucket, &self.name).await else { return false };
-        let first = self.seen_free.get_or_insert_with(|| lock.version.clone());
-        !lock.values.is_empty() || *first != lock.version
+        let Ok(lock) = self.client.get(&self.bucket, &self.lock_name).await else { return false };
+        let first_seen = self.first_seen_version.get_or_insert_with(|| lock.version.clone());
+
+        !lock.values.is_empty() || *first_seen != lock.version
     }
 
-    /// The time until the next look. It is short near the head of a queue that moves.
-    pub(super) fn pause(&self) -> Duration {
-        (self.moved.elapsed() / 8).max(PAUSE_MIN * (self.ahead as u32 + 1)).min(PAUSE_MAX)
+    /// The time until the next poll. It is short near the head of a queue that moves.
+    pub(super) fn poll_interval(&self) -> Duration {
+        let by_standstill = self.moved_at.elapsed() / POLLS_PER_STANDSTILL;
+        let by_position = POLL_INTERVAL_MIN * (self.ahead as u32 + 1);
+
+        by_standstill.max(by_position).min(POLL_INTERVAL_MAX)
     }
 
-    /// Gives up the place. If that fails, its sign expires.
+    /// Leaves the queue. If that fails, the heartbeat expires, and the next waiter removes this one.
     pub(super) async fn leave(&mut self) {
-        if std::mem::take(&mut self.is_waiting) {
-            let leaving = async {
-                self.client.delete(&self.bucket, &sign(&self.id)).await?;
-                self.advance().await
-            };
-            let _ = tokio::time::timeout(SIGN_TTL, leaving).await;
+        if !self.is_waiting {
+            return;
         }
-    }
+        self.is_waiting = false;
 
-    /// Brings the queue up to date, and returns the number of waiters before this client.
-    async fn advance(&mut self) -> Result<usize> {
-        self.renew_sign().await?;
-        let (client, bucket, key) = (&self.client, &self.bucket, format!("{QUEUES}{}", self.name));
-        let mut read = client.batch([client.get(bucket, &key), client.get(bucket, &self.tickets.key)]).await?;
-        let (stored, drawn) = (read.remove(0)?, read.remove(0)?);
-        let old: Vec<&str> = stored.text().ok().flatten().unwrap_or_default().lines().take(WAITERS_MAX).collect();
-        let tickets = ids_in(&drawn);
-        let order = in_order(&old, &tickets);
-        let own = order.iter().position(|id| *id == self.id).unwrap_or(order.len());
-        let mut ahead = own;
-        while ahead > 0 && client.get(bucket, &sign(order[ahead - 1])).await?.values.is_empty() {
-            ahead -= 1;
-        }
-        let has_place = self.is_waiting && ahead < WAITERS_MAX;
-        if has_place && own == order.len() {
-            self.tickets.draw(&self.id).await;
-        }
-        let mut gone = order[ahead..own].to_vec();
-        gone.extend((!has_place).then_some(self.id.as_str()));
-        // The tickets go first, because one that is left would get into the queue again.
-        self.tickets.discard(&drawn, &gone).await;
-        let mut new = order[..ahead].to_vec();
-        new.extend(has_place.then_some(self.id.as_str()));
-        new.extend(old.iter().skip(own + 1));
-        new.truncate(WAITERS_MAX);
-        let written = match new[..] {
-            _ if new == old => return Ok(ahead),
-            [] => client.delete(bucket, &key).if_unchanged(&stored).await,
-            _ => client.put(bucket, &key, new.join("\n")).ttl(QUEUE_TTL).if_unchanged(&stored).await,
+        let leaving = async {
+            self.client.delete(&self.bucket, &heartbeat_key(&self.id)).await?;
+            self.poll().await
         };
-        // If another waiter has written first, the next look makes up for it.
-        written.err().filter(|error| error.kind() != ErrorKind::ConditionFailed).map_or(Ok(ahead), Err)
+        let _ = timeout(HEARTBEAT_TTL, leaving).await;
     }
 
-    async fn renew_sign(&mut self) -> Result<()> {
+    /// Brings the queue up to date, and returns the number of waiters before this client. This enters or removes the
+    /// client itself, and removes the dead waiters directly before it.
+    async fn poll(&mut self) -> Result<usize> {
+        self.renew_heartbeat().await?;
+
+        let queue_key = format!("{QUEUES}{}", self.lock_name);
+        let reads = [self.client.get(&self.bucket, &queue_key), self.client.get(&self.bucket, &self.tickets.key)];
+        let mut entries = self.client.batch(reads).await?;
+        let queue_entry = entries.remove(0)?;
+        let tickets_entry = entries.remove(0)?;
+
+        let old_queue = parse_queue(&queue_entry);
+        let ticket_ids = parse_ticket_ids(&tickets_entry);
+        let waiters = all_waiters(&old_queue, &ticket_ids);
+
+        // A client that is in neither list stands behind all others.
+        let position = waiters.iter().position(|id| *id == self.id).unwrap_or(waiters.len());
+        let ahead = self.count_through_last_living(&waiters[..position]).await?;
+
+        let belongs_in_queue = self.is_waiting && ahead < WAITERS_MAX;
+        if belongs_in_queue && position == waiters.len() {
+            self.tickets.append(&self.id).await;
+        }
+
+        // The tickets are removed before the queue is written, because one that is left would enter the queue again.
+        let mut removed = waiters[ahead..position].to_vec();
+        if !belongs_in_queue {
+            removed.push(&self.id);
+        }
+        self.tickets.remove(&tickets_entry, &removed).await;
+
+        let mut new_queue = waiters[..ahead].to_vec();
+        if belongs_in_queue {
+            new_queue.push(&self.id);
+        }
+        new_queue.extend(old_queue.iter().skip(position + 1));
+        new_queue.truncate(WAITERS_MAX);
+
+        if new_queue != old_queue {
+            self.write_queue(&queue_key, &new_queue, &queue_entry).await?;
+        }
+        Ok(ahead)
+    }
+
+    /// Returns how many of these waiters remain without the dead ones at the end.
+    async fn count_through_last_living(&self, waiters: &[&str]) -> Result<usize> {
+        for (index, id) in waiters.iter().enumerate().rev() {
+            let heartbeat = self.client.get(&self.bucket, &heartbeat_key(id)).await?;
+            if !heartbeat.values.is_empty() {
+                return Ok(index + 1);
+            }
+        }
+
+        Ok(0)
+    }
+
+    /// Replaces the queue, unless it has changed since it was read as `old`.
+    async fn write_queue(&self, key: &str, ids: &[&str], old: &Entry) -> Result<()> {
+        let written = if ids.is_empty() {
+            self.client.delete(&self.bucket, key).if_unchanged(old).await
+        } else {
+            self.client.put(&self.bucket, key, ids.join("\n")).ttl(QUEUE_TTL).if_unchanged(old).await
+        };
+
+        match written {
+            Ok(_) => Ok(()),
+            // Another waiter has written first. The next poll makes up for it.
+            Err(error) if error.kind() == ErrorKind::ConditionFailed => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn renew_heartbeat(&mut self) -> Result<()> {
         let now = Instant::now();
-        if self.is_waiting && self.renewed.is_none_or(|renewed| now >= renewed + RENEW_AFTER) {
-            self.client.put(&self.bucket, &sign(&self.id), super::host()).ttl(SIGN_TTL).await?;
-            self.renewed = Some(now);
+
+        if self.is_waiting && self.heartbeat_at.is_none_or(|at| now >= at + HEARTBEAT_INTERVAL) {
+            self.client.put(&self.bucket, &heartbeat_key(&self.id), host_name()).ttl(HEARTBEAT_TTL).await?;
+            self.heartbeat_at = Some(now);
         }
         Ok(())
     }
 }
 
-/// The waiters in the queue, and then those that have only a ticket so far.
-fn in_order<'a>(queued: &[&'a str], tickets: &'a [String]) -> Vec<&'a str> {
-    let mut known: HashSet<&str> = queued.iter().copied().collect();
-    queued.iter().copied().chain(tickets.iter().map(String::as_str).filter(|id| known.insert(*id))).collect()
-}
-
-/// A call that is cancelled gives up its place at once.
-impl Drop for QueueEntry {
+impl Drop for Waiter {
+    /// A call that is cancelled gives up its place at once.
     fn drop(&mut self) {
-        if let (true, Ok(runtime)) = (self.is_waiting, tokio::runtime::Handle::try_current()) {
-            runtime.spawn(self.client.delete(&self.bucket, &sign(&self.id)).into_future());
+        if self.is_waiting
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let delete = self.client.delete(&self.bucket, &heartbeat_key(&self.id));
+            runtime.spawn(delete.into_future());
         }
     }
 }
 
-fn sign(id: &str) -> String {
-    format!("{SIGNS}{id}")
+/// Returns the ids in a queue. Anything but a single text counts as an empty queue.
+fn parse_queue(entry: &Entry) -> Vec<&str> {
+    let Ok(Some(text)) = entry.text() else { return Vec::new() };
+    text.lines().take(WAITERS_MAX).collect()
+}
+
+/// Returns the waiters in the queue, and then those that have only a ticket so far.
+fn all_waiters<'a>(queue: &[&'a str], tickets: &'a [String]) -> Vec<&'a str> {
+    let mut waiters = queue.to_vec();
+    let mut known: HashSet<&str> = queue.iter().copied().collect();
+
+    for id in tickets {
+        if known.insert(id) {
+            waiters.push(id);
+        }
+    }
+
+    waiters
+}
+
+fn heartbeat_key(id: &str) -> String {
+    format!("{HEARTBEATS}{id}")
 }

@@ -1,16 +1,18 @@
-//! The tickets of a lock: a JSON list with the ids of its waiters. A JSON Patch appends one without a condition, so the
-//! waiters are in the order in which their requests arrive, however far away they are.
+//! Keeps the *tickets* of a lock: a JSON list with the ids of its waiters.
 //!
-//! A failure here is no failure of the lock. A waiter without a ticket, as below cluster version 8, gets its place in the
-//! [queue](super::queue) alone, and a later look removes a ticket that is left.
+//! A JSON Patch appends an id without a condition, so no waiter can lose a race. The waiters are in the order in which
+//! their requests arrive, however far away they are.
+//!
+//! Errors are ignored here, because the lock works without tickets. A waiter that has none, as below cluster version 8,
+//! still gets a place in the [queue](super::queue). A ticket that is left behind is removed by a later poll.
 
 use serde_json::json;
 
 use super::queue::QUEUE_TTL;
 use crate::{Client, Entry, ErrorKind, Json, Result, Version};
 
-/// Most tickets that one request removes. A JSON Patch has at most 1,000 steps.
-const DISCARDS_MAX: usize = 100;
+/// The most tickets that one request removes. A JSON Patch has at most 1,000 steps.
+const REMOVALS_MAX: usize = 100;
 
 /// The key with the tickets of one lock.
 pub(super) struct Tickets {
@@ -20,38 +22,61 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    pub(super) async fn draw(&self, id: &str) {
-        let Self { client, bucket, key } = self;
-        let append = || client.json_patch(bucket, key, json!([{"op": "add", "path": "/-", "value": id}]));
-        let create = || client.put(bucket, key, Json([id])).if_absent();
-        // A patch cannot create the list, and another waiter may be the first to do so.
-        if is_unmet(append().ttl(QUEUE_TTL).await) && is_unmet(create().ttl(QUEUE_TTL).await) {
-            let _ = append().ttl(QUEUE_TTL).await;
+    /// Appends a ticket, and creates the list if necessary.
+    pub(super) async fn append(&self, id: &str) {
+        if !has_failed_condition(self.append_to_existing(id).await) {
+            return;
         }
+
+        // The list does not exist, and a patch cannot create it.
+        let create = self.client.put(&self.bucket, &self.key, Json([id])).if_absent().ttl(QUEUE_TTL);
+        if !has_failed_condition(create.await) {
+            return;
+        }
+
+        // Another waiter has created it first.
+        let _ = self.append_to_existing(id).await;
     }
 
-    /// Removes ids from the list that a read has returned. Tickets that were appended since are no obstacle.
-    pub(super) async fn discard(&self, drawn: &Entry, gone: &[&str]) {
-        let (Self { client, bucket, key }, ids) = (self, ids_in(drawn));
-        let places = Vec::from_iter((0..ids.len()).filter(|&place| gone.contains(&&*ids[place])));
-        let steps_at = |&place: &usize| {
-            let path = format!("/{place}");
-            [json!({"op": "test", "path": path, "value": ids[place]}), json!({"op": "remove", "path": path})]
-        };
-        let steps = Vec::from_iter(places.iter().take(DISCARDS_MAX).rev().flat_map(steps_at));
-        if !drawn.values.is_empty() && places.len() == ids.len() {
-            let _ = client.delete(bucket, key).if_unchanged(drawn).await;
-        } else if !steps.is_empty() {
-            let _ = client.json_patch(bucket, key, steps).await;
+    async fn append_to_existing(&self, id: &str) -> Result<Version> {
+        let steps = json!([{"op": "add", "path": "/-", "value": id}]);
+        self.client.json_patch(&self.bucket, &self.key, steps).ttl(QUEUE_TTL).await
+    }
+
+    /// Removes these ids from the list, which a read has returned as `entry`. Tickets that were appended since stay.
+    pub(super) async fn remove(&self, entry: &Entry, removed: &[&str]) {
+        let ids = parse_ticket_ids(entry);
+        let indexes = Vec::from_iter((0..ids.len()).filter(|&index| removed.contains(&ids[index].as_str())));
+
+        let is_emptied = !entry.values.is_empty() && indexes.len() == ids.len();
+        if is_emptied {
+            let _ = self.client.delete(&self.bucket, &self.key).if_unchanged(entry).await;
+            return;
+        }
+
+        // The steps go backwards, so that a removal does not shift the indexes of the following ones. Each `test` stops
+        // the patch if another waiter has shifted them.
+        let mut steps = Vec::new();
+        for &index in indexes.iter().take(REMOVALS_MAX).rev() {
+            let path = format!("/{index}");
+            steps.push(json!({"op": "test", "path": path, "value": ids[index]}));
+            steps.push(json!({"op": "remove", "path": path}));
+        }
+
+        if !steps.is_empty() {
+            let _ = self.client.json_patch(&self.bucket, &self.key, steps).await;
         }
     }
 }
 
-/// Any other value than a list of ids counts as no tickets.
-pub(super) fn ids_in(drawn: &Entry) -> Vec<String> {
-    drawn.json().ok().flatten().unwrap_or_default()
+/// Returns the ids in the list. Any other value than a list of ids counts as no tickets.
+pub(super) fn parse_ticket_ids(entry: &Entry) -> Vec<String> {
+    match entry.json() {
+        Ok(Some(ids)) => ids,
+        Ok(None) | Err(_) => Vec::new(),
+    }
 }
 
-fn is_unmet(result: Result<Version>) -> bool {
+fn has_failed_condition(result: Result<Version>) -> bool {
     result.is_err_and(|error| error.kind() == ErrorKind::ConditionFailed)
 }
