@@ -1,16 +1,20 @@
-//! Chooses the backup that a new one builds on.
+//! Chooses the *base* of a new backup: the earlier backup whose rows it does not copy again.
+//!
+//! A restore needs the whole *chain*: the backup, its base, that one's base and so on. The new backup is a full one,
+//! and starts a new chain, if the requested base is unusable or if its chain should not grow further.
 
 use rondo_api::backup::Gaps;
 
 use crate::survey::Survey;
 use crate::{BackupReader, Catalogue, CopyOptions, Error, Manifest, Since, Source, State, Verifier};
 
-/// Number of backups with changes that build on each other. The next one has all rows itself.
+/// Maximum length of a chain. Backups without changes do not count.
 const CHAIN_MAX: usize = 31;
-/// An increment has the partitions of its base. A new chain begins once the data needs so many times more.
+
+/// All backups of a chain have the same partitions. A new chain begins once the data needs this many times as many.
 const GROWTH_MAX: u16 = 4;
 
-/// The backup to build on, unless the new one must have all rows itself.
+/// Returns the base, or `None` if the new backup must copy everything. `gaps` is what the new backup will lack.
 pub(crate) async fn choose<S: Source>(
     source: &S,
     verifier: &mut Verifier,
@@ -18,42 +22,58 @@ pub(crate) async fn choose<S: Source>(
     options: &CopyOptions,
     gaps: &Gaps,
 ) -> Result<Option<BackupReader>, S::Error> {
-    let manifest = match &options.since {
-        None => return Ok(None),
-        Some(Since::Latest) => catalogue.latest(),
-        Some(Since::Named(name)) => match catalogue.backups().get(name) {
-            Some(State::Complete(manifest)) => Some(&**manifest),
-            _ => return Err(Error::NoSuchBackup(name.clone()).into()),
-        },
+    let announce_full_backup = |why: &str| source.notice(&format!("{why}, so this backup copies everything"));
+
+    let Some(since) = &options.since else { return Ok(None) };
+    let Some(manifest) = requested_base(catalogue, since)? else {
+        announce_full_backup("there is no earlier backup");
+        return Ok(None);
     };
-    let none = |why: &str| {
-        source.notice(&format!("{why}, so this backup copies everything"));
-        Ok(None)
-    };
-    let Some(manifest) = manifest else { return none("there is no earlier backup") };
-    // The counts of a bucket are carried along a chain, so all its backups must have the same buckets.
+
+    // A backup derives its counts of keys from those of its base, so both must have the same buckets.
     if gaps.lacks_buckets() || manifest.gaps.lacks_buckets() {
-        return none("buckets are missing from this backup or from the earlier one");
+        announce_full_backup("buckets are missing from this backup or from the earlier one");
+        return Ok(None);
     }
-    if let Some(why) = unfit(manifest, verifier, catalogue, options).await? {
-        return none(&format!("{} {why}", manifest.name));
+
+    if let Some(why) = why_unusable(manifest, verifier, catalogue, options).await? {
+        announce_full_backup(&format!("{} {why}", manifest.name));
+        return Ok(None);
     }
-    // A backup without changes adds nothing, so it does not lengthen the chain.
+
+    // A backup without changes has no rows and no indexes. It is skipped, so that it does not lengthen the chain.
+    let partitions = 0..manifest.partitions;
     let mut chain = catalogue.chain(&manifest.name)?;
-    chain.retain(|link| !(0..manifest.partitions).all(|partition| link.shares(partition)));
-    let (length, base) = (chain.len(), BackupReader::new(verifier.target.clone(), chain));
-    let why = match options.fitting_partitions() {
-        _ if length >= CHAIN_MAX => "the chain of incremental backups has reached its maximum length",
-        Some(fitting) if fitting / manifest.partitions >= GROWTH_MAX => "the data has grown considerably",
-        _ => return Ok(Some(base)),
-    };
+    chain.retain(|backup| partitions.clone().any(|partition| !backup.shares(partition)));
+    let chain_length = chain.len();
+    let base = BackupReader::new(verifier.target.clone(), chain);
+
+    let Some(why) = why_chain_ends(manifest, chain_length, options) else { return Ok(Some(base)) };
+
+    // If nothing has changed, the new backup will not count towards the chain, so the full backup can wait.
     let survey = Survey::take(source, options, gaps).await?;
-    let is_idle = (0..manifest.partitions).all(|partition| survey.is_unchanged(&base, partition));
-    if is_idle && length <= CHAIN_MAX { Ok(Some(base)) } else { none(why) }
+    let is_unchanged = partitions.clone().all(|partition| survey.is_unchanged(&base, partition));
+    if is_unchanged && chain_length <= CHAIN_MAX {
+        return Ok(Some(base));
+    }
+
+    announce_full_backup(why);
+    Ok(None)
 }
 
-/// Why nothing may build on a backup, as the rest of a sentence.
-async fn unfit(
+/// Returns the backup that the user asked for, or `None` if that is the latest one and there is none.
+fn requested_base<'a>(catalogue: &'a Catalogue, since: &Since) -> Result<Option<&'a Manifest>, Error> {
+    match since {
+        Since::Latest => Ok(catalogue.latest()),
+        Since::Named(name) => match catalogue.backups().get(name) {
+            Some(State::Complete(manifest)) => Ok(Some(manifest)),
+            _ => Err(Error::NoSuchBackup(name.clone())),
+        },
+    }
+}
+
+/// Returns why a backup cannot be the base, as the rest of a sentence that begins with its name.
+async fn why_unusable(
     manifest: &Manifest,
     verifier: &mut Verifier,
     catalogue: &Catalogue,
@@ -65,7 +85,21 @@ async fn unfit(
     if manifest.encrypted_to != options.encrypt_to {
         return Ok(Some("has different encryption settings".into()));
     }
+
+    // The ledger remembers which files were found intact. Each run reads a part of them again, to find later damage.
     verifier.ledger.expire_share(&catalogue.chain(&manifest.name).unwrap_or_default());
+
     let damage = verifier.damage(catalogue, &manifest.name, options.depth).await?;
     Ok(damage.first().map(|damage| format!("is damaged ({damage})")))
+}
+
+/// Returns why the next backup with changes should start a new chain.
+fn why_chain_ends(base: &Manifest, chain_length: usize, options: &CopyOptions) -> Option<&'static str> {
+    if chain_length >= CHAIN_MAX {
+        return Some("the chain of incremental backups has reached its maximum length");
+    }
+    if options.fitting_partitions().is_some_and(|fitting| fitting / base.partitions >= GROWTH_MAX) {
+        return Some("the data has grown considerably");
+    }
+    None
 }

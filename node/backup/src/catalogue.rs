@@ -1,24 +1,30 @@
-//! The backups of a target, and how they build on each other.
+//! Lists the backups in a target (a directory or an S3 prefix), and finds those that a restore or a new backup needs.
+//!
+//! A backup is complete once it has its *manifest*, the file that lists all others. An incremental backup *builds on*
+//! an earlier one. Following these links gives its *chain*, which ends with a full backup. `retention.rs` decides which
+//! backups may be removed. This catalogue is unrelated to the cluster's catalogue of buckets and access tokens.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod retention;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream;
 use jiff::{SignedDuration, Timestamp};
-use rondo_api::backup::{Gaps, Transactions};
 
 use crate::error::Error;
 use crate::ledger::Ledger;
 use crate::manifest::{self, Manifest};
 use crate::name::BackupName;
-use crate::plan::{self, Begun, Plan};
-use crate::target::{Listing, Target};
+use crate::plan::{self, Plan, PlanFile};
+use crate::target::{Target, TargetListing};
 
 /// Maximum number of manifests that are read at the same time.
-const READS_MAX: usize = 8;
-/// A backup that began longer ago is not continued. It would say little about the present.
+const CONCURRENT_READS_MAX: usize = 8;
+
+/// An interrupted backup that began longer ago is not continued, because much of its data would be stale.
 const CONTINUED_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 
 /// The state of a backup.
@@ -26,9 +32,11 @@ const CONTINUED_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 pub enum State {
     /// The backup has a manifest. Only a [`Verifier`](crate::Verifier) can tell whether it is intact.
     Complete(Box<Manifest>),
+
     /// The backup has no manifest. It is running, or was interrupted. `None`: its plan cannot be read.
     Interrupted(Option<Plan>),
-    /// The manifest cannot be used.
+
+    /// The manifest is damaged or lost, or a later release has written it.
     Unreadable(Error),
 }
 
@@ -37,6 +45,8 @@ pub enum State {
 pub struct Catalogue {
     target: Arc<Target>,
     backups: BTreeMap<BackupName, State>,
+
+    /// The names of the files and directories in the target that are not backups.
     others: Vec<String>,
 }
 
@@ -44,25 +54,24 @@ impl Catalogue {
     /// Reads the manifests of a target.
     pub async fn read(target: Arc<Target>) -> Result<Self, Error> {
         let listing = target.list().await?;
-        Self::recall(target, listing, &Ledger::default()).await
+        Self::read_with_ledger(target, listing, &Ledger::default()).await
     }
 
-    /// Reads the manifests that the ledger lacks.
-    pub(crate) async fn recall(target: Arc<Target>, listing: Listing, ledger: &Ledger) -> Result<Self, Error> {
-        let read = stream::iter(listing.backups).map(|name| {
-            let target = target.clone();
-            async move {
-                let state = match ledger.manifest(&name) {
-                    Some(manifest) => State::Complete(Box::new(manifest.clone())),
-                    None => state(&target, &name).await?,
-                };
-                // A store with versions can still list the folder of a backup that was removed.
-                let is_gone = matches!(state, State::Interrupted(None)) && target.files(&name).await?.is_empty();
-                Ok((!is_gone).then_some((name, state)))
+    /// Takes manifests from the ledger, which caches what earlier runs have read, and reads only the others.
+    pub(crate) async fn read_with_ledger(
+        target: Arc<Target>,
+        listing: TargetListing,
+        ledger: &Ledger,
+    ) -> Result<Self, Error> {
+        let reads = stream::iter(listing.backups).map(|name| look_up(target.clone(), name, ledger));
+        let results: Vec<_> = reads.buffered(CONCURRENT_READS_MAX).collect().await;
+
+        let mut backups = BTreeMap::new();
+        for result in results {
+            if let Some((name, state)) = result? {
+                backups.insert(name, state);
             }
-        });
-        let read: Vec<_> = read.buffered(READS_MAX).collect().await;
-        let backups = read.into_iter().filter_map(Result::transpose).collect::<Result<_, Error>>()?;
+        }
         Ok(Self { target, backups, others: listing.others })
     }
 
@@ -76,6 +85,7 @@ impl Catalogue {
         self.complete().next_back()
     }
 
+    /// The complete backups, the oldest first.
     pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
         self.backups.values().filter_map(|state| match state {
             State::Complete(manifest) => Some(&**manifest),
@@ -83,192 +93,178 @@ impl Catalogue {
         })
     }
 
-    /// The last backup before this one that lacks nothing.
+    /// The last backup before this one that lacks no bucket and no region's writes.
     pub fn last_without_gaps(&self, before: &BackupName) -> Option<&BackupName> {
-        self.complete().rev().find(|it| it.name < *before && it.gaps.is_empty()).map(|it| &it.name)
-    }
-
-    /// The last backup from before the last recovery that precedes this backup. One that lacks no bucket is preferred.
-    pub fn last_before_recovery(&self, name: &BackupName) -> Option<&BackupName> {
-        let mut periods = self.periods().into_iter().skip_while(|period| period.iter().all(|it| it.name != *name));
-        let before = periods.nth(1)?;
-        before.iter().find(|it| !it.gaps.lacks_buckets()).or(before.first()).copied().map(|it| &it.name)
-    }
-
-    /// Lets later backups push out those from before a recovery.
-    pub fn ignore_recoveries(&mut self) {
-        for state in self.backups.values_mut() {
-            if let State::Complete(manifest) = state {
-                manifest.recoveries = 0;
-            }
-        }
-    }
-
-    /// The complete backups, divided at each recovery. The newest comes first.
-    ///
-    /// No cluster can tell which keys a recovery has given up, or whether they are back. So any recovery counts.
-    fn periods(&self) -> Vec<Vec<&Manifest>> {
-        let all = Vec::from_iter(self.complete().rev());
-        all.chunk_by(|later, earlier| later.recoveries <= earlier.recoveries).map(<[_]>::to_vec).collect()
-    }
-
-    /// The backups that stay of each period between two recoveries (B7). The newest comes first.
-    pub(crate) fn kept_by_period(&self, keep: usize) -> Vec<Vec<&Manifest>> {
-        self.periods().iter().map(|period| kept_of(period, keep)).collect()
-    }
-
-    /// All backups that stay. The newest comes first.
-    pub(crate) fn kept(&self, keep: usize) -> Vec<&Manifest> {
-        self.kept_by_period(keep).concat()
-    }
-
-    /// Refuses a target that is used for something else than backups.
-    pub(crate) fn check_place(&self) -> Result<(), Error> {
-        let refused = |why| Err(Error::Target { target: self.target.to_string(), why });
-        match self.others.first().filter(|_| self.backups.is_empty()) {
-            Some(other) => {
-                refused(format!("it contains other files ({other}) and no backups; choose an empty location"))
-            }
-            None => Ok(()),
-        }
-    }
-
-    /// The backups that are needed to restore this one, itself first.
-    pub fn chain(&self, name: &BackupName) -> Result<Vec<Manifest>, Error> {
-        let file = |name: &BackupName| self.target.shown(&format!("{name}/{}", manifest::FILE));
-        let mut chain: Vec<Manifest> = Vec::new();
-        let mut next = Some(name.clone());
-        while let Some(name) = next {
-            let manifest = match self.backups.get(&name) {
-                Some(State::Complete(manifest)) => manifest,
-                Some(State::Interrupted(_)) | None => return Err(Error::Missing { file: file(&name) }),
-                Some(State::Unreadable(Error::Missing { .. })) => return Err(Error::Missing { file: file(&name) }),
-                Some(State::Unreadable(Error::Damaged { file, what })) => return Err(Error::damaged(file, what)),
-                Some(State::Unreadable(error)) => return Err(Error::damaged(file(&name), error.to_string())),
-            };
-            // An older name each time, so that there is no circle.
-            next = manifest.builds_on.clone();
-            if next.as_ref().is_some_and(|next| *next >= name) {
-                return Err(Error::damaged(file(&name), "it builds on a later backup"));
-            }
-            chain.push(Manifest::clone(manifest));
-        }
-        Ok(chain)
-    }
-
-    /// What is left of a [`chain`](Self::chain). Copies stand in for damaged manifests, and it ends where both are lost.
-    pub async fn remains(&self, name: &BackupName) -> Vec<Manifest> {
-        let (mut chain, mut next) = (Vec::new(), Some(name.clone()));
-        while let Some(name) = next {
-            let manifest = match self.backups.get(&name) {
-                Some(State::Complete(manifest)) => Some(Manifest::clone(manifest)),
-                _ => copy(&self.target, &name).await.ok().flatten(),
-            };
-            next = manifest.as_ref().and_then(|manifest| manifest.builds_on.clone()).filter(|next| *next < name);
-            chain.extend(manifest);
-        }
-        chain
+        let found = self.complete().rev().find(|manifest| manifest.name < *before && manifest.gaps.is_empty())?;
+        Some(&found.name)
     }
 
     /// The last complete backup before this one that cannot have half of a transaction.
     pub fn last_with_whole_transactions(&self, before: &BackupName) -> Option<&BackupName> {
-        let fits = |manifest: &&Manifest| manifest.name < *before && !manifest.may_split_transactions();
-        self.complete().filter(fits).map(|manifest| &manifest.name).max()
+        self.complete()
+            .filter(|manifest| manifest.name < *before && !manifest.may_split_transactions())
+            .map(|manifest| &manifest.name)
+            .max()
     }
 
-    /// The interrupted backup that another run with this plan continues, and the number of partitions that it began with. It must
-    /// be the last of all backups.
+    /// Refuses a target that is used for something other than backups.
+    pub(crate) fn check_is_for_backups(&self) -> Result<(), Error> {
+        if self.backups.is_empty()
+            && let Some(other) = self.others.first()
+        {
+            let why = format!("it contains other files ({other}) and no backups; choose an empty location");
+            return Err(Error::Target { target: self.target.to_string(), why });
+        }
+        Ok(())
+    }
+
+    /// The backups that are needed to restore this one, itself first.
+    pub fn chain(&self, name: &BackupName) -> Result<Vec<Manifest>, Error> {
+        let mut chain: Vec<Manifest> = Vec::new();
+        let mut next = Some(name.clone());
+
+        while let Some(name) = next {
+            let manifest = self.manifest(&name)?;
+
+            // Each link must lead to an older backup, or the chain could be a cycle.
+            next = manifest.builds_on.clone();
+            if next.as_ref().is_some_and(|base| *base >= name) {
+                return Err(Error::damaged(self.manifest_path(&name), "it builds on a later backup"));
+            }
+
+            chain.push(manifest.clone());
+        }
+        Ok(chain)
+    }
+
+    /// Returns the manifest of a complete backup. In any other state, it counts as missing or damaged.
+    fn manifest(&self, name: &BackupName) -> Result<&Manifest, Error> {
+        match self.backups.get(name) {
+            Some(State::Complete(manifest)) => Ok(manifest),
+            None | Some(State::Interrupted(_) | State::Unreadable(Error::Missing { .. })) => {
+                Err(Error::Missing { file: self.manifest_path(name) })
+            }
+            Some(State::Unreadable(Error::Damaged { file, what })) => Err(Error::damaged(file, what)),
+            Some(State::Unreadable(error)) => Err(Error::damaged(self.manifest_path(name), error.to_string())),
+        }
+    }
+
+    /// The name of a backup's manifest in errors.
+    fn manifest_path(&self, name: &BackupName) -> String {
+        self.target.full_path(&format!("{name}/{}", manifest::FILE))
+    }
+
+    /// Returns as much of a damaged [`chain`](Self::chain) as can be read. A damaged manifest is replaced by its copy,
+    /// and the chain ends where both are lost.
+    pub async fn remains(&self, name: &BackupName) -> Vec<Manifest> {
+        let mut chain = Vec::new();
+        let mut next = Some(name.clone());
+
+        while let Some(name) = next {
+            let manifest = match self.backups.get(&name) {
+                Some(State::Complete(manifest)) => Manifest::clone(manifest),
+                _ => match read_manifest_copy(&self.target, &name).await {
+                    Ok(Some(copy)) => copy,
+                    Ok(None) | Err(_) => break,
+                },
+            };
+
+            next = manifest.builds_on.clone().filter(|base| *base < name);
+            chain.push(manifest);
+        }
+        chain
+    }
+
+    /// Returns the interrupted backup that a run with this plan continues, and its number of partitions. Only the last
+    /// of all backups can be continued.
     pub fn to_continue(&self, wanted: &Plan, now: Timestamp) -> Option<(&BackupName, u16)> {
         let (name, state) = self.backups.last_key_value()?;
         let State::Interrupted(Some(plan)) = state else { return None };
-        let is_recent = now.duration_since(name.started()) <= CONTINUED_AGE_MAX;
-        // Without a base, the number follows the data, which may have grown since.
+        if !is_recent(name, now) {
+            return None;
+        }
+
+        // A full backup chooses its number of partitions by the size of the data, which may have grown since. So the
+        // plans may differ in that number.
         let partitions = if wanted.builds_on.is_some() { wanted.partitions } else { plan.partitions };
-        (*plan == Plan { partitions, ..wanted.clone() } && is_recent).then_some((name, partitions))
-    }
-
-    /// The backups to remove if those are [`kept`](Self::kept), with those that they build on. Interrupted ones
-    /// are among them if a complete one followed, and if they are too old to be continued.
-    pub(crate) fn expendable(&self, keep: usize, now: Timestamp) -> Vec<BackupName> {
-        let Some(latest) = self.latest() else { return Vec::new() };
-        let is_open =
-            |name: &BackupName| *name > latest.name || now.duration_since(name.started()) <= CONTINUED_AGE_MAX;
-        let (mut needed, mut unclear) = (self.kept(keep).into_iter().map(|kept| &kept.name).collect::<Vec<_>>(), None);
-        for (name, state) in &self.backups {
-            match state {
-                State::Interrupted(Some(plan)) if is_open(name) => needed.extend(&plan.builds_on),
-                State::Interrupted(None) if is_open(name) => unclear = Some(name),
-                State::Unreadable(_) => unclear = Some(name),
-                State::Complete(_) | State::Interrupted(_) => {}
-            }
-        }
-        let mut kept = BTreeSet::new();
-        while let Some(name) = needed.pop() {
-            if let Some(State::Complete(manifest)) = self.backups.get(name).filter(|_| kept.insert(name)) {
-                needed.extend(&manifest.builds_on);
-            }
-        }
-        let is_expendable = |(name, state): &(&BackupName, &State)| match state {
-            // An unreadable backup may build on any earlier one. It may be of a later release.
-            _ if unclear.is_some_and(|unclear| *name <= unclear) => false,
-            State::Complete(_) => !kept.contains(name),
-            State::Interrupted(_) => !is_open(name),
-            State::Unreadable(_) => false,
-        };
-        self.backups.iter().filter(is_expendable).map(|(name, _)| name.clone()).collect()
+        let is_same_plan = *plan == Plan { partitions, ..wanted.clone() };
+        is_same_plan.then_some((name, partitions))
     }
 }
 
-/// The last `keep` backups, the last `keep` that lack no bucket, and the last `keep` that lack nothing (B6). Also the last one that
-/// has each transaction whole. The newest comes first in both lists.
-fn kept_of<'a>(backups: &[&'a Manifest], keep: usize) -> Vec<&'a Manifest> {
-    let last = |counts: fn(&Gaps) -> bool| backups.iter().copied().filter(move |it| counts(&it.gaps)).take(keep);
-    let unsplit = backups.iter().copied().find(|manifest| manifest.transactions == Some(Transactions::Whole));
-    let kept = last(|_| true).chain(last(|gaps| !gaps.lacks_buckets())).chain(last(Gaps::is_empty)).chain(unsplit);
-    BTreeMap::from_iter(kept.map(|manifest| (&manifest.name, manifest))).into_values().rev().collect()
+/// Whether a backup began recently enough to be continued.
+fn is_recent(name: &BackupName, now: Timestamp) -> bool {
+    now.duration_since(name.started()) <= CONTINUED_AGE_MAX
 }
 
-/// Reads a file. `None` if it is missing or damaged. A target that fails says nothing about the file.
-async fn unless_lost(target: &Target, path: &str, bytes_max: u64) -> Result<Option<Bytes>, Error> {
-    match target.read(path, bytes_max).await {
-        Err(error) if error.is_damage() => Ok(None),
-        read => read.map(Some),
+/// Returns a listed backup with its state, or `None` if it has been removed.
+async fn look_up(target: Arc<Target>, name: BackupName, ledger: &Ledger) -> Result<Option<(BackupName, State)>, Error> {
+    let state = match ledger.manifest(&name) {
+        Some(manifest) => State::Complete(Box::new(manifest.clone())),
+        None => read_state(&target, &name).await?,
+    };
+
+    // An S3 bucket with versioning can still list the directory of a backup that was removed.
+    if matches!(state, State::Interrupted(None)) && target.files(&name).await?.is_empty() {
+        return Ok(None);
     }
+    Ok(Some((name, state)))
 }
 
-/// The copy of a backup's manifest, unless it is missing or damaged.
-async fn copy(target: &Target, name: &BackupName) -> Result<Option<Manifest>, Error> {
-    let bytes = unless_lost(target, &format!("{name}/{}", manifest::COPY), manifest::BYTES_MAX).await?;
-    Ok(bytes.and_then(|bytes| Manifest::decode(manifest::COPY, &bytes).ok()).filter(|manifest| manifest.name == *name))
-}
-
-async fn state(target: &Target, name: &BackupName) -> Result<State, Error> {
+async fn read_state(target: &Target, name: &BackupName) -> Result<State, Error> {
     let path = format!("{name}/{}", manifest::FILE);
-    let manifest = match target.read(&path, manifest::BYTES_MAX).await {
-        Ok(bytes) => Manifest::decode(&target.shown(&path), &bytes),
-        // The copy is written after the manifest, which may have appeared just now.
-        Err(Error::Missing { .. }) if copy(target, name).await?.is_some() => {
-            match target.read(&path, manifest::BYTES_MAX).await {
-                Err(error) if !error.is_damage() => return Err(error),
-                read => read.and_then(|bytes| Manifest::decode(&target.shown(&path), &bytes)),
-            }
+    let mut read = target.read(&path, manifest::BYTES_MAX).await;
+
+    if matches!(read, Err(Error::Missing { .. })) {
+        if read_manifest_copy(target, name).await?.is_none() {
+            return Ok(State::Interrupted(read_plan(target, name).await?));
         }
-        Err(Error::Missing { .. }) => {
-            let begun = unless_lost(target, &format!("{name}/{}", plan::FILE), plan::BYTES_MAX).await?;
-            let begun: Option<Begun> = begun.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-            return Ok(State::Interrupted(begun.map(|begun| begun.plan)));
-        }
-        Err(error @ Error::Damaged { .. }) => Err(error),
+
+        // The copy is written after the manifest. So either the manifest is lost, or the backup has just finished.
+        read = target.read(&path, manifest::BYTES_MAX).await;
+    }
+
+    let bytes = match read {
+        Ok(bytes) => bytes,
+        Err(error) if error.is_damage() => return Ok(State::Unreadable(error)),
         Err(error) => return Err(error),
     };
-    Ok(match manifest {
-        Ok(manifest) if manifest.name == *name => State::Complete(Box::new(manifest)),
-        Ok(manifest) => {
-            let what = format!("it belongs to the backup {}; rename the directory back", manifest.name);
-            State::Unreadable(Error::damaged(target.shown(&path), what))
-        }
-        Err(error) => State::Unreadable(error),
-    })
+    let manifest = match Manifest::decode(&target.full_path(&path), &bytes) {
+        Ok(manifest) => manifest,
+        Err(error) => return Ok(State::Unreadable(error)),
+    };
+
+    if manifest.name != *name {
+        let what = format!("it belongs to the backup {}; rename the directory back", manifest.name);
+        return Ok(State::Unreadable(Error::damaged(target.full_path(&path), what)));
+    }
+    Ok(State::Complete(Box::new(manifest)))
+}
+
+/// Reads the copy of a backup's manifest. Returns `None` if it is missing or damaged.
+async fn read_manifest_copy(target: &Target, name: &BackupName) -> Result<Option<Manifest>, Error> {
+    let path = format!("{name}/{}", manifest::COPY);
+    let Some(bytes) = read_unless_lost(target, &path, manifest::BYTES_MAX).await? else { return Ok(None) };
+
+    let copy = Manifest::decode(manifest::COPY, &bytes).ok();
+    Ok(copy.filter(|manifest| manifest.name == *name))
+}
+
+/// Reads the plan that a backup writes at its start. Returns `None` if it is missing or damaged.
+async fn read_plan(target: &Target, name: &BackupName) -> Result<Option<Plan>, Error> {
+    let path = format!("{name}/{}", plan::FILE);
+    let Some(bytes) = read_unless_lost(target, &path, plan::BYTES_MAX).await? else { return Ok(None) };
+    Ok(PlanFile::decode(&bytes).map(|file| file.plan))
+}
+
+/// Reads a file, or returns `None` if it is missing or damaged. A failure of the target stays an error: it could
+/// otherwise make a backup look interrupted, and pruning would remove it.
+async fn read_unless_lost(target: &Target, path: &str, bytes_max: u64) -> Result<Option<Bytes>, Error> {
+    match target.read(path, bytes_max).await {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.is_damage() => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 #[cfg(test)]
@@ -382,17 +378,17 @@ mod tests {
             let (folder, target) = (dir.path().join(name(1).to_string()), dir.path().to_str().unwrap());
             let target = Target::open(target).unwrap();
             std::fs::create_dir(&folder).unwrap();
-            assert!(matches!(state(&target, &name(1)).await, Ok(State::Interrupted(None))));
+            assert!(matches!(read_state(&target, &name(1)).await, Ok(State::Interrupted(None))));
             // A link to itself cannot be opened.
             std::os::unix::fs::symlink(file, folder.join(file)).unwrap();
-            assert!(matches!(state(&target, &name(1)).await, Err(Error::Storage { .. })));
+            assert!(matches!(read_state(&target, &name(1)).await, Err(Error::Storage { .. })));
         }
     }
 
     #[test]
     fn a_place_is_for_backups_only() {
-        assert!(catalogue(&[(1, None)], &[]).check_place().is_ok());
+        assert!(catalogue(&[(1, None)], &[]).check_is_for_backups().is_ok());
         let photos = Catalogue { others: vec!["photos".into()], ..catalogue(&[], &[]) };
-        assert!(photos.check_place().unwrap_err().to_string().contains("other files (photos)"));
+        assert!(photos.check_is_for_backups().unwrap_err().to_string().contains("other files (photos)"));
     }
 }

@@ -1,93 +1,81 @@
-//! Copies every partition of a cluster, several at a time. The next run with the same options continues an interrupted
-//! backup.
+//! Makes a backup of a cluster, from the first request to the manifest. The command line and the nodes call [`copy`].
+//!
+//! 1. Choose the *base*: an earlier backup whose rows need not be copied again (`base.rs`).
+//! 2. Begin a backup, or continue an interrupted one that had the same options.
+//! 3. If the cluster uses transactions, take a snapshot of its linearizable buckets (`snapshot.rs`).
+//! 4. *Survey* the partitions: a replica of each catches up, and reports a digest of its rows (`survey.rs`).
+//! 5. Copy the partitions whose digests differ from the base's (`workers.rs`).
+//! 6. Decide whether the backup may contain half of a transaction, and write the manifest (`writer.rs`).
+//!
+//! A backup can be made while regions are unreachable. Its *gaps* then say which buckets and writes it lacks.
+
+mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use rondo_api::backup::{Finding, Gaps, LiveCount, PageRequest, RowId, Snapshot, Transactions};
+use rondo_api::backup::{Definitions, Finding, Gaps, LiveCount, Transactions};
 
-use crate::index::Index;
-use crate::pace::Pace;
-use crate::source::{Pages, Source};
+use crate::source::Source;
 use crate::survey::Survey;
-use crate::transactions::Witness;
+use crate::throttle::Throttle;
+use crate::transactions::TransactionWitness;
 use crate::{
-    BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, PartitionWriter, Plan, Recipients,
-    Target, Verifier, base, snapshot,
+    BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, Plan, Recipients, Target, Verifier,
+    base, snapshot,
 };
+use workers::{PageFlags, Workers};
 
-/// Maximum number of partitions that are copied at the same time.
-const PARTITIONS_MAX: usize = 2;
-/// How far another machine's clock may have been ahead when it named the last backup. A new backup waits for so long.
-const CLOCK_GAP_MAX: SignedDuration = SignedDuration::from_secs(30);
-/// Pause before the next name is tried. Each second has one.
-const NAME_PAUSE: Duration = Duration::from_millis(100);
+/// How far another machine's clock may have been ahead when it named the last backup. A new backup waits this long for
+/// its own clock to pass that name.
+const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_secs(30);
 
-const SNAPSHOT_LOST: &str = "continuing without the snapshot of the linearizable buckets: too few members still hold it, \
-    because they have restarted, left or run short of disk space";
+/// The pause before a new backup tries again to get a name. There is only one name for each second.
+const NAME_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What to copy, and how.
 #[derive(Debug, Default)]
 pub struct CopyOptions {
     /// Id of the cluster, 32 hex digits.
     pub cluster: String,
-    /// The number of its partitions.
+
+    /// The number of the cluster's partitions.
     pub partitions: u16,
-    /// Whether its version has surveys. It then cannot go back to a release that lacks the latest format of backups.
+
+    /// Whether the cluster version supports surveys. The cluster then cannot go back to a release before backup format
+    /// 3, so the backup may leave out unchanged partitions, and choose its own number of partitions.
     pub has_surveys: bool,
-    /// About what it holds, if that is known.
+
+    /// The approximate size of the cluster's data, if it is known.
     pub size: Option<LiveCount>,
+
     /// Whether the last backup in the target may be of another cluster.
     pub takes_over: bool,
-    /// The backup to build on, if it is fit for that.
+
+    /// The backup to build on, if it is usable. `None` makes a full backup.
     pub since: Option<Since>,
+
     /// How closely that backup is checked.
     pub depth: Depth,
-    /// `None`: nothing is encrypted.
+
+    /// The public keys to encrypt to. `None`: nothing is encrypted.
     pub encrypt_to: Option<Recipients>,
-    /// `None`: the copy rests for as long as it works.
+
+    /// The maximum rate. `None`: the copy pauses for as long as it works.
     pub mib_per_second: Option<u32>,
 }
 
-/// An earlier backup.
+/// The choice of an earlier backup.
 #[derive(Clone, Debug)]
 pub enum Since {
     /// The last complete one.
     Latest,
+
     /// The one with this name.
     Named(BackupName),
-}
-
-/// A running copy, which its workers share.
-struct Copy<'a> {
-    verifier: &'a Verifier,
-    survey: Survey,
-    writer: &'a BackupWriter,
-    /// The backup that this one builds on.
-    earlier: Option<&'a BackupReader>,
-    /// The partitions that no worker has begun.
-    waiting: Mutex<Vec<u16>>,
-    /// The partitions that no earlier run has completed, sorted.
-    missing: Vec<u16>,
-    /// What the earlier backup holds, by bucket, without the partitions that this one has itself.
-    shared: &'a Mutex<BTreeMap<String, LiveCount>>,
-    pace: Mutex<Pace>,
-    seen: &'a Seen,
-    snapshot: Option<&'a Snapshot>,
-}
-
-/// What the pages have shown about transactions.
-#[derive(Default)]
-struct Seen {
-    /// Whether a page had the committed primary of a transaction.
-    has_commit: AtomicBool,
-    /// Whether a page was not from the snapshot.
-    has_left_snapshot: AtomicBool,
 }
 
 /// Makes a backup in the target of the verifier.
@@ -95,238 +83,277 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     let mut definitions = source.definitions().await?;
     let gaps = definitions.gaps.clone().unwrap_or_default();
     let catalogue = verifier.catalogue().await?;
-    check_place(source, &verifier.target, &catalogue, &options, &gaps).await?;
-    let earlier = base::choose(source, verifier, &catalogue, &options, &gaps).await?;
-    let base = earlier.as_ref().map(BackupReader::manifest);
-    let mut witness = Witness::begin(source).await?;
-    let writer = begin(source, &verifier.target, &catalogue, base, &options, &gaps, &witness).await?;
-    // This follows the choice of the name, which promises all earlier writes.
+    check_target(source, &verifier.target, &catalogue, &options, &gaps).await?;
+
+    let base = base::choose(source, verifier, &catalogue, &options, &gaps).await?;
+    let base_manifest = base.as_ref().map(BackupReader::manifest);
+
+    // The witness finds out whether the cluster uses transactions, and whether any runs during the copy.
+    let mut witness = TransactionWitness::begin(source).await?;
+    let plan = new_plan(base_manifest, &options, &gaps);
+    let writer = begin_or_continue(source, &verifier.target, &catalogue, plan, &options, &witness).await?;
+
+    // The snapshot is taken after the backup is named, because a backup has every write from before the time in its
+    // name.
     let needs_snapshot = witness.has_seen_any() && !gaps.lacks_buckets();
     let snapshot = if needs_snapshot { snapshot::take(source).await? } else { None };
     if snapshot.is_none() {
         witness.settle(source).await?;
     }
+
     source.copied(writer.live());
-    let shared = base.iter().flat_map(|base| &base.buckets).map(|(name, bucket)| (name.clone(), bucket.live));
-    let (shared, seen) = (Mutex::new(shared.collect::<BTreeMap<_, _>>()), Seen::default());
     let is_continued = writer.missing().len() < usize::from(writer.partitions());
-    let copying = async {
-        // This follows the snapshot, so that the replicas catch up with all that it has.
+    let shared_counts = Mutex::new(base_manifest.map(counts_by_bucket).unwrap_or_default());
+    let page_flags = PageFlags::default();
+
+    let copy_partitions = async {
+        // The survey follows the snapshot, so that the replicas catch up with everything in the snapshot.
         let mut survey = Survey::take(source, &options, &gaps).await?;
-        snapshot.iter().for_each(|snapshot| survey.limit_to(snapshot, &gaps));
-        let copy = Copy {
-            verifier: &*verifier,
-            survey,
-            waiting: Mutex::new((0..writer.partitions()).collect()),
-            missing: writer.missing(),
-            shared: &shared,
-            pace: Pace::new(options.mib_per_second).into(),
-            earlier: earlier.as_ref(),
-            writer: &writer,
-            seen: &seen,
-            snapshot: snapshot.as_ref(),
-        };
-        // A region may have gone away since the beginning.
+        if let Some(snapshot) = &snapshot {
+            survey.limit_to(snapshot, &gaps);
+        }
+
+        // A region may have become unreachable since the start.
         if let Some(known) = &mut definitions.gaps {
             add_gaps(known, source.definitions().await?.gaps);
         }
-        let pages = |reader| Pages { source, reader, without: &gaps.absent_regions };
-        try_join_all((0..PARTITIONS_MAX).map(|reader| copy.work(pages(reader)))).await.map(drop)
+
+        let workers = Workers {
+            verifier: &*verifier,
+            survey,
+            writer: &writer,
+            base: base.as_ref(),
+            snapshot: snapshot.as_ref(),
+            queue: Mutex::new((0..writer.partitions()).collect()),
+            missing: writer.missing(),
+            throttle: Mutex::new(Throttle::new(options.mib_per_second)),
+            shared_counts: &shared_counts,
+            page_flags: &page_flags,
+        };
+        workers.run(source, &gaps.absent_regions).await
     };
-    snapshot::keep_during(source, snapshot.as_ref(), copying).await?;
+    snapshot::keep_during(source, snapshot.as_ref(), copy_partitions).await?;
+
     witness.end(source).await?;
-    // The backup can have rows of buckets that were made meanwhile, and of those that were dropped and reset.
-    let latest = source.definitions().await?;
-    add_gaps(definitions.gaps.get_or_insert_default(), latest.gaps);
-    definitions.buckets.extend(latest.buckets);
-    definitions.recoveries = definitions.recoveries.max(latest.recoveries);
-    definitions.tokens = latest.tokens.or(definitions.tokens);
-    if definitions.tokens.is_none() {
-        source.notice("this backup has no access tokens, because the node runs an earlier release");
-    }
-    let (mut shared, shares_any) = (shared.into_inner(), !writer.missing().is_empty());
-    // A bucket without live keys may still have rows in a shared partition, and a restore reads only the listed buckets.
-    shared.retain(|_, _| shares_any);
-    let finished = Timestamp::now().strftime("%FT%TZ").to_string();
-    // The marks say nothing of the rows that an earlier run has copied, nor of those that the backup lacks.
-    let is_witnessed = !is_continued && definitions.gaps.as_ref().is_none_or(Gaps::is_empty);
-    let is_from_snapshot = snapshot.is_some() && !seen.has_left_snapshot.into_inner();
-    let transactions = match seen.has_commit.into_inner() {
-        // A committed primary in a snapshot is only waiting for its release.
-        _ if is_from_snapshot => Some(Transactions::Whole),
-        true => Some(Transactions::MaybeSplit),
-        false if !witness.has_seen_any() => None,
-        false if is_witnessed => Some(witness.verdict()),
-        false => Some(Transactions::MaybeSplit),
+    refresh_definitions(source, &mut definitions).await?;
+
+    let evidence = TransactionEvidence {
+        is_from_snapshot: snapshot.is_some() && !page_flags.has_left_snapshot.into_inner(),
+        has_copied_commit: page_flags.has_commit.into_inner(),
+        is_continued,
+        has_gaps: definitions.gaps.as_ref().is_some_and(|gaps| !gaps.is_empty()),
     };
-    let manifest = writer.finish(definitions, options.has_surveys.then_some(shared), transactions, finished).await?;
-    if options.encrypt_to.is_none() && catalogue.complete().any(|other| other.encrypted_to.is_some()) {
-        source.notice("warning: this backup is not encrypted, although others in the same location are");
-        source.found(Finding::Plain);
-    }
+    let transactions = evidence.verdict(&witness);
+    let shared = shared_buckets(shared_counts.into_inner(), &writer, &options);
+    let finished = Timestamp::now().strftime("%FT%TZ").to_string();
+    let manifest = writer.finish(definitions, shared, transactions, finished).await?;
+
+    warn_if_unencrypted(source, &catalogue, &options);
     Ok(manifest)
 }
 
-/// Adds the regions that are behind by now. No further bucket can be missing: a request for its rows would have failed.
-fn add_gaps(known: &mut Gaps, later: Option<Gaps>) {
-    known.latest_writes_of.extend(later.into_iter().flat_map(|later| later.latest_writes_of));
-    known.latest_writes_of.sort_unstable();
-    known.latest_writes_of.dedup();
-}
-
-/// A target belongs to the cluster of its last backup. The backups of another one would push that cluster's out.
-async fn check_place<S: Source>(
+/// Refuses a target that is not for this cluster's backups. A target belongs to the cluster of its last backup, because
+/// pruning would let the backups of another cluster replace that cluster's.
+async fn check_target<S: Source>(
     source: &S,
     target: &Target,
     catalogue: &Catalogue,
     options: &CopyOptions,
     gaps: &Gaps,
 ) -> Result<(), S::Error> {
-    catalogue.check_place()?;
-    let Some(other) = catalogue.latest().filter(|latest| latest.cluster != options.cluster) else { return Ok(()) };
+    catalogue.check_is_for_backups()?;
+
+    let Some(latest) = catalogue.latest() else { return Ok(()) };
+    if latest.cluster == options.cluster {
+        return Ok(());
+    }
+
     let advice = if options.takes_over {
+        // Backups of an empty cluster must not replace backups with data.
         let survey = Survey::take(source, options, gaps).await?;
-        if other.live().keys == 0 || !(0..options.partitions).all(|partition| survey.is_empty(partition)) {
+        let is_cluster_empty = (0..options.partitions).all(|partition| survey.is_empty(partition));
+        let would_replace_data = is_cluster_empty && latest.live().keys > 0;
+        if !would_replace_data {
             return Ok(());
         }
         "this cluster is empty, so run `rondo restore` before you take over the location"
     } else {
         "choose another location or, if that cluster is permanently gone, run `rondo backup` once with --take-over"
     };
+
     source.found(Finding::Foreign);
-    let why = format!("this location holds another cluster's backups ({}); {advice}", other.cluster);
+    let why = format!("this location holds another cluster's backups ({}); {advice}", latest.cluster);
     Err(Error::Target { target: target.to_string(), why }.into())
 }
 
-/// Continues an interrupted backup, or begins one that has the name of the present second.
-async fn begin(
-    source: &impl Source,
-    target: &Arc<Target>,
-    catalogue: &Catalogue,
-    base: Option<&Manifest>,
-    options: &CopyOptions,
-    gaps: &Gaps,
-    witness: &Witness,
-) -> Result<BackupWriter, Error> {
-    let plan = Plan {
+fn new_plan(base: Option<&Manifest>, options: &CopyOptions, gaps: &Gaps) -> Plan {
+    let partitions = match base {
+        Some(base) => base.partitions,
+        None => options.fitting_partitions().unwrap_or(options.partitions),
+    };
+
+    Plan {
         cluster: options.cluster.clone(),
-        partitions: base.map(|base| base.partitions).or(options.fitting_partitions()).unwrap_or(options.partitions),
+        partitions,
         builds_on: base.map(|base| base.name.clone()),
         encrypted_to: options.encrypt_to.clone(),
         lacks: gaps.latest_writes_of.clone(),
-    };
+    }
+}
+
+/// Continues an interrupted backup with the same plan, or begins one that is named after the present second.
+async fn begin_or_continue(
+    source: &impl Source,
+    target: &Arc<Target>,
+    catalogue: &Catalogue,
+    plan: Plan,
+    options: &CopyOptions,
+    witness: &TransactionWitness,
+) -> Result<BackupWriter, Error> {
     let refused = |why| Error::Target { target: target.to_string(), why };
+
+    // This number tells the files of this run from those of other runs that write the same backup.
     let run = getrandom::u64().map_err(|error| refused(format!("cannot get random numbers: {error}")))?;
-    if let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
+
+    // With transactions, the partitions of the interrupted run are from another snapshot, and could split one.
+    let may_continue = !witness.has_seen_any();
+    if may_continue
+        && let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
         && options.allows_partitions(partitions)
-        // The partitions of the interrupted run are from another snapshot.
-        && !witness.has_seen_any()
     {
         source.notice(&format!("continuing the backup {name}"));
         return BackupWriter::resume(target.clone(), name.clone(), Plan { partitions, ..plan }, run).await;
     }
+
+    // Retry until the clock has passed the last backup's name, and no other run has taken the new name.
     loop {
         if let Some(name) = new_name(catalogue, Timestamp::now()).map_err(refused)?
             && let Some(writer) = BackupWriter::begin(target.clone(), name, plan.clone(), run).await?
         {
             return Ok(writer);
         }
-        tokio::time::sleep(NAME_PAUSE).await;
+        tokio::time::sleep(NAME_RETRY_PAUSE).await;
     }
 }
 
-/// The name of a backup that begins now. It must follow all others, because no backup can build on a later one. `None`
-/// if it will soon.
+/// Returns the name of a backup that begins at `now`, or `None` if the caller should wait for a later name. The name
+/// must follow all others, because no backup can build on a later one.
 fn new_name(catalogue: &Catalogue, now: Timestamp) -> Result<Option<BackupName>, String> {
     let name = BackupName::of(now);
-    let Some(last) = catalogue.backups().keys().next_back().filter(|last| **last >= name) else {
+    let Some(last) = catalogue.backups().keys().next_back() else { return Ok(Some(name)) };
+
+    if *last < name {
         return Ok(Some(name));
-    };
-    if last.started().duration_since(now) <= CLOCK_GAP_MAX {
+    }
+    if last.started().duration_since(now) <= CLOCK_SKEW_MAX {
         return Ok(None);
     }
+
     let why = format!("this machine's clock is wrong: it shows {name}, but the backup {last} already exists");
     Err(format!("{why}; correct the clock, or remove that backup if its name is wrong"))
 }
 
-impl Copy<'_> {
-    async fn work<S: Source>(&self, pages: Pages<'_, S>) -> Result<(), S::Error> {
-        loop {
-            let Some(partition) = self.waiting.lock().pop() else { return Ok(()) };
-            self.partition(partition, &pages).await?;
-        }
+/// The number and size of a backup's live values, by bucket.
+fn counts_by_bucket(manifest: &Manifest) -> BTreeMap<String, LiveCount> {
+    manifest.buckets.iter().map(|(name, bucket)| (name.clone(), bucket.live)).collect()
+}
+
+/// Returns what the manifest takes over from the base for the partitions that were left out as unchanged. `counts` are
+/// the live values in those partitions. Returns `None` if the cluster version does not allow leaving any out.
+fn shared_buckets(
+    counts: BTreeMap<String, LiveCount>,
+    writer: &BackupWriter,
+    options: &CopyOptions,
+) -> Option<BTreeMap<String, LiveCount>> {
+    if !options.has_surveys {
+        return None;
     }
 
-    async fn partition<S: Source>(&self, partition: u16, pages: &Pages<'_, S>) -> Result<(), S::Error> {
-        let is_missing = self.missing.binary_search(&partition).is_ok();
-        let known = match self.earlier {
-            Some(earlier) if is_missing && self.survey.is_unchanged(earlier, partition) => return Ok(()),
-            Some(earlier) => self.unshare(earlier, partition).await?,
-            None => Vec::new(),
-        };
-        if !is_missing {
-            return Ok(());
-        }
-        let mut writer = self.writer.partition(partition).await?;
-        let first_of = |within| known.partition_point(|(token, _)| self.survey.partition_of(*token) < within);
-        for within in
-            self.survey.within(partition, self.writer.partitions()).filter(|within| !self.survey.is_empty(*within))
-        {
-            self.rows(within, &known[first_of(within)..first_of(within + 1)], pages, &mut writer).await?;
-        }
-        let began = Instant::now();
-        self.writer.complete(writer).await?;
-        self.rest(0, began).await;
-        Ok(())
+    let has_copied_all_partitions = writer.missing().is_empty();
+    if has_copied_all_partitions {
+        return Some(BTreeMap::new());
     }
 
-    /// Notes that this backup has a partition itself. Returns the rows that the earlier one has there.
-    async fn unshare(&self, earlier: &BackupReader, partition: u16) -> Result<Vec<RowId>, Error> {
-        let index = earlier.index(partition).await;
-        if index.as_ref().is_err_and(Error::is_damage) {
-            self.verifier.distrust().await;
-        }
-        let (Index { summary, ids }, mut shared) = (index?, self.shared.lock());
-        for (bucket, LiveCount { keys, bytes }) in summary.buckets {
-            let live = shared.entry(bucket).or_default();
-            *live = LiveCount { keys: live.keys.saturating_sub(keys), bytes: live.bytes.saturating_sub(bytes) };
-        }
-        Ok(ids)
+    // Buckets without live keys stay in the list. They may still have rows in an unchanged partition, and a restore
+    // reads only the listed buckets.
+    Some(counts)
+}
+
+/// Merges the cluster's present bucket properties, access tokens and gaps into those from the start of the backup.
+async fn refresh_definitions<S: Source>(source: &S, definitions: &mut Definitions) -> Result<(), S::Error> {
+    let latest = source.definitions().await?;
+    add_gaps(definitions.gaps.get_or_insert_default(), latest.gaps);
+
+    // Both lists are needed. The backup can have rows of buckets that were created during the copy, and of buckets that
+    // were dropped and reset during it.
+    definitions.buckets.extend(latest.buckets);
+    definitions.recoveries = definitions.recoveries.max(latest.recoveries);
+
+    if latest.tokens.is_some() {
+        definitions.tokens = latest.tokens;
+    }
+    if definitions.tokens.is_none() {
+        source.notice("this backup has no access tokens, because the node runs an earlier release");
+    }
+    Ok(())
+}
+
+/// Adds the regions whose latest writes have gone missing since `known` was read. No further bucket can be missing,
+/// because a request for its rows would have failed.
+fn add_gaps(known: &mut Gaps, later: Option<Gaps>) {
+    if let Some(later) = later {
+        known.latest_writes_of.extend(later.latest_writes_of);
     }
 
-    /// Copies one of the cluster's partitions.
-    async fn rows<S: Source>(
-        &self,
-        partition: u16,
-        known: &[RowId],
-        pages: &Pages<'_, S>,
-        writer: &mut PartitionWriter,
-    ) -> Result<(), S::Error> {
-        let first = PageRequest { source: self.survey.source(partition), ..PageRequest::default() };
-        let (mut wanted, mut began) = (Some(first), Instant::now());
-        while let Some(request) = wanted {
-            let snapshot = self.snapshot.filter(|_| !self.seen.has_left_snapshot.load(Ordering::Relaxed));
-            let snapshot = snapshot.map(|snapshot| snapshot.id);
-            let (page, size) = pages.get(partition, PageRequest { snapshot, ..request }, known).await?;
-            let next = |after| PageRequest { source: Some(page.source), after, ..PageRequest::default() };
-            wanted = page.next.clone().map(next);
-            page.buckets.values().for_each(|live| pages.source.copied(*live));
-            self.seen.has_commit.fetch_or(page.has_commit, Ordering::Relaxed);
-            let has_left = snapshot.is_some() && !page.is_from_snapshot;
-            if has_left && !self.seen.has_left_snapshot.swap(true, Ordering::Relaxed) {
-                pages.source.notice(SNAPSHOT_LOST);
-            }
-            writer.add(page).await?;
-            began = self.rest(size, began).await;
-        }
-        Ok(())
-    }
+    known.latest_writes_of.sort_unstable();
+    known.latest_writes_of.dedup();
+}
 
-    /// Waits after work that began at this time and has brought so many bytes. Returns when the next work begins.
-    async fn rest(&self, bytes: u64, began: Instant) -> Instant {
-        let pause = self.pace.lock().pause(bytes, began, Instant::now());
-        tokio::time::sleep(pause).await;
-        Instant::now()
+/// What a finished copy knows about transactions, apart from its [`TransactionWitness`].
+struct TransactionEvidence {
+    /// Whether all keys of linearizable buckets came from one snapshot.
+    is_from_snapshot: bool,
+
+    /// Whether a row had the committed primary intent of a transaction.
+    has_copied_commit: bool,
+
+    /// Whether an earlier run has copied some of the partitions.
+    is_continued: bool,
+
+    /// Whether the backup lacks buckets, or the latest writes of a region.
+    has_gaps: bool,
+}
+
+impl TransactionEvidence {
+    /// Decides whether each transaction is whole in the backup (B8). Returns `None` if the cluster has seen none.
+    fn verdict(&self, witness: &TransactionWitness) -> Option<Transactions> {
+        // No transaction is half done in a snapshot. A committed primary there is only waiting to be released.
+        if self.is_from_snapshot {
+            return Some(Transactions::Whole);
+        }
+
+        // The other keys of that transaction may have been copied without their new versions.
+        if self.has_copied_commit {
+            return Some(Transactions::MaybeSplit);
+        }
+
+        if !witness.has_seen_any() {
+            return None;
+        }
+
+        // The witness knows nothing of the rows that an earlier run has copied, nor of those that the backup lacks.
+        if self.is_continued || self.has_gaps {
+            return Some(Transactions::MaybeSplit);
+        }
+
+        Some(witness.verdict())
+    }
+}
+
+fn warn_if_unencrypted(source: &impl Source, catalogue: &Catalogue, options: &CopyOptions) {
+    if options.encrypt_to.is_none() && catalogue.complete().any(|other| other.encrypted_to.is_some()) {
+        source.notice("warning: this backup is not encrypted, although others in the same location are");
+        source.found(Finding::Plain);
     }
 }
 

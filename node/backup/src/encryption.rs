@@ -1,4 +1,7 @@
-//! Encrypts files to public keys, in the format of age (<https://age-encryption.org/v1>).
+//! Encrypts and decrypts the files of a backup, in the format of age (<https://age-encryption.org/v1>).
+//!
+//! In age's terms, a *recipient* is a public key and an *identity* is a private key. The library has a blocking
+//! interface, while files are read and written asynchronously, so a [`SharedBuffer`] in memory stands between them.
 #![expect(deprecated, reason = "existing backups and settings have X25519 keys")]
 
 use std::collections::{BTreeSet, VecDeque};
@@ -8,7 +11,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use age::stream::StreamWriter;
+use age::stream::{StreamReader, StreamWriter};
 use age::{Decryptor, Encryptor, x25519};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -16,17 +19,20 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::file::Pieces;
+use crate::file::ByteStream;
 
 /// Maximum number of public keys of a backup.
 const RECIPIENTS_MAX: usize = 16;
+
 /// Maximum size of a file with private keys.
 const IDENTITIES_BYTES_MAX: u64 = 64 << 10;
-/// The format encrypts chunks of this size.
+
+/// The size of the chunks that age encrypts.
 const CHUNK_BYTES: usize = 64 << 10;
+
 const IN_MEMORY: &str = "invariant: a write to memory cannot fail";
 
-/// Public keys, each of which can open a backup. As text, they are separated by commas.
+/// The public keys of a backup. The private key of any one decrypts it. As text, they are separated by commas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Recipients(BTreeSet<String>);
@@ -36,10 +42,18 @@ impl FromStr for Recipients {
 
     /// The error does not repeat the text, which may be a private key.
     fn from_str(text: &str) -> Result<Self, String> {
-        let read = |key| Some(rondo_text::trim(key).parse::<x25519::Recipient>().ok()?.to_string());
-        let keys: Option<BTreeSet<_>> = text.split(',').map(read).collect();
-        let needed = || format!("expected 1 to {RECIPIENTS_MAX} public keys, as printed by `age-keygen -y`: age1…");
-        keys.filter(|keys| keys.len() <= RECIPIENTS_MAX).map(Self).ok_or_else(needed)
+        let invalid = || format!("expected 1 to {RECIPIENTS_MAX} public keys, as printed by `age-keygen -y`: age1…");
+
+        let mut keys = BTreeSet::new();
+        for item in text.split(',') {
+            let key: x25519::Recipient = rondo_text::trim(item).parse().map_err(|_| invalid())?;
+            keys.insert(key.to_string());
+        }
+
+        if keys.len() > RECIPIENTS_MAX {
+            return Err(invalid());
+        }
+        Ok(Self(keys))
     }
 }
 
@@ -68,91 +82,132 @@ impl fmt::Display for Recipients {
 pub struct Identities(Vec<x25519::Identity>);
 
 impl Identities {
-    /// Reads a file as `age-keygen` writes it: a key in each line, and comments.
+    /// Reads a file as `age-keygen` writes it: one key to a line, and comments.
     pub fn read(file: &Path) -> Result<Self, String> {
+        let invalid = || String::from("expected private keys, as written by `age-keygen`: AGE-SECRET-KEY-1…");
         let text = rondo_text::read_file(file, IDENTITIES_BYTES_MAX).map_err(|error| error.to_string())?;
-        let lines = text.split(['\r', '\n']).map(rondo_text::trim);
-        let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let keys: Option<Vec<_>> = lines.map(|line| line.parse().ok()).collect();
-        let needed = "expected private keys, as written by `age-keygen`: AGE-SECRET-KEY-1…";
-        keys.filter(|keys| !keys.is_empty()).map(Self).ok_or_else(|| needed.into())
+
+        let mut keys = Vec::new();
+        for line in text.split(['\r', '\n']).map(rondo_text::trim) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            keys.push(line.parse().map_err(|_| invalid())?);
+        }
+
+        if keys.is_empty() {
+            return Err(invalid());
+        }
+        Ok(Self(keys))
     }
 
-    /// Whether one of these keys belongs to one of those.
-    pub(crate) fn open(&self, recipients: &Recipients) -> bool {
+    /// Whether one of these private keys belongs to one of the public keys.
+    pub(crate) fn can_decrypt(&self, recipients: &Recipients) -> bool {
         self.0.iter().any(|key| recipients.0.contains(&key.to_public().to_string()))
     }
 
-    /// Decrypts a file that these keys [open](Self::open). `file` is its name in errors.
-    pub(crate) async fn decrypt(&self, file: String, pieces: Pieces) -> Result<Pieces, Error> {
-        let damaged = |file: &str| Error::damaged(file, "it cannot be decrypted");
-        let (queue, mut pieces) = (Queue::default(), pieces.fuse().boxed());
-        queue.fill(&mut pieces).await?;
-        let reader = Decryptor::new(queue.clone()).and_then(|header| header.decrypt(self.0.iter().map(|key| key as _)));
-        let state = (reader.map_err(|_| damaged(&file))?, queue, pieces, file);
-        let chunks = stream::try_unfold(state, move |(mut reader, queue, mut pieces, file)| async move {
-            queue.fill(&mut pieces).await?;
-            let mut chunk = vec![0; CHUNK_BYTES];
-            let bytes = reader.read(&mut chunk).map_err(|_| damaged(&file))?;
-            Ok((bytes > 0).then(|| (Bytes::from(chunk).slice(..bytes), (reader, queue, pieces, file))))
-        });
-        Ok(chunks.boxed())
+    /// Decrypts a file that these keys [can decrypt](Self::can_decrypt). `file` is its name in errors.
+    pub(crate) async fn decrypt(&self, file: String, encrypted: ByteStream) -> Result<ByteStream, Error> {
+        // The buffer goes on polling the stream after its end.
+        let mut encrypted = encrypted.fuse().boxed();
+        let buffer = SharedBuffer::default();
+        buffer.fill(&mut encrypted).await?;
+
+        let header = Decryptor::new(buffer.clone()).map_err(|_| undecryptable(&file))?;
+        let reader = header.decrypt(self.0.iter().map(|key| key as _)).map_err(|_| undecryptable(&file))?;
+
+        let decryption = Decryption { reader, buffer, encrypted, file };
+        Ok(stream::try_unfold(decryption, Decryption::next).boxed())
+    }
+}
+
+fn undecryptable(file: &str) -> Error {
+    Error::damaged(file, "it cannot be decrypted")
+}
+
+/// The state of the stream that [`Identities::decrypt`] returns.
+struct Decryption {
+    /// Decrypts what it reads from `buffer`.
+    reader: StreamReader<SharedBuffer>,
+    buffer: SharedBuffer,
+    encrypted: ByteStream,
+    file: String,
+}
+
+impl Decryption {
+    /// Returns the next decrypted chunk and the state, or `None` at the end of the file.
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
+        self.buffer.fill(&mut self.encrypted).await?;
+
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let bytes_read = self.reader.read(&mut chunk).map_err(|_| undecryptable(&self.file))?;
+        if bytes_read == 0 {
+            return Ok(None);
+        }
+        Ok(Some((Bytes::from(chunk).slice(..bytes_read), self)))
     }
 }
 
 /// Encrypts one file, piece by piece.
 pub(crate) struct Encryption {
-    writer: StreamWriter<Queue>,
-    encrypted: Queue,
+    /// Writes the encrypted bytes to `output`.
+    writer: StreamWriter<SharedBuffer>,
+    output: SharedBuffer,
 }
 
 impl Encryption {
     pub(crate) fn new(recipients: &Recipients) -> Self {
-        let key = |text: &String| text.parse().expect("invariant: recipients are public keys");
-        let (keys, encrypted): (Vec<x25519::Recipient>, _) = (recipients.0.iter().map(key).collect(), Queue::default());
-        let encryptor = Encryptor::with_recipients(keys.iter().map(|key| key as _));
-        let encryptor = encryptor.expect("invariant: there is a key, and all are of one kind");
-        Self { writer: encryptor.wrap_output(encrypted.clone()).expect(IN_MEMORY), encrypted }
+        let parse = |text: &String| text.parse().expect("invariant: recipients are public keys");
+        let keys: Vec<x25519::Recipient> = recipients.0.iter().map(parse).collect();
+
+        let encryptor = Encryptor::with_recipients(keys.iter().map(|key| key as _))
+            .expect("invariant: there is a key, and all are of one kind");
+
+        let output = SharedBuffer::default();
+        let writer = encryptor.wrap_output(output.clone()).expect(IN_MEMORY);
+        Self { writer, output }
     }
 
-    /// Returns the next bytes of the file.
+    /// Takes the next plain bytes, and returns the encrypted bytes that are ready.
     pub(crate) fn put(&mut self, bytes: &[u8]) -> Bytes {
         self.writer.write_all(bytes).expect(IN_MEMORY);
-        self.encrypted.drain()
+        self.output.drain()
     }
 
-    /// Returns the last bytes of the file.
+    /// Returns the last encrypted bytes of the file.
     pub(crate) fn finish(self) -> Bytes {
         self.writer.finish().expect(IN_MEMORY).drain()
     }
 }
 
-/// Bytes between the library, which cannot wait, and the target.
+/// A queue of encrypted bytes. The library owns one clone, and this module uses another to fill or drain it.
 #[derive(Clone, Default)]
-struct Queue(Arc<Mutex<VecDeque<u8>>>);
+struct SharedBuffer(Arc<Mutex<VecDeque<u8>>>);
 
-impl Queue {
-    /// Fetches more than one read of the library takes, which is the header or a chunk.
-    async fn fill(&self, pieces: &mut Pieces) -> Result<(), Error> {
+impl SharedBuffer {
+    /// Buffers more than the library's next read needs, which is the header or one chunk. The library cannot wait, and
+    /// would take an empty buffer for the end of the file.
+    async fn fill(&self, encrypted: &mut ByteStream) -> Result<(), Error> {
         while self.0.lock().len() < 2 * CHUNK_BYTES {
-            let Some(piece) = pieces.try_next().await? else { break };
+            let Some(piece) = encrypted.try_next().await? else { break };
             self.0.lock().extend(&piece[..]);
         }
         Ok(())
     }
 
     fn drain(&self) -> Bytes {
-        Vec::from(std::mem::take(&mut *self.0.lock())).into()
+        let bytes = std::mem::take(&mut *self.0.lock());
+        Vec::from(bytes).into()
     }
 }
 
-impl Read for Queue {
+impl Read for SharedBuffer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.lock().read(buffer)
     }
 }
 
-impl Write for Queue {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().write(bytes)
     }

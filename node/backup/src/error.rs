@@ -1,9 +1,9 @@
-//! What can be wrong with a backup or its target.
+//! The errors of this crate, and the translation of the `object_store` library's errors into them.
 
 use std::error::Error as _;
 use std::io;
 
-/// An error with the file or folder that it is about.
+/// What is wrong with a backup, or with the *target*: the directory or S3 prefix that holds it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The target cannot be used. Nothing was read or written.
@@ -14,30 +14,36 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
+
     /// The backup to build on does not exist, or is incomplete.
     #[error("there is no complete backup {0}")]
     NoSuchBackup(crate::BackupName),
+
     /// A backup is encrypted, and none of its private keys was given.
     #[error("the backup is encrypted, and needs the private key of {0}")]
     Encrypted(crate::Recipients),
-    /// A node has sent something that is no page.
+
+    /// A node's response, such as a page of rows, cannot be decoded.
     #[error(
         "a node sent pages in the format of another release; use `rondo backup` from the same release as the nodes"
     )]
     UnknownPage,
+
     /// The disk of the target is full.
     #[error("{file} cannot be written: the disk is full")]
     Full {
         /// The file.
         file: String,
     },
+
     /// A file does not exist.
     #[error("{file} is missing")]
     Missing {
         /// The file.
         file: String,
     },
-    /// A file does not have what was written.
+
+    /// A file differs from what was written.
     #[error("{file} is damaged: {what}")]
     Damaged {
         /// The file.
@@ -45,6 +51,7 @@ pub enum Error {
         /// How it differs.
         what: String,
     },
+
     /// A later release has written the file.
     #[error("{file} has format {found}, but this release reads format {known}: use the release that made the backup")]
     Newer {
@@ -55,8 +62,9 @@ pub enum Error {
         /// The latest format of this release.
         known: u32,
     },
-    /// The system or the S3 server returned another error.
-    #[error("{file}: {}", told(source))]
+
+    /// The operating system or the S3 server returned another error.
+    #[error("{file}: {}", describe(source))]
     Storage {
         /// The file.
         file: String,
@@ -66,7 +74,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a file is damaged or missing. Other errors say nothing about the backup.
+    /// Whether a file is damaged or missing. Other errors say nothing about the state of the backup.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Missing { .. })
     }
@@ -78,43 +86,66 @@ impl Error {
     pub(crate) fn storage(file: String, source: object_store::Error) -> Self {
         match source {
             object_store::Error::NotFound { .. } => Self::Missing { file },
-            source if is_full(&source) => Self::Full { file },
+            source if is_disk_full(&source) => Self::Full { file },
             source => Self::Storage { file, source },
         }
     }
 }
 
-/// The message of an error, with its first cause unless it has that already.
-pub(crate) fn told(error: &object_store::Error) -> String {
-    let mut first: &dyn std::error::Error = error;
-    while let Some(cause) = first.source() {
-        first = cause;
+/// Returns the message of an error, followed by its root cause unless the message already contains that.
+pub(crate) fn describe(error: &object_store::Error) -> String {
+    let mut root: &dyn std::error::Error = error;
+    while let Some(cause) = root.source() {
+        root = cause;
     }
-    let (message, first) = (without_response(&error.to_string()), without_response(&first.to_string()));
-    if message.contains(&first) { message } else { format!("{message} ({first})") }
+
+    let message = without_response(&error.to_string());
+    let root_cause = without_response(&root.to_string());
+    if message.contains(&root_cause) { message } else { format!("{message} ({root_cause})") }
 }
 
-/// Replaces the response of an S3 server at the end of a message by its code and its message. The rest of it can repeat
-/// credentials.
+/// If a message ends with the response of an S3 server, keeps only the `Code` and `Message` elements of the response.
+/// Its other elements can echo credentials.
 fn without_response(message: &str) -> String {
-    let behind = |text: &str| message.find(text).map(|at| at + text.len());
-    // The status stands before the response: `403 Forbidden: `.
-    let status = behind("status code: ").and_then(|at| Some(at + message[at..].find(": ")?));
-    let Some(end) = status.or_else(|| behind("error response: ")) else { return message.to_owned() };
-    let (kept, response) = message.split_at(end);
-    let field = |name: &str| Some(response.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let told = ["Code", "Message"].into_iter().filter_map(field);
-    [kept.trim_end_matches([':', ' '])].into_iter().chain(told).collect::<Vec<_>>().join(": ")
+    let Some(start) = response_start(message) else { return message.to_owned() };
+    let (introduction, response) = message.split_at(start);
+
+    let mut parts = vec![introduction.trim_end_matches([':', ' '])];
+    parts.extend(xml_element(response, "Code"));
+    parts.extend(xml_element(response, "Message"));
+    parts.join(": ")
 }
 
-fn is_full(error: &object_store::Error) -> bool {
-    let is_full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        if error.downcast_ref::<io::Error>().is_some_and(|error| is_full(error.kind())) {
+/// Returns the position in a message of the library at which it starts to quote a server's response.
+fn response_start(message: &str) -> Option<usize> {
+    let position_after = |text: &str| message.find(text).map(|at| at + text.len());
+
+    // The status precedes the response, as in `status code: 403 Forbidden: <?xml`.
+    if let Some(status_start) = position_after("status code: ")
+        && let Some(status_len) = message[status_start..].find(": ")
+    {
+        return Some(status_start + status_len);
+    }
+
+    position_after("error response: ")
+}
+
+/// Returns the text of the first element with this name.
+fn xml_element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, after_tag) = xml.split_once(&format!("<{name}>"))?;
+    let (text, _) = after_tag.split_once('<')?;
+    Some(text)
+}
+
+fn is_disk_full(error: &object_store::Error) -> bool {
+    let mut next = error.source();
+    while let Some(cause) = next {
+        if let Some(io_error) = cause.downcast_ref::<io::Error>()
+            && matches!(io_error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        {
             return true;
         }
-        cause = error.source();
+        next = cause.source();
     }
     false
 }

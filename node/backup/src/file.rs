@@ -1,4 +1,4 @@
-//! Files with a checksum.
+//! Computes the size and checksum of a file while it is written, and verifies them while it is read (B2).
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,15 +16,19 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 use crate::encryption::{Encryption, Recipients};
 use crate::error::Error;
 
-/// Size of the parts in which a large file is written. S3 allows 10,000 parts.
+/// Size of the parts in which a large file is uploaded. S3 allows 10,000 parts.
 const PART_BYTES: usize = 8 << 20;
-/// Maximum number of parts of one file that are written at the same time.
-const PARTS_MAX: usize = 2;
 
-/// The content of a file, as it arrives.
-pub(crate) type Pieces = BoxStream<'static, Result<Bytes, Error>>;
+/// Maximum number of parts of one file that are uploaded at the same time.
+const CONCURRENT_PARTS_MAX: usize = 2;
 
-/// An XXH3 checksum of 128 bits, as 32 hex digits in JSON.
+/// The length of a checksum as text.
+const CHECKSUM_HEX_DIGITS: usize = 32;
+
+/// The content of a file, piece by piece.
+pub(crate) type ByteStream = BoxStream<'static, Result<Bytes, Error>>;
+
+/// An XXH3 checksum of 128 bits. JSON has it as 32 hex digits in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Checksum(pub u128);
@@ -46,9 +50,14 @@ impl TryFrom<String> for Checksum {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let digits = text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        let checksum = digits.then(|| u128::from_str_radix(&text, 16).ok()).flatten();
-        checksum.map(Self).ok_or_else(|| format!("{text:?} is not a checksum of 32 hex digits"))
+        // `from_str_radix` also accepts upper case and a sign. Some damage to a checksum would then go unnoticed.
+        let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        let is_canonical = text.len() == CHECKSUM_HEX_DIGITS && text.bytes().all(is_digit);
+
+        if is_canonical && let Ok(checksum) = u128::from_str_radix(&text, 16) {
+            return Ok(Self(checksum));
+        }
+        Err(format!("{text:?} is not a checksum of 32 hex digits"))
     }
 }
 
@@ -63,6 +72,7 @@ impl From<Checksum> for String {
 pub struct FileInfo {
     /// Size in bytes.
     pub bytes: u64,
+
     /// Checksum of all bytes.
     pub checksum: Checksum,
 }
@@ -73,26 +83,14 @@ impl FileInfo {
         Self { bytes: bytes.len() as u64, checksum: Checksum::of(bytes) }
     }
 
-    /// Passes the pieces on, and ends with an error if they were not those of this file (B2). `file` is its name in errors.
-    pub(crate) fn checking(self, file: String, pieces: Pieces) -> Pieces {
-        let state = (file, pieces, Box::<Xxh3>::default(), 0);
-        let checked = stream::try_unfold(state, move |(file, mut pieces, mut hasher, bytes)| async move {
-            match pieces.try_next().await? {
-                Some(piece) => {
-                    hasher.update(&piece);
-                    let bytes = bytes + piece.len() as u64;
-                    Ok(Some((piece, (file, pieces, hasher, bytes))))
-                }
-                None if Checksum(hasher.digest128()) == self.checksum => Ok(None),
-                None => {
-                    self.check_size(&file, Some(bytes)).and(Err(Error::damaged(file, "its checksum does not match")))
-                }
-            }
-        });
-        checked.boxed()
+    /// Passes a file's content on, and ends it with an error if it does not have this checksum. `file` is the file's
+    /// name in errors.
+    pub(crate) fn check_stream(self, file: String, content: ByteStream) -> ByteStream {
+        let reader = CheckingReader { expected: self, file, content, hasher: Box::default(), bytes_read: 0 };
+        stream::try_unfold(reader, CheckingReader::next).boxed()
     }
 
-    /// Compares the size that the file has, if it exists.
+    /// Fails unless a file has this size. `found` is its actual size, or `None` if it does not exist.
     pub(crate) fn check_size(self, file: &str, found: Option<u64>) -> Result<(), Error> {
         match found {
             Some(bytes) if bytes == self.bytes => Ok(()),
@@ -102,54 +100,88 @@ impl FileInfo {
     }
 }
 
+/// The state of the stream that [`FileInfo::check_stream`] returns.
+struct CheckingReader {
+    expected: FileInfo,
+    file: String,
+    content: ByteStream,
+    hasher: Box<Xxh3>,
+    bytes_read: u64,
+}
+
+impl CheckingReader {
+    /// Returns the next piece and the reader, or `None` at the end of an intact file.
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
+        if let Some(piece) = self.content.try_next().await? {
+            self.hasher.update(&piece);
+            self.bytes_read += piece.len() as u64;
+            return Ok(Some((piece, self)));
+        }
+
+        if Checksum(self.hasher.digest128()) == self.expected.checksum {
+            return Ok(None);
+        }
+
+        // A wrong size makes the more helpful message.
+        self.expected.check_size(&self.file, Some(self.bytes_read))?;
+        Err(Error::damaged(self.file, "its checksum does not match"))
+    }
+}
+
 /// A file that is being written. It appears once it is complete and durable.
 pub(crate) struct FileWriter {
+    /// The file's name in errors.
     file: String,
     writer: BufWriter,
     encryption: Option<Encryption>,
     hasher: Box<Xxh3>,
-    bytes: u64,
+    bytes_written: u64,
 }
 
 impl FileWriter {
     /// `file` is the file's name in errors.
     pub(crate) fn new(store: Arc<dyn ObjectStore>, path: Path, file: String) -> Self {
-        let writer = BufWriter::with_capacity(store, path, PART_BYTES).with_max_concurrency(PARTS_MAX);
-        Self { file, writer, encryption: None, hasher: Box::default(), bytes: 0 }
+        let writer = BufWriter::with_capacity(store, path, PART_BYTES).with_max_concurrency(CONCURRENT_PARTS_MAX);
+        Self { file, writer, encryption: None, hasher: Box::default(), bytes_written: 0 }
     }
 
-    /// Encrypts the file if there are recipients. Size and checksum are those of the encrypted bytes.
+    /// Encrypts the file if there are public keys. Size and checksum are those of the encrypted bytes, so that checking
+    /// the file needs no private key.
     pub(crate) fn encrypted(self, to: Option<&Recipients>) -> Self {
         Self { encryption: to.map(Encryption::new), ..self }
     }
 
-    pub(crate) async fn put(&mut self, bytes: Bytes) -> Result<(), Error> {
-        let encrypted = self.encryption.as_mut().map(|encryption| encryption.put(&bytes));
-        self.store(encrypted.unwrap_or(bytes)).await
+    /// Appends bytes to the file.
+    pub(crate) async fn put(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        if let Some(encryption) = &mut self.encryption {
+            bytes = encryption.put(&bytes);
+        }
+        self.store(bytes).await
     }
 
     async fn store(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.hasher.update(&bytes);
-        self.bytes += bytes.len() as u64;
+        self.bytes_written += bytes.len() as u64;
         self.writer.put(bytes).await.map_err(|error| Error::storage(self.file.clone(), error))
     }
 
-    /// Waits until the file is durable.
+    /// Completes the file, and waits until it is durable.
     pub(crate) async fn finish(mut self) -> Result<FileInfo, Error> {
         if let Some(encryption) = self.encryption.take() {
             self.store(encryption.finish()).await?;
         }
-        let info = FileInfo { bytes: self.bytes, checksum: Checksum(self.hasher.digest128()) };
-        // The error of the store is inside of the I/O error.
-        let failed = |error: std::io::Error| match error.downcast::<object_store::Error>() {
-            Ok(error) => Error::storage(self.file.clone(), error),
-            Err(error) => {
-                let source = Box::new(error);
-                Error::storage(self.file.clone(), object_store::Error::Generic { store: "backup", source })
-            }
-        };
-        self.writer.shutdown().await.map_err(failed)?;
+
+        let info = FileInfo { bytes: self.bytes_written, checksum: Checksum(self.hasher.digest128()) };
+        self.writer.shutdown().await.map_err(|error| Error::storage(self.file.clone(), store_error(error)))?;
         Ok(info)
+    }
+}
+
+/// Recovers the store's error, which `AsyncWrite` has wrapped in an I/O error.
+fn store_error(error: std::io::Error) -> object_store::Error {
+    match error.downcast::<object_store::Error>() {
+        Ok(inner) => inner,
+        Err(other) => object_store::Error::Generic { store: "backup", source: Box::new(other) },
     }
 }
 

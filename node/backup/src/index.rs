@@ -1,4 +1,11 @@
-//! The index of a partition (docs/internals/formats.md): which rows it had, and what of them is in this backup.
+//! The index file of a partition, which lists all rows that the partition had, in whichever backup they are stored.
+//!
+//! | bytes | content (numbers are little-endian) |
+//! |---|---|
+//! | 12 | [`MAGIC`] |
+//! | 4, … | the length of the [`Summary`], and its JSON |
+//! | 8, 8 | for each row, its id: its token, and the digest of its envelope |
+//! | 16 | the XXH3 checksum of everything before |
 
 use std::collections::BTreeMap;
 
@@ -10,44 +17,58 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::error::Error;
 use crate::file::FileInfo;
 
-/// The beginning of the file: what it is, and its format.
+/// The beginning of the file: its kind, and the version of its format.
 const MAGIC: &[u8; 12] = b"RONDOIDX\x01\0\0\0";
+
+/// The size of [`MAGIC`] and of the summary's length.
+const HEADER_BYTES: usize = MAGIC.len() + size_of::<u32>();
+
 const ID_BYTES: usize = 16;
 const CHECKSUM_BYTES: usize = 16;
 
-/// What is known of a partition beside its rows.
+/// What an index says of its partition as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summary {
-    /// The file of new rows. `None` if there are none.
+    /// The file with the *new* rows, which the earlier backup lacks. `None` if there are none.
     pub(crate) rows: Option<FileInfo>,
-    /// What all rows hold, by bucket.
+
+    /// The number and size of the live values in all rows, by bucket.
     pub(crate) buckets: BTreeMap<String, LiveCount>,
-    /// The exclusive-or of the digests of all pages. `None` if a node has not told one.
+
+    /// The Merkle root of the rows: the XOR of the digests of the pages in which they arrived. `None` if a page had no
+    /// usable digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<u64>,
+
     /// Whether a new row has a version that a conditional restore wrote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_restored: bool,
 }
 
-/// An index. Its ids are sorted.
+/// The content of an index file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
     pub(crate) summary: Summary,
+
+    /// The ids of all rows, sorted.
     pub(crate) ids: Vec<RowId>,
 }
 
 impl Index {
     pub(crate) fn encode(&self) -> Bytes {
         let summary = serde_json::to_vec(&self.summary).expect("a summary has string keys and plain values");
-        let mut out = Vec::with_capacity(MAGIC.len() + 4 + summary.len() + self.ids.len() * ID_BYTES + CHECKSUM_BYTES);
+        let summary_bytes = u32::try_from(summary.len()).expect("invariant: a summary has less than 4 GiB");
+
+        let mut out = Vec::with_capacity(HEADER_BYTES + summary.len() + self.ids.len() * ID_BYTES + CHECKSUM_BYTES);
         out.extend_from_slice(MAGIC);
-        out.put_u32_le(u32::try_from(summary.len()).expect("invariant: a summary has less than 4 GiB"));
+        out.put_u32_le(summary_bytes);
         out.extend_from_slice(&summary);
+
         for (token, digest) in &self.ids {
             out.put_u64_le(*token);
             out.put_u64_le(*digest);
         }
+
         out.put_u128_le(xxh3_128(&out));
         out.into()
     }
@@ -55,19 +76,33 @@ impl Index {
     /// `file` is the file's name in errors.
     pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<Self, Error> {
         let damaged = |what: &str| Error::damaged(file, what);
-        let body = bytes.len().checked_sub(CHECKSUM_BYTES).filter(|body| *body >= MAGIC.len() + 4);
-        let (body, mut checksum) = bytes.split_at(body.ok_or_else(|| damaged("it is too short"))?);
+
+        if bytes.len() < HEADER_BYTES + CHECKSUM_BYTES {
+            return Err(damaged("it is too short"));
+        }
+        let (body, mut checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
         if checksum.get_u128_le() != xxh3_128(body) {
             return Err(damaged("its checksum does not match"));
         }
+
         let mut rest = body.strip_prefix(MAGIC).ok_or_else(|| damaged("it does not start with an index header"))?;
-        let summary = rest.get_u32_le() as usize;
-        let (summary, ids) = rest.split_at_checked(summary).ok_or_else(|| damaged("its summary is cut off"))?;
+        let summary_bytes = rest.get_u32_le() as usize;
+        let (summary, ids) = rest.split_at_checked(summary_bytes).ok_or_else(|| damaged("its summary is cut off"))?;
         let summary = serde_json::from_slice(summary).map_err(|error| damaged(&format!("its summary: {error}")))?;
-        let (ids, []) = ids.as_chunks::<ID_BYTES>() else { return Err(damaged("its last row is cut off")) };
-        let id = |mut id: &[u8]| (id.get_u64_le(), id.get_u64_le());
-        Ok(Self { summary, ids: ids.iter().map(|bytes| id(bytes)).collect() })
+
+        let (ids, remainder) = ids.as_chunks::<ID_BYTES>();
+        if !remainder.is_empty() {
+            return Err(damaged("its last row is cut off"));
+        }
+        Ok(Self { summary, ids: ids.iter().map(decode_id).collect() })
     }
+}
+
+fn decode_id(bytes: &[u8; ID_BYTES]) -> RowId {
+    let mut bytes = &bytes[..];
+    let token = bytes.get_u64_le();
+    let digest = bytes.get_u64_le();
+    (token, digest)
 }
 
 #[cfg(test)]

@@ -1,4 +1,10 @@
-//! What earlier runs have read in a target. It only saves work: without it, everything is read again.
+//! The ledger: a file beside the backups that caches their manifests, and records when their files were last checked.
+//!
+//! A new backup must not build on a damaged one, but reading all earlier data in every run would cost too much. With
+//! the ledger, the `Verifier` reads a file completely once, and records a checksum for each *slice* of it. Each later
+//! run reads only a *share* of the data again: the slices that have gone unchecked for longest.
+//!
+//! The ledger only saves work. Without it, everything is read again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,61 +13,86 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::{self, Manifest};
-use crate::survey::stored_bytes;
+use crate::survey::estimated_row_bytes;
 use crate::{BackupName, Catalogue, Error, Target};
 
-/// The name of the file. Earlier releases ignore hidden files. A change of its form needs another name.
+/// The name of the file. It is hidden, so that earlier releases ignore it. A change of its format needs another name.
 pub(crate) const FILE: &str = ".ledger";
-/// A check counts for 30 days.
-const VALID_MS: u64 = 30 * 24 * 3_600 * 1_000;
-/// A run reads one of so many parts of the data again, or so many bytes if that is more.
+
+/// A check is valid for 30 days.
+const CHECK_VALID_MS: u64 = 30 * 24 * 3_600 * 1_000;
+
+/// The data is divided into this many shares.
 const SHARES: u64 = 40;
+
+/// Minimum size of a share.
 const SHARE_BYTES_MIN: u64 = 256 << 10;
-/// A smaller slice counts as this many bytes, which limits the number of requests.
+
+/// A smaller slice counts as this many bytes of a share, which limits the number of requests.
 const SLICE_BYTES_MIN: u64 = 32 << 10;
 
+/// What earlier runs have read of each complete backup.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger(BTreeMap<BackupName, Entry>);
 
+/// The ledger's record of one backup.
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
-    /// See [`Target::stamps`].
-    stamp: u64,
+    /// A hash of the names, sizes and times of the backup's files, from [`Target::fingerprints`].
+    #[serde(rename = "stamp")]
+    fingerprint: u64,
+
     manifest: Manifest,
-    /// The files that were found intact, by their position in the manifest. The manifest itself is last.
+
+    /// The slices of each file that was found intact. A file is identified by its position in the manifest. The
+    /// manifest itself counts as one more file, after the last.
     slices: BTreeMap<usize, Vec<Slice>>,
 }
 
-/// A part of a file that can be checked by itself. A file can be far larger than a run's share, and the manifest has only the
-/// checksum of the whole.
+/// A part of a file that can be checked by itself. Slices exist because a file can be far larger than a share, and the
+/// manifest has only the checksum of the whole file. JSON has a slice as an array.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Slice(
-    /// The XXH3 checksum that it had when the whole file matched the manifest.
+    /// The XXH3 checksum that the slice had when the whole file matched the manifest.
     u64,
-    /// When it was last found intact, in ms since 1970. `None`: it is due.
+    /// When the slice was last found intact, in ms since 1970. `None`: it must be read again.
     Option<i64>,
 );
 
-/// What has to be read of a file before it counts as intact.
+/// A read that is necessary before a file counts as intact.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Due {
-    /// All of it.
+pub(crate) enum DueCheck {
+    /// The whole file.
     File,
+
     /// The bytes of one slice, which must have this checksum.
     Slice { number: usize, bytes: Range<u64>, checksum: u64 },
 }
 
-/// The bytes that a run reads again if it builds on this backup. This is also the size of the slices of its own files.
+/// A slice that could be part of the next share. The order puts those first that have gone unchecked for longest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ShareCandidate<'a> {
+    checked_ms: Option<i64>,
+    backup: &'a BackupName,
+    file: usize,
+    number: usize,
+    bytes: u64,
+}
+
+/// The bytes that a run reads again if it builds on this backup. This is also the size of the backup's slices.
 pub(crate) fn share_bytes(manifest: &Manifest) -> u64 {
-    (stored_bytes(manifest.live()).max(manifest.stored_bytes()) / SHARES).max(SHARE_BYTES_MIN)
+    let data_bytes = estimated_row_bytes(manifest.live()).max(manifest.stored_bytes());
+    (data_bytes / SHARES).max(SHARE_BYTES_MIN)
 }
 
 impl Ledger {
-    /// A ledger that is missing or damaged is empty.
+    /// Reads the ledger of a target. One that is missing or damaged counts as empty.
     pub(crate) async fn read(target: &Target) -> Result<Self, Error> {
-        match target.read(FILE, manifest::BYTES_MAX).await.and_then(|bytes| manifest::unseal(FILE, &bytes)) {
+        let read = target.read(FILE, manifest::BYTES_MAX).await;
+        match read.and_then(|bytes| manifest::unseal(FILE, &bytes)) {
+            Ok(json) => Ok(serde_json::from_str(json.get()).unwrap_or_default()),
             Err(error) if error.is_damage() => Ok(Self::default()),
-            text => Ok(serde_json::from_str(text?.get()).unwrap_or_default()),
+            Err(error) => Err(error),
         }
     }
 
@@ -69,18 +100,20 @@ impl Ledger {
         self.0.is_empty()
     }
 
-    /// Forgets the backups in which a file has come, gone or changed, and those of a later release.
-    pub(crate) fn keep_unchanged(&mut self, stamps: &BTreeMap<BackupName, u64>) {
-        self.0
-            .retain(|name, entry| stamps.get(name) == Some(&entry.stamp) && entry.manifest.format <= manifest::FORMAT);
+    /// Forgets the backups in which a file was added, removed or changed, and those of a later release.
+    pub(crate) fn keep_unchanged(&mut self, fingerprints: &BTreeMap<BackupName, u64>) {
+        self.0.retain(|name, entry| {
+            let is_unchanged = fingerprints.get(name) == Some(&entry.fingerprint);
+            is_unchanged && entry.manifest.format <= manifest::LATEST_FORMAT
+        });
     }
 
-    /// Adds the complete backups that it lacks.
-    pub(crate) fn learn(&mut self, catalogue: &Catalogue, stamps: &BTreeMap<BackupName, u64>) {
+    /// Adds the complete backups that the ledger lacks. Their files count as unchecked.
+    pub(crate) fn add_new_backups(&mut self, catalogue: &Catalogue, fingerprints: &BTreeMap<BackupName, u64>) {
         for manifest in catalogue.complete() {
-            let Some(&stamp) = stamps.get(&manifest.name) else { continue };
-            let entry = || Entry { stamp, manifest: manifest.clone(), slices: BTreeMap::new() };
-            self.0.entry(manifest.name.clone()).or_insert_with(entry);
+            let Some(&fingerprint) = fingerprints.get(&manifest.name) else { continue };
+            let new_entry = || Entry { fingerprint, manifest: manifest.clone(), slices: BTreeMap::new() };
+            self.0.entry(manifest.name.clone()).or_insert_with(new_entry);
         }
     }
 
@@ -96,54 +129,81 @@ impl Ledger {
         self.0.get(name)?.slices.get(&file).map(Vec::as_slice)
     }
 
-    /// What has to be read of a file whose slices have `slice_bytes`.
-    pub(crate) fn due(&self, name: &BackupName, file: usize, slice_bytes: u64, now: Timestamp) -> Vec<Due> {
-        let Some(slices) = self.slices(name, file) else { return vec![Due::File] };
-        let is_old = |at: i64| at.abs_diff(now.as_millisecond()) > VALID_MS;
-        let start = |number: usize| slice_bytes.saturating_mul(number as u64);
-        let due = slices.iter().enumerate().filter(|(_, Slice(_, intact))| intact.is_none_or(is_old));
-        due.map(|(number, &Slice(checksum, _))| Due::Slice {
-            number,
-            bytes: start(number)..start(number + 1),
-            checksum,
-        })
-        .collect()
-    }
+    /// Returns what has to be read of a file whose slices have `slice_bytes`.
+    pub(crate) fn due(&self, name: &BackupName, file: usize, slice_bytes: u64, now: Timestamp) -> Vec<DueCheck> {
+        let Some(slices) = self.slices(name, file) else { return vec![DueCheck::File] };
+        let has_expired = |checked_ms: i64| checked_ms.abs_diff(now.as_millisecond()) > CHECK_VALID_MS;
 
-    /// Notes that a whole file is intact, and the checksums of its slices.
-    pub(crate) fn note_file(&mut self, name: &BackupName, file: usize, checksums: &[u64], now: Timestamp) {
-        let slices = checksums.iter().map(|&checksum| Slice(checksum, Some(now.as_millisecond()))).collect();
-        self.0.entry(name.clone()).and_modify(|entry| _ = entry.slices.insert(file, slices));
-    }
-
-    /// Notes when a slice was found intact. `None` makes it due.
-    pub(crate) fn note_slice(&mut self, name: &BackupName, file: usize, number: usize, intact: Option<Timestamp>) {
-        if let Some(slice) = self.0.get_mut(name).and_then(|entry| entry.slices.get_mut(&file)?.get_mut(number)) {
-            slice.1 = intact.map(Timestamp::as_millisecond);
-        }
-    }
-
-    /// Makes a share of a chain's slices due: those that were not read for longest, and at least one.
-    pub(crate) fn expire_share(&mut self, chain: &[Manifest]) {
-        let mut slices = Vec::new();
-        for manifest in chain {
-            let (name, slice_bytes) = (&manifest.name, share_bytes(manifest));
-            for (file, size) in manifest.files.values().map(|file| file.bytes).chain([0]).enumerate() {
-                let bytes = |number| size.saturating_sub(slice_bytes.saturating_mul(number as u64)).min(slice_bytes);
-                let known = self.slices(name, file).unwrap_or_default().iter().enumerate();
-                slices.extend(known.map(|(number, Slice(_, intact))| (*intact, name, file, number, bytes(number))));
+        let mut due = Vec::new();
+        for (number, &Slice(checksum, checked_ms)) in slices.iter().enumerate() {
+            if checked_ms.is_none_or(has_expired) {
+                let bytes = slice_start(number, slice_bytes)..slice_start(number + 1, slice_bytes);
+                due.push(DueCheck::Slice { number, bytes, checksum });
             }
         }
-        slices.sort_unstable();
-        let (share, mut taken) = (chain.first().map_or(0, share_bytes), 0_u64);
-        for (earlier, (_, name, file, number, bytes)) in slices.into_iter().enumerate() {
-            taken = taken.saturating_add(bytes.max(SLICE_BYTES_MIN));
-            if earlier > 0 && taken > share {
+        due
+    }
+
+    /// Records that a whole file is intact, and the checksums of its slices.
+    pub(crate) fn record_file(&mut self, name: &BackupName, file: usize, checksums: &[u64], now: Timestamp) {
+        let Some(entry) = self.0.get_mut(name) else { return };
+        let slices = checksums.iter().map(|&checksum| Slice(checksum, Some(now.as_millisecond()))).collect();
+        entry.slices.insert(file, slices);
+    }
+
+    /// Records when a slice was found intact. `None` makes it due.
+    pub(crate) fn record_slice(&mut self, name: &BackupName, file: usize, number: usize, checked: Option<Timestamp>) {
+        if let Some(entry) = self.0.get_mut(name)
+            && let Some(slices) = entry.slices.get_mut(&file)
+            && let Some(Slice(_, checked_ms)) = slices.get_mut(number)
+        {
+            *checked_ms = checked.map(Timestamp::as_millisecond);
+        }
+    }
+
+    /// Makes the next share of a chain's slices due. `chain` is a backup, followed by those that it builds on.
+    pub(crate) fn expire_share(&mut self, chain: &[Manifest]) {
+        let mut candidates = self.share_candidates(chain);
+        candidates.sort_unstable();
+
+        let bytes_max = chain.first().map_or(0, share_bytes);
+        let mut total_bytes = 0_u64;
+        for (position, slice) in candidates.into_iter().enumerate() {
+            total_bytes = total_bytes.saturating_add(slice.bytes.max(SLICE_BYTES_MIN));
+
+            // The first slice is always taken, because a slice of an older backup can be larger than the share.
+            if position > 0 && total_bytes > bytes_max {
                 break;
             }
-            self.note_slice(name, file, number, None);
+            self.record_slice(slice.backup, slice.file, slice.number, None);
         }
     }
+
+    /// Returns all recorded slices of a chain.
+    fn share_candidates<'a>(&self, chain: &'a [Manifest]) -> Vec<ShareCandidate<'a>> {
+        let mut candidates = Vec::new();
+        for manifest in chain {
+            let backup = &manifest.name;
+            let slice_bytes = share_bytes(manifest);
+
+            // The last size stands for the manifest itself.
+            let file_sizes = manifest.files.values().map(|file| file.bytes).chain([0]);
+
+            for (file, file_bytes) in file_sizes.enumerate() {
+                let slices = self.slices(backup, file).unwrap_or_default();
+                for (number, &Slice(_, checked_ms)) in slices.iter().enumerate() {
+                    let bytes = file_bytes.saturating_sub(slice_start(number, slice_bytes)).min(slice_bytes);
+                    candidates.push(ShareCandidate { checked_ms, backup, file, number, bytes });
+                }
+            }
+        }
+        candidates
+    }
+}
+
+/// The offset of a slice in its file.
+fn slice_start(number: usize, slice_bytes: u64) -> u64 {
+    slice_bytes.saturating_mul(number as u64)
 }
 
 #[cfg(test)]
@@ -158,19 +218,19 @@ mod tests {
         manifest.files = (0..2).map(file).collect();
         let (name, at) = (manifest.name.clone(), |day: i64| Timestamp::from_second(day * 86_400).unwrap());
         let mut ledger =
-            Ledger([(name.clone(), Entry { stamp: 1, manifest: manifest.clone(), slices: [].into() })].into());
+            Ledger([(name.clone(), Entry { fingerprint: 1, manifest: manifest.clone(), slices: [].into() })].into());
         for file in 0..2 {
-            assert_eq!(ledger.due(&name, file, SHARE_BYTES_MIN, at(1)), [Due::File]);
-            ledger.note_file(&name, file, &[0, 1].map(|number| 10 * file as u64 + number), at(1));
+            assert_eq!(ledger.due(&name, file, SHARE_BYTES_MIN, at(1)), [DueCheck::File]);
+            ledger.record_file(&name, file, &[0, 1].map(|number| 10 * file as u64 + number), at(1));
         }
         let read = [2, 3, 4, 5, 6, 40].map(|day| {
             ledger.expire_share(std::slice::from_ref(&manifest));
             let mut checksums = Vec::new();
             for file in 0..2 {
                 for due in ledger.due(&name, file, SHARE_BYTES_MIN, at(day)) {
-                    let Due::Slice { number, bytes, checksum } = due else { panic!("the file was read before") };
+                    let DueCheck::Slice { number, bytes, checksum } = due else { panic!("the file was read before") };
                     assert_eq!(bytes, number as u64 * SHARE_BYTES_MIN..(number as u64 + 1) * SHARE_BYTES_MIN);
-                    ledger.note_slice(&name, file, number, Some(at(day)));
+                    ledger.record_slice(&name, file, number, Some(at(day)));
                     checksums.push(checksum);
                 }
             }

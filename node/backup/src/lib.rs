@@ -1,27 +1,37 @@
-//! Backups on disk or in an S3 bucket (docs/decisions/0037-backups.md, docs/internals/formats.md). The command line and the
-//! nodes write and read them. This crate neither asks a cluster nor prints anything.
+//! Writes, checks and reads backups in a directory or an S3 bucket. The command line and the nodes both use this crate.
+//! It prints nothing, and reaches the cluster only through a [`Source`]. docs/internals/formats.md describes the files.
 //!
-//! A [`Target`] holds many backups, each in a folder with its [`BackupName`]. For each partition, a backup has the rows
-//! that no earlier one has, and an index of all rows. A [`Catalogue`] knows the backups of a target, [`copy`]
-//! makes one from a [`Source`], a [`Verifier`] checks it, and a [`BackupReader`] reads it.
+//! A [`Target`] holds many backups, each in a directory with its [`BackupName`]. A backup copies *rows*: keys with all
+//! their versions, as the nodes store them. It can *build on* an earlier backup, its *base*, and then stores only the
+//! rows that the base lacks. A backup, its base, that one's base and so on form a *chain*.
 //!
-//! A backup has partitions of its own: equal ranges of tokens, as many as its data needs. Each covers one or more of the
-//! cluster's. One in which nothing has changed has no files, and shares the index of an earlier backup.
+//! A backup has partitions of its own: equal ranges of tokens, as many as its data needs. Each covers one or more of
+//! the cluster's partitions, and has a file with the new rows and an *index* that lists all rows. A partition in which
+//! nothing has changed has no files: it *shares* the index of an earlier backup.
+//!
+//! # Where to start
+//!
+//! - Making a backup: `src/copy.rs` runs the steps, `src/copy/workers.rs` fetches the rows, and `src/writer.rs` writes
+//!   the files. A node's own backup differs from the command line's only in its [`Source`].
+//! - Restoring: `src/catalogue.rs` finds a backup's chain, and `src/reader.rs` reads its objects.
+//! - Checking and pruning: `src/verifier.rs` does both, and `src/catalogue/retention.rs` decides which backups stay.
+//! - Formats: `src/manifest.rs`, `src/plan.rs`, `src/index.rs` and `src/rows.rs`.
+//!
+//! # Invariants
 //!
 //! - **B1** A backup counts only if it has a manifest. The manifest is written last, and removed first.
 //! - **B2** Each byte of a backup is covered by a checksum.
 //! - **B3** The index of a partition lists exactly the rows that the partition had. A backup that builds on another one
 //!   takes from it only the rows that its own index lists. So a deleted key does not come back.
 //! - **B4** A backup is removed only after those that are kept in its place were read and found intact.
-//! - **B5** A backup shares an index only if the digest of the rows that were copied for it is the cluster's present one.
-//! - **B6** A backup that was made without a region or a lost bucket says what it lacks, and takes the place of no backup that lacks less.
-//! - **B7** A backup from after a recovery takes the place of none from before it, unless the operator says so.
+//! - **B5** A backup shares an index only if the rows that were copied for that index have the same digest as the
+//!   cluster's present rows.
+//! - **B6** A backup that was made without a region or a lost bucket says what it lacks, and never replaces a backup
+//!   that lacks less.
+//! - **B7** A backup from after a recovery never replaces one from before it, unless the operator says so.
 //! - **B8** A backup of a cluster that has seen transactions says whether it may have half of one.
-//! - **B9** In such a cluster, the keys of linearizable buckets are copied from a snapshot. Transactions pause only while it is taken.
-//!
-//! # Code map
-//! `src/copy.rs` asks a node for a survey of the partitions, then fetches the rows of those that have changed.
-//! `src/writer.rs` writes the files. A node's own backup differs only in how it gets a page.
+//! - **B9** In such a cluster, the keys of linearizable buckets are copied from a snapshot. Transactions pause only
+//!   while it is taken.
 
 mod base;
 mod catalogue;
@@ -35,7 +45,6 @@ mod index;
 mod ledger;
 mod manifest;
 mod name;
-mod pace;
 mod plan;
 mod reader;
 mod rows;
@@ -44,6 +53,7 @@ mod snapshot;
 mod source;
 mod survey;
 mod target;
+mod throttle;
 mod transactions;
 mod verifier;
 mod writer;

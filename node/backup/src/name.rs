@@ -1,4 +1,4 @@
-//! The name of a backup: when it began.
+//! The name of a backup and of its directory: the time at which it began.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,39 +6,46 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// When a backup began, in UTC and to the second, such as `2026-12-22T17-05-00Z`. The order of names is that of time.
+/// When a backup began, in UTC and to the second, such as `2026-12-22T17-05-00Z`. Names sort from oldest to newest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BackupName(String);
 
-/// Positions of the hyphens that are colons in a time.
-const COLONS: [usize; 2] = [13, 16];
+/// The positions at which a name has a hyphen, and RFC 3339 has a colon.
+const COLON_POSITIONS: [usize; 2] = [13, 16];
 
 impl BackupName {
     /// The name of a backup that begins at this time.
     pub fn of(started: Timestamp) -> Self {
-        let second = Timestamp::from_second(started.as_second()).unwrap_or(started);
-        Self(second.to_string().replace(':', "-"))
+        let whole_second = Timestamp::from_second(started.as_second()).unwrap_or(started);
+        Self(whole_second.to_string().replace(':', "-"))
     }
 
     /// When the backup began.
     pub fn started(&self) -> Timestamp {
-        time_of(&self.0).expect("invariant: a name is a time")
+        parse_time(&self.0).expect("invariant: a name is a time")
     }
 }
 
-fn time_of(name: &str) -> Option<Timestamp> {
-    let with_colons = |(at, c): (usize, char)| if COLONS.contains(&at) && c == '-' { ':' } else { c };
-    let time: Timestamp = name.char_indices().map(with_colons).collect::<String>().parse().ok()?;
-    (BackupName::of(time).0 == name).then_some(time)
+/// Returns the time in a name, or `None` if the text is not a name.
+fn parse_time(name: &str) -> Option<Timestamp> {
+    let restore_colon = |(at, c): (usize, char)| if COLON_POSITIONS.contains(&at) && c == '-' { ':' } else { c };
+    let rfc3339: String = name.char_indices().map(restore_colon).collect();
+    let time: Timestamp = rfc3339.parse().ok()?;
+
+    // The parser accepts many spellings of a time. Only one is a name, because names are compared as text.
+    let is_canonical = BackupName::of(time).0 == name;
+    is_canonical.then_some(time)
 }
 
 impl FromStr for BackupName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || format!("{text:?} is not a backup name, such as 2026-12-22T17-05-00Z");
-        time_of(text).map(|_| Self(text.into())).ok_or_else(refused)
+        if parse_time(text).is_none() {
+            return Err(format!("{text:?} is not a backup name, such as 2026-12-22T17-05-00Z"));
+        }
+        Ok(Self(text.into()))
     }
 }
 

@@ -1,4 +1,7 @@
-//! What a backup is going to be. It is written first, so that another run can continue the backup.
+//! The plan of a backup, and the names of its partitions' files.
+//!
+//! A *run* is one execution of [`copy`](crate::copy()), identified by a random number. It writes the plan before any
+//! other file, so that a later run can continue the backup if this one is interrupted.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,66 +10,84 @@ use crate::name::BackupName;
 
 /// The name of the file with the plan.
 pub(crate) const FILE: &str = "begun.json";
-/// Its maximum size.
+
+/// Maximum size of that file.
 pub(crate) const BYTES_MAX: u64 = 4 << 10;
 
-/// The plan of a backup. Another run continues it only with an equal plan.
+/// The plan of a backup. Another run continues the backup only if it has an equal plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// Id of the cluster, 32 hex digits.
     pub cluster: String,
-    /// The number of partitions.
+
+    /// The number of the backup's partitions.
     pub partitions: u16,
-    /// The backup that it builds on.
+
+    /// The earlier backup that has the rows which this one leaves out.
     pub builds_on: Option<BackupName>,
-    /// The public keys to which rows and tokens are encrypted.
+
+    /// The public keys to which rows and access tokens are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encrypted_to: Option<Recipients>,
-    /// The regions whose latest writes it lacks.
+
+    /// The regions whose latest writes the backup lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
 }
 
-/// The file: the plan, and the run that carries it out.
+/// The content of [`FILE`]: the plan, and the run that carries it out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Begun {
+pub(crate) struct PlanFile {
     #[serde(flatten)]
     pub(crate) plan: Plan,
-    /// A random number. If another run continues the backup, it writes its own.
+
+    /// The number of the run. A run that continues the backup replaces it with its own.
     pub(crate) run: u64,
 }
 
-impl Begun {
+impl PlanFile {
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a plan has string keys and plain values")
     }
+
+    /// Returns `None` if the file is damaged.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
 }
 
-/// The two files of a partition.
+/// The two files that a backup can have for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum PartitionFile {
+    /// The rows that the earlier backup lacks.
     Rows,
+
+    /// The list of all rows.
     Index,
 }
 
-impl Part {
-    const fn end(self) -> &'static str {
+impl PartitionFile {
+    const fn extension(self) -> &'static str {
         match self {
             Self::Rows => ".rows",
             Self::Index => ".index",
         }
     }
 
-    /// The name of the file. It has the run, so that two runs never write to one file.
-    pub(crate) fn file(self, partition: u16, run: u64) -> String {
-        format!("p{partition:04}.{run:016x}{}", self.end())
+    /// The name of the file. It includes the run, so that two runs never write to the same file.
+    pub(crate) fn name(self, partition: u16, run: u64) -> String {
+        format!("p{partition:04}.{run:016x}{}", self.extension())
     }
 
-    /// The partition and the run in a name. `None` if it is that of another file.
+    /// Returns the partition and the run in a file's name, or `None` if it is not a file of this kind.
     pub(crate) fn parse(self, file: &str) -> Option<(u16, u64)> {
-        let (partition, run) = file.strip_prefix('p')?.strip_suffix(self.end())?.split_once('.')?;
-        let found = (partition.parse().ok()?, u64::from_str_radix(run, 16).ok()?);
-        (self.file(found.0, found.1) == file).then_some(found)
+        let numbers = file.strip_prefix('p')?.strip_suffix(self.extension())?;
+        let (partition, run) = numbers.split_once('.')?;
+        let partition = partition.parse().ok()?;
+        let run = u64::from_str_radix(run, 16).ok()?;
+
+        let is_canonical = self.name(partition, run) == file;
+        is_canonical.then_some((partition, run))
     }
 }
 
@@ -76,12 +97,15 @@ mod tests {
 
     #[test]
     fn the_name_of_a_file_has_its_partition_and_run() {
-        let file = Part::Index.file(12, 0xab);
+        let file = PartitionFile::Index.name(12, 0xab);
         assert_eq!(file, "p0012.00000000000000ab.index");
-        assert_eq!((Part::Index.parse(&file), Part::Rows.parse(&file)), (Some((12, 0xab)), None));
-        assert_eq!(Part::Rows.parse(&Part::Rows.file(u16::MAX, u64::MAX)), Some((u16::MAX, u64::MAX)));
+        assert_eq!((PartitionFile::Index.parse(&file), PartitionFile::Rows.parse(&file)), (Some((12, 0xab)), None));
+        assert_eq!(
+            PartitionFile::Rows.parse(&PartitionFile::Rows.name(u16::MAX, u64::MAX)),
+            Some((u16::MAX, u64::MAX))
+        );
         for other in ["begun.json", "p0012.index", "p12.00000000000000ab.index", "p0012.00000000000000AB.index"] {
-            assert_eq!(Part::Index.parse(other), None, "{other}");
+            assert_eq!(PartitionFile::Index.parse(other), None, "{other}");
         }
     }
 }

@@ -1,7 +1,11 @@
-//! Reads a backup, together with those that it builds on.
+//! Reads the objects and access tokens of a backup, for a restore.
 //!
-//! Each row is checked by itself: its token is the hash of its key, and its envelope has a checksum. So the intact rows of a
-//! damaged file can be used.
+//! The rows of an incremental backup are spread over its *chain*: the backup itself, and the earlier ones that it
+//! builds on. For each partition, an *index* lists the rows that belong to the backup. The reader goes through the
+//! partition's files in the whole chain, and returns only those rows (B3).
+//!
+//! Each row is checked by itself: its token is the hash of its key, and its envelope has a checksum. So the intact rows
+//! of a damaged file can be used.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,18 +18,21 @@ use rondo_storage::versions::Object;
 
 use crate::encryption::Identities;
 use crate::error::Error;
-use crate::file::{FileInfo, Pieces};
+use crate::file::{ByteStream, FileInfo};
 use crate::index::Index;
 use crate::manifest::{self, Manifest};
-use crate::plan::Part;
+use crate::plan::PartitionFile;
 use crate::rows::RowsReader;
 use crate::target::Target;
 
-/// A complete backup.
+/// Reads a complete backup.
 pub struct BackupReader {
     target: Arc<Target>,
-    /// The backup, and those that it builds on.
+
+    /// The backup, followed by those that it builds on.
     chain: Vec<Manifest>,
+
+    /// The private keys for an encrypted backup.
     identities: Identities,
 }
 
@@ -34,28 +41,41 @@ pub struct BackupReader {
 pub struct Damage {
     /// A message for each damaged or missing file.
     pub files: Vec<String>,
+
     /// The partitions of which rows may be lost.
     pub partitions: Vec<u16>,
 }
 
-/// The intact objects of some partitions.
+/// An iterator over the intact objects of some partitions.
 pub struct Objects<'a> {
     backup: &'a BackupReader,
-    waiting: Range<u16>,
-    current: Option<Partition<'a>>,
-    /// Complete after the last object. Unless it is empty, objects may be missing.
+    unread_partitions: Range<u16>,
+    current: Option<PartitionReader<'a>>,
+
+    /// The damage found so far, which is all of it after the last object. Unless it is empty, objects may be missing.
     pub damage: Damage,
 }
 
-/// The partition that is being read.
-struct Partition<'a> {
+/// Reads one partition.
+struct PartitionReader<'a> {
     number: u16,
-    /// Its rows, and whether each was returned. `None` if the index is damaged.
-    ids: Option<Vec<(RowId, bool)>>,
-    /// The backups whose rows are still to be read.
-    backups: &'a [Manifest],
+
+    /// The rows that the index lists, sorted. `None` if the index is damaged.
+    index: Option<Vec<ListedRow>>,
+
+    /// The backups whose files of rows have not been opened yet.
+    unread_backups: &'a [Manifest],
+
+    /// The file that is being read.
     rows: Option<RowsReader>,
+
     has_damaged_rows: bool,
+}
+
+/// A row that belongs to the backup.
+struct ListedRow {
+    id: RowId,
+    is_returned: bool,
 }
 
 impl BackupReader {
@@ -65,12 +85,14 @@ impl BackupReader {
         Self { target, chain, identities: Identities::default() }
     }
 
-    /// Takes the private keys for rows and tokens. Fails if the backup needs another one.
+    /// Sets the private keys for rows and access tokens. Fails if the backup is encrypted, and none of them fits.
     pub fn unlock(self, identities: Identities) -> Result<Self, Error> {
-        match &self.manifest().encrypted_to {
-            Some(recipients) if !identities.open(recipients) => Err(Error::Encrypted(recipients.clone())),
-            _ => Ok(Self { identities, ..self }),
+        if let Some(recipients) = &self.manifest().encrypted_to
+            && !identities.can_decrypt(recipients)
+        {
+            return Err(Error::Encrypted(recipients.clone()));
         }
+        Ok(Self { identities, ..self })
     }
 
     /// The manifest of the backup itself.
@@ -78,146 +100,204 @@ impl BackupReader {
         &self.chain[0]
     }
 
-    /// The rows that a partition had, sorted.
+    /// The ids of the rows that a partition had, sorted.
     pub async fn ids(&self, partition: u16) -> Result<Vec<RowId>, Error> {
         Ok(self.index(partition).await?.ids)
     }
 
-    /// The chain from the backup that has the index of a partition. It is never empty.
-    fn chain_of(&self, partition: u16) -> &[Manifest] {
-        &self.chain[self.chain.iter().position(|manifest| !manifest.shares(partition)).unwrap_or(0)..]
+    /// The part of the chain that matters for a partition. It starts at the newest backup with its own index of the
+    /// partition, because later ones have left the partition out as unchanged. It is never empty.
+    fn chain_for(&self, partition: u16) -> &[Manifest] {
+        let start = self.chain.iter().position(|manifest| !manifest.shares(partition)).unwrap_or(0);
+        &self.chain[start..]
     }
 
-    /// Whether the rows of a partition are known to have this digest (B5).
-    pub(crate) fn has(&self, partition: u16, digest: Option<u64>) -> bool {
-        digest.is_some() && self.chain_of(partition)[0].digests.get(&partition) == digest.as_ref()
+    /// The backup that has the index of a partition.
+    fn backup_with_index(&self, partition: u16) -> &Manifest {
+        &self.chain_for(partition)[0]
+    }
+
+    /// The Merkle root of a partition's rows, if it is known (B5).
+    pub(crate) fn digest(&self, partition: u16) -> Option<u64> {
+        self.backup_with_index(partition).digests.get(&partition).copied()
     }
 
     pub(crate) async fn index(&self, partition: u16) -> Result<Index, Error> {
-        let manifest = &self.chain_of(partition)[0];
-        let Some((file, info)) = manifest.file(partition, Part::Index) else {
-            let file = self.shown(manifest, manifest::FILE);
-            return Err(Error::damaged(file, format!("it lists no index for partition {partition}")));
+        let manifest = self.backup_with_index(partition);
+        let Some((file, info)) = manifest.file(partition, PartitionFile::Index) else {
+            let manifest_path = self.full_path(manifest, manifest::FILE);
+            return Err(Error::damaged(manifest_path, format!("it lists no index for partition {partition}")));
         };
-        let bytes = self.target.read(&format!("{}/{file}", manifest.name), info.bytes).await?;
-        let file = self.shown(manifest, file);
+
+        let bytes = self.target.read(&path_of(manifest, file), info.bytes).await?;
+        let full_path = self.full_path(manifest, file);
         if FileInfo::of(&bytes) != info {
-            return Err(Error::damaged(file, "its checksum does not match"));
+            return Err(Error::damaged(full_path, "its checksum does not match"));
         }
-        Index::decode(&file, &bytes)
+        Index::decode(&full_path, &bytes)
     }
 
     /// The access tokens. `None` if the backup was made without them.
     pub async fn tokens(&self) -> Result<Option<Vec<SavedToken>>, Error> {
         let manifest = self.manifest();
-        let found = manifest.files.iter().find(|(name, _)| name.starts_with(manifest::TOKENS));
+        let found = manifest.files.iter().find(|(name, _)| name.starts_with(manifest::TOKENS_PREFIX));
         let Some((file, info)) = found else { return Ok(None) };
-        // Another file of any size may stand in its place.
-        self.target.check(&format!("{}/{file}", manifest.name), *info).await?;
-        let pieces: Vec<_> = self.content(manifest, file, *info).await?.try_collect().await?;
+
+        // The file is checked before it is loaded into memory, because a file of any size may have replaced it.
+        self.target.check(&path_of(manifest, file), *info).await?;
+
+        let content = self.open_file(manifest, file, *info).await?;
+        let pieces: Vec<_> = content.try_collect().await?;
         let tokens = serde_json::from_slice(&pieces.concat());
-        tokens.map_err(|error| Error::damaged(self.shown(manifest, file), error.to_string()))
+        tokens.map_err(|error| Error::damaged(self.full_path(manifest, file), error.to_string()))
     }
 
-    /// The partition of a key. Partitions are equal ranges of tokens.
+    /// The backup's partition that has a key. Partitions are equal ranges of tokens.
     pub fn partition_of(&self, key: &Key) -> u16 {
-        ((u128::from(key.token().0) * u128::from(self.manifest().partitions)) >> u64::BITS) as u16
+        let token = u128::from(key.token().0);
+        let partitions = u128::from(self.manifest().partitions);
+        ((token * partitions) >> u64::BITS) as u16
     }
 
     /// Reads these partitions.
     pub fn objects(&self, partitions: Range<u16>) -> Objects<'_> {
-        Objects { backup: self, waiting: partitions, current: None, damage: Damage::default() }
+        Objects { backup: self, unread_partitions: partitions, current: None, damage: Damage::default() }
     }
 
-    async fn content(&self, manifest: &Manifest, file: &str, info: FileInfo) -> Result<Pieces, Error> {
-        let pieces = self.target.stream_checked(&format!("{}/{file}", manifest.name), info).await?;
-        match manifest.encrypted_to {
-            Some(_) => self.identities.decrypt(self.shown(manifest, file), pieces).await,
-            None => Ok(pieces),
+    /// Returns the decrypted content of a file. The stream ends with an error if the checksum does not match.
+    async fn open_file(&self, manifest: &Manifest, file: &str, info: FileInfo) -> Result<ByteStream, Error> {
+        let content = self.target.stream_checked(&path_of(manifest, file), info).await?;
+        if manifest.encrypted_to.is_none() {
+            return Ok(content);
         }
+        self.identities.decrypt(self.full_path(manifest, file), content).await
     }
 
-    fn shown(&self, manifest: &Manifest, file: &str) -> String {
-        self.target.shown(&format!("{}/{file}", manifest.name))
+    /// The name of a backup's file in errors.
+    fn full_path(&self, manifest: &Manifest, file: &str) -> String {
+        self.target.full_path(&path_of(manifest, file))
     }
 }
 
+/// The path of a backup's file within the target.
+fn path_of(manifest: &Manifest, file: &str) -> String {
+    format!("{}/{file}", manifest.name)
+}
+
 impl Damage {
-    /// Notes the error if it is damage, and returns any other.
+    /// Records a damaged or missing file, and returns `None` for it. Any other result is passed on.
     pub fn note<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
+            Ok(value) => Ok(Some(value)),
             Err(error) if error.is_damage() => {
                 self.files.push(error.to_string());
                 Ok(None)
             }
-            result => result.map(Some),
+            Err(error) => Err(error),
         }
     }
 }
 
 impl<'a> Objects<'a> {
-    /// Returns the next object. Damage is no error, but is noted.
+    /// Returns the next object. Damage is not an error: it is recorded in [`damage`](Self::damage).
     pub async fn next(&mut self) -> Result<Option<(Key, Object)>, Error> {
         loop {
             let Some(partition) = &mut self.current else {
-                let Some(number) = self.waiting.next() else { return Ok(None) };
-                self.current = Some(self.open(number).await?);
+                let Some(number) = self.unread_partitions.next() else { return Ok(None) };
+                self.current = Some(self.open_partition(number).await?);
                 continue;
             };
-            match self.damage.note(partition.next(self.backup).await)? {
-                Some(Some(found)) => return Ok(Some(found)),
-                Some(None) => {
-                    self.damage.partitions.extend(partition.lacks_rows(self.backup).then_some(partition.number));
-                    self.current = None;
-                }
-                None => (partition.rows, partition.has_damaged_rows) = (None, true),
+
+            let result = partition.next(self.backup).await;
+            let Some(object) = self.damage.note(result)? else {
+                partition.skip_damaged_file();
+                continue;
+            };
+            if object.is_some() {
+                return Ok(object);
             }
+
+            // The partition has ended.
+            if partition.may_lack_rows(self.backup) {
+                self.damage.partitions.push(partition.number);
+            }
+            self.current = None;
         }
     }
 
-    async fn open(&mut self, number: u16) -> Result<Partition<'a>, Error> {
+    async fn open_partition(&mut self, number: u16) -> Result<PartitionReader<'a>, Error> {
         let ids = self.damage.note(self.backup.ids(number).await)?;
-        let ids = ids.map(|ids| ids.into_iter().map(|id| (id, false)).collect());
-        // Without the index, a row of an earlier backup may be one that was deleted since (B3).
-        let chain = self.backup.chain_of(number);
-        let backups = if ids.is_some() { chain } else { &chain[..1] };
-        Ok(Partition { number, ids, backups, rows: None, has_damaged_rows: false })
+        let index = ids.map(|ids| ids.into_iter().map(|id| ListedRow { id, is_returned: false }).collect());
+
+        // Without the index, only the newest backup's rows are safe to use. A row of an earlier backup may have been
+        // deleted since (B3).
+        let chain = self.backup.chain_for(number);
+        let unread_backups = if index.is_some() { chain } else { &chain[..1] };
+
+        Ok(PartitionReader { number, index, unread_backups, rows: None, has_damaged_rows: false })
     }
 }
 
-impl Partition<'_> {
+impl PartitionReader<'_> {
+    /// Returns the next object, or `None` after the last file.
     async fn next(&mut self, backup: &BackupReader) -> Result<Option<(Key, Object)>, Error> {
         loop {
             let Some(rows) = &mut self.rows else {
-                let Some(manifest) = self.backups.split_off_first() else { return Ok(None) };
-                if let Some((file, info)) = manifest.file(self.number, Part::Rows) {
-                    let content = backup.content(manifest, file, info).await?;
-                    self.rows = Some(RowsReader::new(backup.shown(manifest, file), content));
+                let Some(manifest) = self.unread_backups.split_off_first() else { return Ok(None) };
+                if let Some((file, info)) = manifest.file(self.number, PartitionFile::Rows) {
+                    let content = backup.open_file(manifest, file, info).await?;
+                    self.rows = Some(RowsReader::new(backup.full_path(manifest, file), content));
                 }
                 continue;
             };
-            match rows.next().await?.map(|(row, envelope)| self.take(row, &envelope)) {
-                Some(Some(found)) => return Ok(Some(found)),
-                Some(None) => {}
-                None => self.rows = None,
+
+            let Some((row_key, envelope)) = rows.next().await? else {
+                self.rows = None;
+                continue;
+            };
+            if let Some(object) = self.accept(row_key, &envelope) {
+                return Ok(Some(object));
             }
         }
     }
 
-    /// Decodes a row if it is intact, belongs to the backup, and was not returned yet.
-    fn take(&mut self, row: Bytes, envelope: &Bytes) -> Option<(Key, Object)> {
-        let stored = Key::from_row(row).ok()?;
-        let key = Key::new(stored.bucket(), stored.key()).ok().filter(|key| key.row() == stored.row())?;
-        let (id, object) = ((key.token().0, Object::digest(envelope)?), Object::decode(envelope).ok()?);
-        let Some(ids) = &mut self.ids else { return Some((key, object)) };
-        let at = ids.binary_search_by_key(&id, |(id, _)| *id).ok()?;
-        (!std::mem::replace(&mut ids[at].1, true)).then_some((key, object))
+    /// Gives up on the current file. The partition continues with the next backup of the chain.
+    fn skip_damaged_file(&mut self) {
+        self.rows = None;
+        self.has_damaged_rows = true;
     }
 
-    fn lacks_rows(&self, backup: &BackupReader) -> bool {
-        match &self.ids {
-            Some(ids) => ids.iter().any(|(_, is_taken)| !is_taken),
-            None => self.has_damaged_rows || backup.chain_of(self.number)[0].builds_on.is_some(),
+    /// Decodes a row if it is intact, belongs to the backup, and was not returned yet.
+    fn accept(&mut self, row_key: Bytes, envelope: &Bytes) -> Option<(Key, Object)> {
+        // Building the key again recomputes its token, which serves as the checksum of the row key.
+        let stored = Key::from_row(row_key).ok()?;
+        let key = Key::new(stored.bucket(), stored.key()).ok()?;
+        if key.row() != stored.row() {
+            return None;
         }
+
+        let id = (key.token().0, Object::digest(envelope)?);
+        let object = Object::decode(envelope).ok()?;
+
+        if let Some(index) = &mut self.index {
+            let position = index.binary_search_by_key(&id, |row| row.id).ok()?;
+            let row = &mut index[position];
+            if row.is_returned {
+                return None;
+            }
+            row.is_returned = true;
+        }
+        Some((key, object))
+    }
+
+    /// Whether rows may be lost, once all files have been read.
+    fn may_lack_rows(&self, backup: &BackupReader) -> bool {
+        if let Some(index) = &self.index {
+            return index.iter().any(|row| !row.is_returned);
+        }
+
+        // Without the index, the partition is whole only if a full backup has all its rows in an intact file.
+        let is_incremental = backup.backup_with_index(self.number).builds_on.is_some();
+        self.has_damaged_rows || is_incremental
     }
 }

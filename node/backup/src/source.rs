@@ -1,4 +1,8 @@
-//! The cluster that is copied. A backup asks it for pages.
+//! The interface through which a backup reaches the cluster.
+//!
+//! The command line implements [`Source`] with HTTP requests, and a node implements it with direct calls. Rows arrive
+//! in *pages*. A request for a page lists the *known* rows, which an earlier backup has, so that the replica sends only
+//! their ids.
 
 use bytes::Bytes;
 use rondo_api::backup::{
@@ -13,12 +17,14 @@ const KNOWN_MAX: usize = PageRequest::KNOWN_MAX;
 
 /// A cluster, as the command line or one of its nodes reaches it.
 pub trait Source {
-    /// What ends a backup.
+    /// An error that ends the backup.
     type Error: From<Error>;
 
-    /// Returns an encoded [`Page`]. `reader` numbers the partitions that are read at the same time.
+    /// Returns an encoded [`Page`] of one of the cluster's partitions. Several workers call this at the same time, and
+    /// `reader` is the caller's number.
     ///
-    /// After a failure, it asks again without the request's `source`. Another replica then continues behind the last page.
+    /// After a failure, an implementation retries without the request's `source`, the replica that sent the previous
+    /// page. Another replica then continues after that page.
     fn page(
         &self,
         reader: usize,
@@ -26,13 +32,15 @@ pub trait Source {
         request: PageRequest,
     ) -> impl Future<Output = Result<Bytes, Self::Error>>;
 
-    /// Lets a replica of each of these partitions catch up, and returns the result for each.
+    /// Lets one replica of each of these partitions catch up with the others. Returns that replica and the digest of
+    /// its rows for each partition, or `None` where no replica has caught up.
     fn survey(&self, request: SurveyRequest) -> impl Future<Output = Result<Vec<Option<Surveyed>>, Self::Error>>;
 
-    /// Returns the bucket properties and the tokens.
+    /// Returns the bucket properties and the access tokens.
     fn definitions(&self) -> impl Future<Output = Result<Definitions, Self::Error>>;
 
-    /// Returns what the members have seen of transactions. `None` if the cluster version has none.
+    /// Returns each member's *mark*, a number that changes whenever the member stores an intent of a transaction.
+    /// Returns `None` if the cluster version has no transactions.
     fn marks(&self, request: MarksRequest) -> impl Future<Output = Result<Option<Marks>, Self::Error>>;
 
     /// Takes, renews or releases a snapshot of the linearizable buckets.
@@ -40,46 +48,59 @@ pub trait Source {
         async { Ok(SnapshotAnswer::Unsupported) }
     }
 
-    /// Tells the operator something.
+    /// Shows a message to the operator.
     fn notice(&self, text: &str);
 
-    /// Takes a finding that the cluster should show once this backup has ended.
+    /// Reports a problem that the cluster should show once this backup has ended.
     fn found(&self, _finding: Finding) {}
 
-    /// Reports further values that the backup has.
+    /// Reports progress: the backup has this many more values.
     fn copied(&self, _more: LiveCount) {}
 }
 
-/// Asks for the pages of one partition after the other.
-pub(crate) struct Pages<'a, S> {
+/// Fetches pages for one worker.
+pub(crate) struct PageFetcher<'a, S> {
     pub(crate) source: &'a S,
-    pub(crate) reader: usize,
-    /// The regions to do without.
-    pub(crate) without: &'a [String],
+
+    /// The number of the worker.
+    pub(crate) worker: usize,
+
+    /// The regions whose members are not asked, because they are unreachable.
+    pub(crate) absent_regions: &'a [String],
 }
 
-impl<S: Source> Pages<'_, S> {
-    /// Returns a page, and its size in bytes. `known` are the rows that the earlier backup has in the partition, sorted.
-    pub(crate) async fn get(
+impl<S: Source> PageFetcher<'_, S> {
+    /// Returns a page, and its size in bytes. `known` are the earlier backup's rows in the partition, sorted.
+    pub(crate) async fn fetch(
         &self,
         partition: u16,
-        mut wanted: PageRequest,
+        request: PageRequest,
         known: &[RowId],
     ) -> Result<(Page, u64), S::Error> {
-        (wanted.known, wanted.known_upto) = part_of(known, &wanted.after);
-        wanted.without = self.without.to_vec();
-        let bytes = self.source.page(self.reader, partition, wanted).await?;
-        Ok((Page::decode(&bytes).ok_or(Error::UnknownPage)?, bytes.len() as u64))
+        let (known, known_upto) = known_rows_after(known, &request.after);
+        let request = PageRequest { known, known_upto, without: self.absent_regions.to_vec(), ..request };
+
+        let bytes = self.source.page(self.worker, partition, request).await?;
+        let page = Page::decode(&bytes).ok_or(Error::UnknownPage)?;
+        Ok((page, bytes.len() as u64))
     }
 }
 
-/// The known rows to name in the request for the rows behind `after`, and the last token that they cover.
-fn part_of(known: &[RowId], after: &[u8]) -> (Vec<RowId>, Option<u64>) {
-    let begin = after.first_chunk().map_or(0, |token| u64::from_be_bytes(*token));
-    let rest = &known[known.partition_point(|(token, _)| *token < begin)..];
-    let part = &rest[..rest.len().min(KNOWN_MAX)];
-    let last = part.last().map(|(token, _)| *token);
-    (part.to_vec(), last.filter(|_| part.len() < rest.len()))
+/// Returns the known rows to list in the request for the rows after the row key `after`. If they do not all fit, it
+/// also returns the last token that the list covers, at which the page must end.
+fn known_rows_after(known: &[RowId], after: &[u8]) -> (Vec<RowId>, Option<u64>) {
+    // A row key begins with its token. For the first page, `after` is empty.
+    let first_token = after.first_chunk().map_or(0, |token| u64::from_be_bytes(*token));
+    let start = known.partition_point(|(token, _)| *token < first_token);
+
+    let remaining = &known[start..];
+    if remaining.len() <= KNOWN_MAX {
+        return (remaining.to_vec(), None);
+    }
+
+    let listed = &remaining[..KNOWN_MAX];
+    let last_token = listed.last().map(|(token, _)| *token);
+    (listed.to_vec(), last_token)
 }
 
 #[cfg(test)]
@@ -89,10 +110,10 @@ mod tests {
     #[test]
     fn known_rows_are_named_in_parts() {
         let known: Vec<RowId> = (0..10_000).map(|token| (token, 7)).collect();
-        let (part, upto) = part_of(&known, b"");
+        let (part, upto) = known_rows_after(&known, b"");
         assert_eq!((part.len(), part[0], upto), (KNOWN_MAX, (0, 7), Some(4_095)));
-        let (part, upto) = part_of(&known, &[&9_000_u64.to_be_bytes()[..], b"row"].concat());
+        let (part, upto) = known_rows_after(&known, &[&9_000_u64.to_be_bytes()[..], b"row"].concat());
         assert_eq!((part.len(), part[0], upto), (1_000, (9_000, 7), None));
-        assert_eq!(part_of(&[], b""), (vec![], None));
+        assert_eq!(known_rows_after(&[], b""), (vec![], None));
     }
 }

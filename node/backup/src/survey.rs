@@ -1,4 +1,8 @@
-//! What the cluster's partitions are like before they are copied, and how they make up those of a backup.
+//! Finds out which partitions have changed or are empty before any rows are copied, and sizes a backup's partitions.
+//!
+//! In a *survey*, one replica of each of the cluster's partitions catches up with the others, and reports its *digest*:
+//! the Merkle root of its rows. A backup has partitions of its own, each of which covers the same number of the
+//! cluster's. The digest of one is the XOR of the digests of those that it covers.
 
 use std::ops::Range;
 
@@ -6,89 +10,131 @@ use rondo_api::backup::{Gaps, LiveCount, Snapshot, SurveyRequest, Surveyed};
 
 use crate::{BackupReader, CopyOptions, Error, Source};
 
-/// About what a row takes beside its value.
-const ROW_BYTES: u64 = 64;
-/// A backup has a partition for each [`SMALL_BYTES`] up to this number. Every run lists the files of all kept backups, so with
-/// more of them a run without changes would move a large share of a small cluster's data.
-const SMALL_PARTITIONS_MAX: u64 = 4;
-const SMALL_BYTES: u64 = 256 << 10;
-/// Beyond that, it has one for so many bytes.
-const LARGE_BYTES: u64 = 16 << 20;
-/// One request covers so many partitions of a backup. With more data, its replicas might not catch up in time.
-const SURVEYED_MAX: u16 = 32;
+/// The approximate size of a row without its value.
+const ROW_OVERHEAD_BYTES: u64 = 64;
 
-/// About the size of the rows that hold these values.
-pub(crate) fn stored_bytes(live: LiveCount) -> u64 {
-    live.bytes.saturating_add(live.keys.saturating_mul(ROW_BYTES))
+/// A small backup has one partition for this many bytes.
+const SMALL_PARTITION_BYTES: u64 = 256 << 10;
+
+/// Maximum number of such small partitions. Every run lists the files of all kept backups. With more files, a run
+/// without changes would transfer a large fraction of a small cluster's data.
+const SMALL_PARTITIONS_MAX: u64 = 4;
+
+/// A larger backup has one partition for this many bytes.
+const LARGE_PARTITION_BYTES: u64 = 16 << 20;
+
+/// One survey request covers the data of at most this many partitions of a backup. With more data, its replicas might
+/// not catch up in time.
+const PARTITIONS_PER_REQUEST_MAX: u16 = 32;
+
+/// The approximate size of the rows that hold these values.
+pub(crate) fn estimated_row_bytes(live: LiveCount) -> u64 {
+    let overhead = live.keys.saturating_mul(ROW_OVERHEAD_BYTES);
+    live.bytes.saturating_add(overhead)
 }
 
 impl CopyOptions {
-    /// The number of partitions that suits the data, a power of two. `None` if it is not known, or cannot be chosen.
+    /// The number of partitions that suits the size of the data, a power of two. `None` if the size is unknown, or if
+    /// the backup must have the cluster's partitions.
     pub(crate) fn fitting_partitions(&self) -> Option<u16> {
-        let bytes = stored_bytes(self.size.filter(|_| self.has_surveys)?);
-        let wanted = bytes.div_ceil(SMALL_BYTES).min(SMALL_PARTITIONS_MAX).max(bytes / LARGE_BYTES);
-        Some(wanted.next_power_of_two().min(self.partitions.into()) as u16)
+        if !self.has_surveys {
+            return None;
+        }
+
+        let bytes = estimated_row_bytes(self.size?);
+        let if_small = bytes.div_ceil(SMALL_PARTITION_BYTES).min(SMALL_PARTITIONS_MAX);
+        let if_large = bytes / LARGE_PARTITION_BYTES;
+        let wanted = if_small.max(if_large).next_power_of_two();
+        Some(wanted.min(self.partitions.into()) as u16)
     }
 
-    /// Whether a backup of this cluster can have so many partitions.
+    /// Whether a backup of this cluster can have this many partitions.
     pub(crate) fn allows_partitions(&self, count: u16) -> bool {
-        count == self.partitions || self.has_surveys && self.partitions.is_multiple_of(count)
+        count == self.partitions || (self.has_surveys && self.partitions.is_multiple_of(count))
     }
 }
 
-/// The result for each of the cluster's partitions. Without one, a replica catches up before the first page.
+/// The result of a survey for each of the cluster's partitions. Where it is `None`, the partition is always copied, and
+/// a replica catches up when its first page of rows is requested.
 pub(crate) struct Survey(Vec<Option<Surveyed>>);
 
 impl Survey {
+    /// Surveys all partitions, without the regions that `gaps` lists as unreachable.
     pub(crate) async fn take<S: Source>(source: &S, options: &CopyOptions, gaps: &Gaps) -> Result<Self, S::Error> {
-        let (count, mut all) = (options.partitions, Vec::new());
+        let cluster_partitions = options.partitions;
         if !options.has_surveys {
-            return Ok(Self(vec![None; count.into()]));
+            return Ok(Self(vec![None; cluster_partitions.into()]));
         }
-        let width = count / options.fitting_partitions().unwrap_or(count).div_ceil(SURVEYED_MAX);
-        for first in (0..count).step_by(width.into()) {
-            let request = SurveyRequest { partitions: first..first + width, without: gaps.absent_regions.clone() };
-            all.extend(source.survey(request).await?);
+
+        let backup_partitions = options.fitting_partitions().unwrap_or(cluster_partitions);
+        let requests = backup_partitions.div_ceil(PARTITIONS_PER_REQUEST_MAX);
+        let per_request = cluster_partitions / requests;
+
+        let mut results = Vec::new();
+        for first in (0..cluster_partitions).step_by(per_request.into()) {
+            let partitions = first..first + per_request;
+            let request = SurveyRequest { partitions, without: gaps.absent_regions.clone() };
+            results.extend(source.survey(request).await?);
         }
-        if all.len() == usize::from(count) { Ok(Self(all)) } else { Err(Error::UnknownPage.into()) }
+
+        if results.len() != usize::from(cluster_partitions) {
+            return Err(Error::UnknownPage.into());
+        }
+        Ok(Self(results))
     }
 
-    /// Forgets the results that do not hold for a snapshot. A replica without it may have reaped one of its keys since. And
-    /// without some regions, a replica may have caught up with too few others.
+    /// Forgets the results that may not be true of this snapshot of the linearizable buckets.
     pub(crate) fn limit_to(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
-        for surveyed in &mut self.0 {
-            surveyed.take_if(|it| !snapshot.holders.contains(&it.source) || !gaps.absent_regions.is_empty());
+        // Without some regions, a replica may have caught up with too few others.
+        if !gaps.absent_regions.is_empty() {
+            self.0.fill(None);
+            return;
+        }
+
+        // A replica that does not hold the snapshot may have reaped one of the snapshot's keys since.
+        for result in &mut self.0 {
+            if result.is_some_and(|surveyed| !snapshot.holders.contains(&surveyed.source)) {
+                *result = None;
+            }
         }
     }
 
-    /// The cluster's partitions within one of a backup that has `count`.
-    pub(crate) fn within(&self, partition: u16, count: u16) -> Range<u16> {
-        let width = self.0.len() as u16 / count;
+    /// The cluster's partitions that one partition of a backup covers, if the backup has `backup_partitions`.
+    pub(crate) fn cluster_partitions(&self, partition: u16, backup_partitions: u16) -> Range<u16> {
+        let width = self.0.len() as u16 / backup_partitions;
         partition * width..(partition + 1) * width
     }
 
-    /// The cluster's partition with this token.
-    pub(crate) fn partition_of(&self, token: u64) -> u16 {
-        ((u128::from(token) * self.0.len() as u128) >> u64::BITS) as u16
+    /// The cluster's partition that has this token. Partitions are equal ranges of tokens.
+    pub(crate) fn cluster_partition_of(&self, token: u64) -> u16 {
+        let partitions = self.0.len() as u128;
+        ((u128::from(token) * partitions) >> u64::BITS) as u16
     }
 
     /// The replica that has caught up in one of the cluster's partitions.
-    pub(crate) fn source(&self, partition: u16) -> Option<u128> {
-        Some(self.0[usize::from(partition)]?.source)
+    pub(crate) fn replica(&self, cluster_partition: u16) -> Option<u128> {
+        let surveyed = self.0[usize::from(cluster_partition)]?;
+        Some(surveyed.source)
     }
 
-    fn digest(&self, partition: u16) -> Option<u64> {
-        self.0[usize::from(partition)]?.digest
+    fn digest(&self, cluster_partition: u16) -> Option<u64> {
+        let surveyed = self.0[usize::from(cluster_partition)]?;
+        surveyed.digest
     }
 
     /// Whether one of the cluster's partitions is known to have no rows.
-    pub(crate) fn is_empty(&self, partition: u16) -> bool {
-        self.digest(partition) == Some(0)
+    pub(crate) fn is_empty(&self, cluster_partition: u16) -> bool {
+        self.digest(cluster_partition) == Some(0)
     }
 
-    /// Whether a partition of a backup has exactly the rows that the cluster has now.
+    /// Whether a partition of a backup is known to have exactly the cluster's present rows (B5).
     pub(crate) fn is_unchanged(&self, backup: &BackupReader, partition: u16) -> bool {
-        let mut within = self.within(partition, backup.manifest().partitions);
-        backup.has(partition, within.try_fold(0, |all, partition| Some(all ^ self.digest(partition)?)))
+        let mut combined = 0;
+        for cluster_partition in self.cluster_partitions(partition, backup.manifest().partitions) {
+            let Some(digest) = self.digest(cluster_partition) else { return false };
+            combined ^= digest;
+        }
+
+        backup.digest(partition) == Some(combined)
     }
 }

@@ -1,13 +1,18 @@
-//! Finds out whether any transaction has run during a copy. If none has, the backup is consistent even without a snapshot (B8).
+//! Finds out whether any transaction has run during a copy. If none has, the backup is consistent even without a
+//! snapshot (B8).
 //!
-//! The proof comes from the members that answer both before and after the copy. If they meet every majority, one of them stores
-//! the commit of each transaction.
+//! Each member has a *mark*, a number that changes whenever it stores an intent of a transaction that writes. A member
+//! is *quiet* if it has no such intent and coordinates no such transaction. The marks are read before and after the
+//! copy.
 //!
-//! | that member stores the commit | what the backup has |
+//! The proof comes from the members that respond both times. If every majority of replicas includes one of them, then
+//! one of them stores the commit of each transaction, in the transaction's primary intent:
+//!
+//! | that member stores the commit | what the backup has of the transaction |
 //! |---|---|
-//! | before its first answer | The member is quiet, so the primary was released. A majority had each new version before the copy. |
-//! | between its answers | Unknown, and the mark has changed. |
-//! | after its last answer | Nothing, unless it has copied the primary from a replica that was faster. That row shows the commit. |
+//! | before its first response | Everything. The member is quiet, so the primary was released, and a majority had each new version before the copy. |
+//! | between its responses | Unknown, but the member's mark has changed. |
+//! | after its last response | Nothing, unless the primary was copied from a faster replica. That row shows the commit, and `copy.rs` notices it. |
 
 use std::time::Duration;
 
@@ -16,30 +21,37 @@ use tokio::time::{Instant, sleep};
 
 use crate::Source;
 
-/// The marks must stand still for this time before the copy begins. The last replica gets its writes after the others.
+/// The marks must be unchanged for this long before the copy begins. The slowest replica gets the writes of a finished
+/// transaction later than the others, which changes its mark.
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
-/// How long a backup without a snapshot waits for transactions to end.
-const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The marks from before and after a copy. There are none below the cluster version of transactions.
-pub(crate) struct Witness {
+/// How long a backup without a snapshot waits for transactions to end.
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The marks from before and after a copy. They are `None` while the cluster version has no transactions.
+pub(crate) struct TransactionWitness {
     before: Option<Marks>,
     after: Option<Marks>,
 }
 
-impl Witness {
+impl TransactionWitness {
     /// Reads the marks before a copy.
     pub(crate) async fn begin<S: Source>(source: &S) -> Result<Self, S::Error> {
-        Ok(Self { before: source.marks(MarksRequest::default()).await?, after: None })
+        let before = source.marks(MarksRequest::default()).await?;
+        Ok(Self { before, after: None })
     }
 
-    /// Reads them again until the cluster is quiet, or the patience ends.
+    /// Reads the marks again until they stop changing and the cluster is quiet, or until the timeout.
     pub(crate) async fn settle<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
-        let until = Instant::now() + PATIENCE;
-        while self.has_seen_any() && Instant::now() < until {
+        let deadline = Instant::now() + SETTLING_TIMEOUT;
+
+        while self.has_seen_any() && Instant::now() < deadline {
             sleep(SETTLING_PAUSE).await;
-            let earlier = std::mem::replace(&mut self.before, source.marks(MarksRequest::default()).await?);
-            if self.before == earlier && earlier.is_some_and(|marks| marks.is_quiet) {
+            let latest = source.marks(MarksRequest::default()).await?;
+
+            let is_settled = latest == self.before && latest.as_ref().is_some_and(|marks| marks.is_quiet);
+            self.before = latest;
+            if is_settled {
                 break;
             }
         }
@@ -48,6 +60,7 @@ impl Witness {
 
     /// Reads the marks after the copy.
     pub(crate) async fn end<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
+        // Only the members that responded the first time count for `meets_majorities`.
         let among = self.before.as_ref().map(|marks| marks.of_members.keys().copied().collect());
         self.after = source.marks(MarksRequest { among, ..MarksRequest::default() }).await?;
         Ok(())
@@ -58,26 +71,46 @@ impl Witness {
         self.before.iter().chain(&self.after).any(Marks::has_any)
     }
 
-    /// What the marks say of the rows that were copied between them.
+    /// Whether the marks prove that each transaction is whole in the rows that were copied between them.
     pub(crate) fn verdict(&self) -> Transactions {
-        match self.before.as_ref().zip(self.after.as_ref()) {
-            Some((before, after)) if before.is_quiet && stand_still(before, after) => Transactions::Whole,
-            _ => Transactions::MaybeSplit,
+        if let Some(before) = &self.before
+            && let Some(after) = &self.after
+            && before.is_quiet
+            && rules_out_transactions(before, after)
+        {
+            return Transactions::Whole;
         }
+        Transactions::MaybeSplit
     }
 }
 
-/// Whether no majority can have stored an intent in between.
-fn stand_still(before: &Marks, after: &Marks) -> bool {
-    let earlier = |member: &u128| before.of_members.get(member).copied();
-    if before.epoch == after.epoch {
-        let is_same = |(member, mark): (&u128, &Option<u64>)| earlier(member).is_none_or(|earlier| earlier == *mark);
-        return after.meets_majorities && after.of_members.iter().all(is_same);
+/// Whether the marks prove that no majority has stored an intent between the two reads.
+fn rules_out_transactions(before: &Marks, after: &Marks) -> bool {
+    if before.epoch != after.epoch {
+        // The topology has changed, so the replicas in between are not known. Any member could have been one.
+        return is_every_member_unchanged(before, after);
     }
-    // The replicas in between are not known, so every member must answer. A new one must have no mark.
-    let has_lost_none = before.of_members.keys().all(|member| after.of_members.contains_key(member));
-    let is_same = after.of_members.iter().all(|(member, mark)| earlier(member).flatten() == *mark);
-    before.is_complete && after.is_complete && has_lost_none && is_same
+
+    // A member that responded only once is ignored.
+    let is_unchanged = |(member, mark)| before.of_members.get(member).is_none_or(|earlier| earlier == mark);
+    after.meets_majorities && after.of_members.iter().all(is_unchanged)
+}
+
+/// Whether all members have responded both times, with the same marks.
+fn is_every_member_unchanged(before: &Marks, after: &Marks) -> bool {
+    if !before.is_complete || !after.is_complete {
+        return false;
+    }
+
+    // A member that has left may have stored an intent first.
+    let has_any_left = before.of_members.keys().any(|member| !after.of_members.contains_key(member));
+    if has_any_left {
+        return false;
+    }
+
+    // A member that has joined must have no mark.
+    let earlier_mark = |member| before.of_members.get(member).copied().flatten();
+    after.of_members.iter().all(|(member, mark)| earlier_mark(member) == *mark)
 }
 
 #[cfg(test)]
@@ -98,7 +131,7 @@ mod tests {
     }
 
     fn verdict(before: Marks, after: Marks) -> Transactions {
-        Witness { before: Some(before), after: Some(after) }.verdict()
+        TransactionWitness { before: Some(before), after: Some(after) }.verdict()
     }
 
     #[test]
@@ -127,8 +160,8 @@ mod tests {
 
     #[test]
     fn an_upgrade_during_the_copy_leaves_it_open() {
-        let witness = Witness { before: None, after: Some(marks(&[5])) };
+        let witness = TransactionWitness { before: None, after: Some(marks(&[5])) };
         assert_eq!((witness.has_seen_any(), witness.verdict()), (true, MaybeSplit));
-        assert!(!Witness { before: None, after: Some(marks(&[0])) }.has_seen_any());
+        assert!(!TransactionWitness { before: None, after: Some(marks(&[0])) }.has_seen_any());
     }
 }

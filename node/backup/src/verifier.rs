@@ -1,4 +1,8 @@
-//! Finds out which backups are intact, and removes old ones only if others are (B4). It needs no private key.
+//! Checks that backups are intact, and removes old ones only if those that stay are intact (B4).
+//!
+//! A check compares files with the sizes and checksums in the backup's manifest, so it needs no private key. The
+//! *ledger*, a file beside the backups, records what earlier runs have checked. It divides each file into *slices*,
+//! so that a run can read a part of a large file again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,23 +12,26 @@ use jiff::Timestamp;
 
 use crate::catalogue::{Catalogue, State};
 use crate::error::Error;
-use crate::ledger::{self, Due, Ledger};
+use crate::file::FileInfo;
+use crate::ledger::{self, DueCheck, Ledger};
 use crate::manifest::{self, Manifest};
 use crate::name::BackupName;
 use crate::reader::Damage;
 use crate::target::Target;
 
-/// Maximum number of files that are read at the same time.
-const FILES_MAX: usize = 4;
+/// Maximum number of files or slices that are read at the same time.
+const CONCURRENT_CHECKS_MAX: usize = 4;
 
 /// How closely files are checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Depth {
-    /// They exist and have their sizes.
+    /// The files must exist and have the right sizes.
     Sizes,
-    /// They are read, unless an earlier run has found them intact not long ago, and they seem unchanged.
+
+    /// The files are read, unless they seem unchanged and an earlier run has recently found them intact.
     Recent,
-    /// They are read, and compared with their checksums.
+
+    /// All files are read, and compared with their checksums.
     #[default]
     Content,
 }
@@ -32,11 +39,14 @@ pub enum Depth {
 /// Checks the backups of a target. It reads each one once, however many build on it.
 pub struct Verifier {
     pub(crate) target: Arc<Target>,
-    /// What is wrong with the files of each backup itself.
-    checked: BTreeMap<(BackupName, Depth), Vec<String>>,
-    /// Empty unless [`catalogue`](Self::catalogue) was called.
+
+    /// The results so far: a message for each of a backup's own files that is damaged or missing.
+    damaged_files: BTreeMap<(BackupName, Depth), Vec<String>>,
+
+    /// What earlier runs have checked. It is empty until [`catalogue`](Self::catalogue) is called.
     pub(crate) ledger: Ledger,
-    files: u64,
+
+    files_read: u64,
     on_progress: Box<dyn FnMut(u64)>,
 }
 
@@ -45,8 +55,31 @@ pub struct Verifier {
 pub struct Pruned {
     /// The number of backups that were removed.
     pub removed: usize,
+
     /// Why more backups are kept than were asked for.
     pub warnings: Vec<String>,
+}
+
+/// A read of a file, or of one of its slices.
+struct FileCheck {
+    /// The file's position in the manifest, by which the ledger knows it.
+    position: usize,
+    path: String,
+    expected: FileInfo,
+    due: DueCheck,
+}
+
+impl FileCheck {
+    /// Reads the bytes. For a whole file, this returns the checksums of its slices.
+    async fn run(&self, target: &Target, slice_bytes: u64) -> Result<Vec<u64>, Error> {
+        match &self.due {
+            DueCheck::File => target.check_in_slices(&self.path, self.expected, slice_bytes).await,
+            DueCheck::Slice { bytes, checksum, .. } => {
+                target.check_slice(&self.path, bytes.clone(), *checksum).await?;
+                Ok(Vec::new())
+            }
+        }
+    }
 }
 
 impl Verifier {
@@ -54,44 +87,48 @@ impl Verifier {
     pub fn new(target: Arc<Target>, on_progress: impl FnMut(u64) + 'static) -> Self {
         Self {
             target,
-            checked: BTreeMap::new(),
+            damaged_files: BTreeMap::new(),
             ledger: Ledger::default(),
-            files: 0,
+            files_read: 0,
             on_progress: Box::new(on_progress),
         }
     }
 
-    /// The number of files that were read so far.
+    /// The number of files that were read so far. A slice that was read by itself counts as a file.
     pub fn files(&self) -> u64 {
-        self.files
+        self.files_read
     }
 
-    /// Returns the backups that the target has now, with the help of what earlier runs have read.
+    /// Returns the backups that the target has at present. The manifests of unchanged ones come from the ledger.
     pub async fn catalogue(&mut self) -> Result<Catalogue, Error> {
         let mut listing = self.target.list().await?;
         if self.ledger.is_empty() && !listing.backups.is_empty() {
             self.ledger = Ledger::read(&self.target).await?;
         }
-        let stamps = self.target.stamps(&listing).await?;
-        // Some stores go on listing the folders of removed backups, each of which would cost requests.
-        listing.backups.retain(|name| stamps.contains_key(name));
-        self.ledger.keep_unchanged(&stamps);
-        let catalogue = Catalogue::recall(self.target.clone(), listing, &self.ledger).await?;
-        self.ledger.learn(&catalogue, &stamps);
+
+        // Some stores go on listing the directories of removed backups, each of which would cost requests. Such a
+        // directory has no files, and therefore no fingerprint.
+        let fingerprints = self.target.fingerprints(&listing).await?;
+        listing.backups.retain(|name| fingerprints.contains_key(name));
+
+        self.ledger.keep_unchanged(&fingerprints);
+        let catalogue = Catalogue::read_with_ledger(self.target.clone(), listing, &self.ledger).await?;
+        self.ledger.add_new_backups(&catalogue, &fingerprints);
         Ok(catalogue)
     }
 
-    /// Stores what was read, for later runs.
+    /// Stores the ledger, for later runs.
     pub async fn remember(&self) -> Result<(), Error> {
         self.target.write(ledger::FILE, manifest::seal(&self.ledger)).await
     }
 
-    /// Makes the next run read everything, after damage that it may not know of. A reader without the right to write cannot.
-    pub(crate) async fn distrust(&self) {
+    /// Removes the stored ledger, which may list a damaged file as intact, so that the next run reads everything. This
+    /// has no effect without permission to write.
+    pub(crate) async fn discard_ledger(&self) {
         self.target.discard(ledger::FILE).await;
     }
 
-    /// A message for each damaged or missing file of a backup, and of those that it builds on.
+    /// Returns a message for each damaged or missing file of a backup, and of those that it builds on.
     pub async fn damage(
         &mut self,
         catalogue: &Catalogue,
@@ -99,93 +136,113 @@ impl Verifier {
         depth: Depth,
     ) -> Result<Vec<String>, Error> {
         let mut damage = Damage::default();
-        for manifest in damage.note(catalogue.chain(name))?.unwrap_or_default() {
+        let chain = damage.note(catalogue.chain(name))?.unwrap_or_default();
+
+        for manifest in chain {
             let key = (manifest.name.clone(), depth);
-            if !self.checked.contains_key(&key) {
+            if !self.damaged_files.contains_key(&key) {
                 let found = match depth {
                     Depth::Sizes => self.check_sizes(&manifest).await?,
                     Depth::Recent | Depth::Content => self.check_content(&manifest, depth).await?,
                 };
-                self.checked.insert(key.clone(), found.files);
+                self.damaged_files.insert(key.clone(), found.files);
             }
-            damage.files.extend_from_slice(&self.checked[&key]);
+            damage.files.extend_from_slice(&self.damaged_files[&key]);
         }
+
         if depth == Depth::Content && !damage.files.is_empty() {
-            self.distrust().await;
+            self.discard_ledger().await;
         }
         Ok(damage.files)
     }
 
-    async fn check_sizes(&self, Manifest { name, files, .. }: &Manifest) -> Result<Damage, Error> {
-        let (sizes, mut damage) = (self.target.files(name).await?, Damage::default());
-        for (file, info) in files {
-            damage.note(info.check_size(&self.target.shown(&format!("{name}/{file}")), sizes.get(file).copied()))?;
+    async fn check_sizes(&self, manifest: &Manifest) -> Result<Damage, Error> {
+        let name = &manifest.name;
+        let sizes = self.target.files(name).await?;
+
+        let mut damage = Damage::default();
+        for (file, expected) in &manifest.files {
+            let full_path = self.target.full_path(&format!("{name}/{file}"));
+            damage.note(expected.check_size(&full_path, sizes.get(file).copied()))?;
         }
         Ok(damage)
     }
 
+    /// Reads a backup's own files as far as the depth requires, and records in the ledger what is intact.
     async fn check_content(&mut self, manifest: &Manifest, depth: Depth) -> Result<Damage, Error> {
-        let (Manifest { name, files, .. }, slice_bytes) = (manifest, ledger::share_bytes(manifest));
-        let (target, mut damage, now) = (&self.target, Damage::default(), Timestamp::now());
-        let due =
-            |at| if depth == Depth::Content { vec![Due::File] } else { self.ledger.due(name, at, slice_bytes, now) };
-        let is_manifest_due = !due(files.len()).is_empty();
-        let checks =
-            files.iter().enumerate().flat_map(|(at, file)| due(at).into_iter().map(move |due| (at, file, due)));
-        let checks = Vec::from_iter(checks).into_iter().map(|(at, (file, info), due)| async move {
-            let path = format!("{name}/{file}");
-            let checked = match due.clone() {
-                Due::File => target.check_in_slices(&path, *info, slice_bytes).await,
-                Due::Slice { bytes, checksum, .. } => {
-                    target.check_slice(&path, bytes, checksum).await.map(|()| Vec::new())
-                }
-            };
-            (at, due, checked)
-        });
-        let mut checks = stream::iter(checks).buffered(FILES_MAX);
-        while let Some((at, due, checked)) = checks.next().await {
-            match (damage.note(checked)?, due) {
-                (Some(checksums), Due::File) => self.ledger.note_file(name, at, &checksums, now),
-                (Some(_), Due::Slice { number, .. }) => self.ledger.note_slice(name, at, number, Some(now)),
-                (None, _) => {}
+        let name = &manifest.name;
+        let slice_bytes = ledger::share_bytes(manifest);
+        let now = Timestamp::now();
+        let due_checks = |position| match depth {
+            Depth::Content => vec![DueCheck::File],
+            Depth::Sizes | Depth::Recent => self.ledger.due(name, position, slice_bytes, now),
+        };
+
+        // In the ledger, the manifest comes after the files that it lists.
+        let manifest_position = manifest.files.len();
+        let is_manifest_due = !due_checks(manifest_position).is_empty();
+
+        let mut checks = Vec::new();
+        for (position, (file, &expected)) in manifest.files.iter().enumerate() {
+            for due in due_checks(position) {
+                checks.push(FileCheck { position, path: format!("{name}/{file}"), expected, due });
             }
-            self.files += 1;
-            (self.on_progress)(self.files);
         }
+
+        let target = &self.target;
+        let reads = checks.iter().map(|check| async move { (check, check.run(target, slice_bytes).await) });
+        let mut results = stream::iter(reads).buffered(CONCURRENT_CHECKS_MAX);
+
+        let mut damage = Damage::default();
+        while let Some((check, result)) = results.next().await {
+            if let Some(checksums) = damage.note(result)? {
+                match check.due {
+                    DueCheck::File => self.ledger.record_file(name, check.position, &checksums, now),
+                    DueCheck::Slice { number, .. } => self.ledger.record_slice(name, check.position, number, Some(now)),
+                }
+            }
+
+            self.files_read += 1;
+            (self.on_progress)(self.files_read);
+        }
+
         if is_manifest_due {
-            match damage.note(check_manifest(target, name).await)? {
-                // A manifest is one slice, and carries its own checksum.
-                Some(()) => self.ledger.note_file(name, files.len(), &[0], now),
-                None => self.ledger.forget(name),
+            let is_intact = damage.note(check_manifest(target, name).await)?.is_some();
+            if is_intact {
+                // A manifest is one slice. It carries its own checksum, so the ledger gets a placeholder.
+                self.ledger.record_file(name, manifest_position, &[0], now);
+            } else {
+                self.ledger.forget(name);
             }
         }
         Ok(damage)
     }
 
-    /// Removes the backups before the last `keep` intact ones, except those that others build on. If there is something to
-    /// remove, damage to the newest backup is an error.
+    /// Removes the backups before the last `keep` intact ones, except those that others build on. If there is something
+    /// to remove, damage to the newest backup is an error.
     pub async fn prune(&mut self, catalogue: &Catalogue, mut keep: usize) -> Result<Pruned, Error> {
-        let (mut warnings, now) = (Vec::new(), Timestamp::now());
-        for (name, state) in catalogue.backups() {
-            if let State::Unreadable(error) = state {
-                warnings
-                    .push(format!("{name} and older backups are kept, because some of them may be needed: {error}"));
-            }
-        }
+        let now = Timestamp::now();
+        let mut warnings = warn_of_unreadable(catalogue);
+
+        // Check each backup that stays, newest first. For each damaged one, one more backup stays, and is checked too.
         let mut checked = BTreeSet::new();
-        while !catalogue.expendable(keep, now).is_empty()
-            && let Some(name) = catalogue.kept(keep).into_iter().map(|it| &it.name).find(|name| checked.insert(*name))
-        {
+        while !catalogue.expendable(keep, now).is_empty() {
+            let mut kept = catalogue.kept(keep).into_iter().map(|manifest| &manifest.name);
+            let Some(name) = kept.find(|name| !checked.contains(name)) else { break };
+            let is_newest = checked.is_empty();
+            checked.insert(name);
+
             let Some(why) = self.damage(catalogue, name, Depth::Recent).await?.pop() else { continue };
-            if checked.len() == 1 {
+            if is_newest {
                 return Err(Error::damaged(format!("the backup {name}"), format!("{why}; nothing was removed")));
             }
             warnings.push(format!("{name} does not count among the kept backups: {why}"));
             keep += 1;
         }
-        warnings.extend(kept_as_well(catalogue, keep));
+        warnings.extend(warn_of_extra_backups(catalogue, keep));
+
+        // The newest is removed first, so that an interruption leaves no backup that builds on a removed one.
         let expendable = catalogue.expendable(keep, now);
-        // The latest one is removed first, so that none is left that builds on a removed one.
         for name in expendable.iter().rev() {
             self.target.remove(name).await?;
             self.ledger.forget(name);
@@ -194,32 +251,56 @@ impl Verifier {
     }
 }
 
-/// Says why backups stay that are not among the last `keep`.
-fn kept_as_well(catalogue: &Catalogue, keep: usize) -> Vec<String> {
-    let mut periods = catalogue.kept_by_period(keep).into_iter();
-    let (latest, before) = (periods.next().unwrap_or_default(), Vec::from_iter(periods.flatten()));
-    let has_gaps = latest.iter().take(keep).any(|it| !it.gaps.is_empty());
-    let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
-    let for_gaps = |it: &&Manifest| format!("{} is kept as well, because later backups {flaw}", it.name);
-    let for_recovery = before.get(keep.saturating_sub(latest.len())).map(|it| {
-        format!(
-            "{} and earlier backups are kept as well, because keys or writes were lost in a later recovery. Once \
-             you have restored what you need, run the backup once with --drop-before-recovery",
-            it.name
-        )
-    });
-    latest.iter().skip(keep).map(for_gaps).chain(for_recovery).collect()
+/// Returns a warning for each backup whose manifest cannot be read. Such a backup may build on any older one.
+fn warn_of_unreadable(catalogue: &Catalogue) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, state) in catalogue.backups() {
+        if let State::Unreadable(error) = state {
+            warnings.push(format!("{name} and older backups are kept, because some of them may be needed: {error}"));
+        }
+    }
+    warnings
 }
 
-/// Reads both files with a backup's manifest. The catalogue may have taken it from the ledger.
+/// Returns warnings that explain why backups stay although they are not among the last `keep`.
+fn warn_of_extra_backups(catalogue: &Catalogue, keep: usize) -> Vec<String> {
+    // The cluster's recoveries divide the backups into periods. Everything here is ordered newest first.
+    let mut periods = catalogue.kept_by_period(keep).into_iter();
+    let since_recovery = periods.next().unwrap_or_default();
+    let before_recovery: Vec<_> = periods.flatten().collect();
+
+    let has_gaps = since_recovery.iter().take(keep).any(|manifest| !manifest.gaps.is_empty());
+    let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
+
+    let mut warnings = Vec::new();
+    for manifest in since_recovery.iter().skip(keep) {
+        warnings.push(format!("{} is kept as well, because later backups {flaw}", manifest.name));
+    }
+
+    // With few backups since the recovery, some from before it are among the last `keep`, and need no explanation.
+    let within_keep = keep.saturating_sub(since_recovery.len());
+    if let Some(manifest) = before_recovery.get(within_keep) {
+        warnings.push(format!(
+            "{} and earlier backups are kept as well, because keys or writes were lost in a later recovery. Once \
+             you have restored what you need, run the backup once with --drop-before-recovery",
+            manifest.name
+        ));
+    }
+    warnings
+}
+
+/// Reads a backup's manifest and its copy. The catalogue may have taken the manifest from the ledger without reading
+/// either.
 async fn check_manifest(target: &Target, name: &BackupName) -> Result<(), Error> {
     for file in [manifest::FILE, manifest::COPY] {
         let path = format!("{name}/{file}");
-        match target.read(&path, manifest::BYTES_MAX).await {
-            // Release 0.1.0 writes none.
-            Err(Error::Missing { .. }) if file == manifest::COPY => {}
-            read => drop(Manifest::decode(&target.shown(&path), &read?)?),
-        }
+        let bytes = match target.read(&path, manifest::BYTES_MAX).await {
+            Ok(bytes) => bytes,
+            // Release 0.1.0 writes no copy.
+            Err(Error::Missing { .. }) if file == manifest::COPY => continue,
+            Err(error) => return Err(error),
+        };
+        Manifest::decode(&target.full_path(&path), &bytes)?;
     }
     Ok(())
 }

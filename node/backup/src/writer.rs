@@ -1,10 +1,18 @@
-//! Makes a backup, partition by partition.
+//! Writes the files of one backup. `copy.rs` decides what goes into them.
+//!
+//! The files are written in this order:
+//!
+//! 1. The *plan*, which says what kind of backup this is, and which *run* (one execution, with a random number) writes
+//!    it. A later run can continue the backup by putting its own number there. The earlier run sees that, and stops.
+//! 2. For each partition, the rows that the earlier backup lacks, and then an *index* that lists all rows.
+//! 3. The access tokens, and the *manifest*, which lists the files and makes the backup complete (B1).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_api::backup::{Definitions, LiveCount, Page, PageRow, Transactions};
+use rondo_api::backup::{Definitions, LiveCount, Page, PageRow, RowId, SavedToken, Transactions};
 use rondo_storage::key::KeyGroup;
 use rondo_storage::versions::Object;
 
@@ -14,7 +22,7 @@ use crate::file::FileInfo;
 use crate::index::{Index, Summary};
 use crate::manifest::{self, BackupBucket, Manifest};
 use crate::name::BackupName;
-use crate::plan::{self, Begun, Part, Plan};
+use crate::plan::{self, PartitionFile, Plan, PlanFile};
 use crate::rows::RowsWriter;
 use crate::target::Target;
 
@@ -23,15 +31,18 @@ use crate::target::Target;
 pub struct BackupWriter {
     target: Arc<Target>,
     name: BackupName,
-    begun: Begun,
-    /// The partitions that are complete.
-    done: Mutex<BTreeMap<u16, Done>>,
+
+    /// The plan, with the number of this run.
+    plan_file: PlanFile,
+
+    /// The partitions whose files are written, by this run or an earlier one.
+    completed: Mutex<BTreeMap<u16, CompletedPartition>>,
 }
 
-/// A complete partition.
+/// What the manifest needs to know of a partition whose files are written.
 #[derive(Debug)]
-struct Done {
-    /// The run that has written its files.
+struct CompletedPartition {
+    /// The run that has written the files. It is part of their names.
     run: u64,
     summary: Summary,
     index: FileInfo,
@@ -41,44 +52,34 @@ struct Done {
 pub struct PartitionWriter {
     target: Arc<Target>,
     partition: u16,
-    /// The path of the file of rows.
-    path: String,
+    rows_path: String,
     encrypted_to: Option<Recipients>,
-    /// `None` until there is a new row.
+
+    /// The file of rows. It is created with the first new row.
     rows: Option<RowsWriter>,
+
     index: Index,
 }
 
 impl BackupWriter {
-    /// Begins a backup. `run` is a random number. `None` if another run has begun one with this name.
+    /// Begins a backup. `run` is a random number. Returns `None` if another run has begun one with this name.
     pub async fn begin(target: Arc<Target>, name: BackupName, plan: Plan, run: u64) -> Result<Option<Self>, Error> {
-        let begun = Begun { plan, run };
-        let is_new = target.write_new(&format!("{name}/{}", plan::FILE), begun.encode()).await?;
-        Ok(is_new.then(|| Self { target, name, begun, done: Mutex::default() }))
+        let plan_file = PlanFile { plan, run };
+        let is_created = target.write_new(&format!("{name}/{}", plan::FILE), plan_file.encode()).await?;
+        if !is_created {
+            return Ok(None);
+        }
+
+        Ok(Some(Self { target, name, plan_file, completed: Mutex::default() }))
     }
 
     /// Continues a backup that another run has begun with the same plan. That run stops. `run` is a random number.
     pub async fn resume(target: Arc<Target>, name: BackupName, plan: Plan, run: u64) -> Result<Self, Error> {
-        let begun = Begun { plan, run };
-        target.write(&format!("{name}/{}", plan::FILE), begun.encode()).await?;
-        let (files, mut done) = (target.files(&name).await?, BTreeMap::new());
-        for (file, &size) in &files {
-            let Some((partition, run)) = Part::Index.parse(file) else { continue };
-            let path = format!("{name}/{file}");
-            let bytes = target.read(&path, size).await?;
-            // A damaged partition is copied again.
-            let Ok(Index { summary, .. }) = Index::decode(&path, &bytes) else { continue };
-            if let Some(rows) = summary.rows {
-                match target.check(&format!("{name}/{}", Part::Rows.file(partition, run)), rows).await {
-                    Err(error) if error.is_damage() => continue,
-                    checked => checked?,
-                }
-            }
-            if partition < begun.plan.partitions {
-                done.insert(partition, Done { run, summary, index: FileInfo::of(&bytes) });
-            }
-        }
-        Ok(Self { target, name, begun, done: Mutex::new(done) })
+        let plan_file = PlanFile { plan, run };
+        target.write(&format!("{name}/{}", plan::FILE), plan_file.encode()).await?;
+
+        let completed = find_completed_partitions(&target, &name, plan_file.plan.partitions).await?;
+        Ok(Self { target, name, plan_file, completed: Mutex::new(completed) })
     }
 
     /// The name of the backup.
@@ -86,66 +87,88 @@ impl BackupWriter {
         &self.name
     }
 
+    /// The number of the backup's partitions.
     pub(crate) fn partitions(&self) -> u16 {
-        self.begun.plan.partitions
+        self.plan_file.plan.partitions
     }
 
-    /// The partitions that are not complete.
+    /// The partitions that are not complete, in ascending order.
     pub fn missing(&self) -> Vec<u16> {
-        let done = self.done.lock();
-        (0..self.begun.plan.partitions).filter(|partition| !done.contains_key(partition)).collect()
+        let completed = self.completed.lock();
+        (0..self.partitions()).filter(|partition| !completed.contains_key(partition)).collect()
     }
 
-    /// What the complete partitions hold.
+    /// The number and size of the live values in the complete partitions.
     pub fn live(&self) -> LiveCount {
-        let mut all = LiveCount::default();
-        let done = self.done.lock();
-        done.values().flat_map(|done| done.summary.buckets.values()).for_each(|live| all.add(*live));
-        all
+        let mut total = LiveCount::default();
+        for partition in self.completed.lock().values() {
+            for live in partition.summary.buckets.values() {
+                total.add(*live);
+            }
+        }
+        total
     }
 
-    /// Begins a partition. Fails if another run has taken over.
+    /// Begins a partition. Fails if another run has taken over the backup.
     pub async fn partition(&self, partition: u16) -> Result<PartitionWriter, Error> {
-        self.check_run().await?;
-        let path = self.path(&Part::Rows.file(partition, self.begun.run));
-        let (target, encrypted_to) = (self.target.clone(), self.begun.plan.encrypted_to.clone());
-        let index = Index { summary: Summary { digest: Some(0), ..Summary::default() }, ids: Vec::new() };
-        Ok(PartitionWriter { target, partition, path, encrypted_to, rows: None, index })
+        self.check_not_taken_over().await?;
+
+        // The digest of a partition without rows is 0.
+        let summary = Summary { digest: Some(0), ..Summary::default() };
+        Ok(PartitionWriter {
+            target: self.target.clone(),
+            partition,
+            rows_path: self.path(&PartitionFile::Rows.name(partition, self.plan_file.run)),
+            encrypted_to: self.plan_file.plan.encrypted_to.clone(),
+            rows: None,
+            index: Index { summary, ids: Vec::new() },
+        })
     }
 
+    /// The path of one of the backup's files within the target.
     fn path(&self, file: &str) -> String {
         format!("{}/{file}", self.name)
     }
 
-    async fn check_run(&self) -> Result<(), Error> {
+    async fn check_not_taken_over(&self) -> Result<(), Error> {
         let bytes = self.target.read(&self.path(plan::FILE), plan::BYTES_MAX).await?;
-        let begun: Option<Begun> = serde_json::from_slice(&bytes).ok();
-        if begun.as_ref() == Some(&self.begun) { Ok(()) } else { Err(self.taken_over()) }
+        let stored = PlanFile::decode(&bytes);
+        if stored.as_ref() != Some(&self.plan_file) {
+            return Err(self.taken_over());
+        }
+        Ok(())
     }
 
     fn taken_over(&self) -> Error {
         let why = "another `rondo backup` has started here and taken over this backup; run only one at a time";
-        Error::Target { target: self.target.shown(&self.name.to_string()), why: why.into() }
+        Error::Target { target: self.target.full_path(&self.name.to_string()), why: why.into() }
     }
 
-    /// Completes a partition.
+    /// Completes a partition: finishes its file of rows, and then writes its index.
     pub async fn complete(&self, writer: PartitionWriter) -> Result<(), Error> {
         let PartitionWriter { partition, rows, mut index, .. } = writer;
         if let Some(rows) = rows {
             index.summary.rows = Some(rows.finish().await?);
         }
-        // Two keys with one token may stand in another order.
+
+        // Rows arrive ordered by token and key, but the index orders them by token and digest. The orders differ if two
+        // keys have the same token.
         index.ids.sort_unstable();
-        let run = self.begun.run;
-        let mut file = self.target.writer(&self.path(&Part::Index.file(partition, run)));
+
+        let run = self.plan_file.run;
+        let mut file = self.target.writer(&self.path(&PartitionFile::Index.name(partition, run)));
         file.put(index.encode()).await?;
-        let done = Done { run, summary: index.summary, index: file.finish().await? };
-        self.done.lock().insert(partition, done);
+        let index_info = file.finish().await?;
+
+        let completed = CompletedPartition { run, summary: index.summary, index: index_info };
+        self.completed.lock().insert(partition, completed);
         Ok(())
     }
 
-    /// Completes the backup (B1). `finished` is the time, RFC 3339. `shared` is what the partitions hold that were left out as
-    /// unchanged, by bucket. With `None`, all must be complete, and earlier releases can read the backup.
+    /// Completes the backup (B1). `finished` is the time, RFC 3339.
+    ///
+    /// `shared` counts, by bucket, the live values in the partitions that were left out as unchanged. With `None`, all
+    /// partitions must be complete, and releases before format 3 can read the backup.
     pub async fn finish(
         &self,
         definitions: Definitions,
@@ -153,103 +176,198 @@ impl BackupWriter {
         transactions: Option<Transactions>,
         finished: String,
     ) -> Result<Manifest, Error> {
-        let may_share = shared.is_some() && self.begun.plan.builds_on.is_some();
+        let may_share = shared.is_some() && self.plan_file.plan.builds_on.is_some();
         assert!(may_share || self.missing().is_empty(), "invariant: all partitions are complete");
-        self.check_run().await?;
-        let Plan { cluster, partitions, builds_on, encrypted_to, .. } = self.begun.plan.clone();
-        let bucket = |(name, properties)| (name, BackupBucket { properties, ..BackupBucket::default() });
-        let mut buckets: BTreeMap<_, _> = definitions.buckets.into_iter().map(bucket).collect();
-        let (mut files, mut digests) = (BTreeMap::new(), BTreeMap::new());
-        if let Some(tokens) = definitions.tokens {
-            let name = format!("{}{:016x}", manifest::TOKENS, self.begun.run);
-            let mut file = self.target.writer(&self.path(&name)).encrypted(encrypted_to.as_ref());
-            file.put(serde_json::to_vec(&tokens).expect("tokens have string keys and plain values").into()).await?;
-            files.insert(name, file.finish().await?);
-        }
-        for (&partition, Done { run, summary, index }) in &*self.done.lock() {
-            files.insert(Part::Index.file(partition, *run), *index);
-            files.extend(summary.rows.map(|rows| (Part::Rows.file(partition, *run), rows)));
-            digests.extend(summary.digest.map(|digest| (partition, digest)));
-            for (name, live) in &summary.buckets {
-                buckets.entry(name.clone()).or_default().live.add(*live);
-            }
-        }
+        self.check_not_taken_over().await?;
+
+        let Plan { cluster, partitions, builds_on, encrypted_to, .. } = self.plan_file.plan.clone();
         let format = match (&shared, &encrypted_to) {
             (Some(_), _) => manifest::SHARING_FORMAT,
             (None, Some(_)) => manifest::ENCRYPTED_FORMAT,
             (None, None) => manifest::PLAIN_FORMAT,
         };
-        for (name, live) in shared.into_iter().flatten() {
-            buckets.entry(name).or_default().live.add(live);
-        }
-        // Earlier releases would call rows of groups damaged, and would not say that they may restore half of a transaction.
-        let is_new = transactions.is_some() || buckets.keys().any(|name| KeyGroup::applies_to(name));
-        let format = if is_new { manifest::TRANSACTIONS_FORMAT } else { format };
-        // They would call restored versions damaged too. An increment needs no mark, because it is read together with its base.
-        let has_restored = self.done.lock().values().any(|done| done.summary.has_restored);
-        let format = if has_restored { manifest::FORMAT } else { format };
-        let (name, gaps) = (self.name.clone(), definitions.gaps.unwrap_or_default());
-        // Otherwise a restore would create them, and they would look empty.
-        buckets.retain(|name, _| !gaps.buckets.contains(name));
-        let manifest = Manifest {
+        let mut manifest = Manifest {
             format,
-            name,
+            name: self.name.clone(),
             cluster,
             finished,
             partitions,
             builds_on,
             encrypted_to,
-            buckets,
-            files,
-            digests,
-            gaps,
+            buckets: BTreeMap::new(),
+            files: BTreeMap::new(),
+            digests: BTreeMap::new(),
+            gaps: definitions.gaps.unwrap_or_default(),
             recoveries: definitions.recoveries,
             transactions,
         };
-        self.target.sweep(&self.name);
+
+        for (name, properties) in definitions.buckets {
+            manifest.buckets.insert(name, BackupBucket { properties, ..BackupBucket::default() });
+        }
+        if let Some(tokens) = definitions.tokens {
+            self.write_tokens(&tokens, &mut manifest).await?;
+        }
+        self.add_completed_partitions(&mut manifest);
+        for (name, live) in shared.unwrap_or_default() {
+            manifest.buckets.entry(name).or_default().live.add(live);
+        }
+        manifest.format = self.format_for_content(&manifest);
+
+        // If the manifest listed the buckets that the backup lacks, a restore would create them, and they would look
+        // empty.
+        manifest.buckets.retain(|name, _| !manifest.gaps.buckets.contains(name));
+
+        self.target.remove_unfinished_files(&self.name);
+        self.write_manifest(&manifest).await?;
+        Ok(manifest)
+    }
+
+    /// Writes the file with the access tokens, and adds it to the manifest.
+    async fn write_tokens(&self, tokens: &[SavedToken], manifest: &mut Manifest) -> Result<(), Error> {
+        let name = format!("{}{:016x}", manifest::TOKENS_PREFIX, self.plan_file.run);
+        let mut file = self.target.writer(&self.path(&name)).encrypted(manifest.encrypted_to.as_ref());
+
+        let json = serde_json::to_vec(tokens).expect("tokens have string keys and plain values");
+        file.put(json.into()).await?;
+
+        manifest.files.insert(name, file.finish().await?);
+        Ok(())
+    }
+
+    /// Adds the files, digests and counts of the complete partitions to the manifest.
+    fn add_completed_partitions(&self, manifest: &mut Manifest) {
+        let completed = self.completed.lock();
+        for (&partition, CompletedPartition { run, summary, index }) in &*completed {
+            manifest.files.insert(PartitionFile::Index.name(partition, *run), *index);
+            if let Some(rows) = summary.rows {
+                manifest.files.insert(PartitionFile::Rows.name(partition, *run), rows);
+            }
+            if let Some(digest) = summary.digest {
+                manifest.digests.insert(partition, digest);
+            }
+
+            for (name, live) in &summary.buckets {
+                manifest.buckets.entry(name.clone()).or_default().live.add(*live);
+            }
+        }
+    }
+
+    /// Returns the manifest's format, or a later one if earlier releases would misread the content of the backup.
+    fn format_for_content(&self, manifest: &Manifest) -> u32 {
+        // They would report a version that a conditional restore wrote as damaged. Only the backup's own rows count: a
+        // release that cannot read the base cannot read this backup either.
+        if self.completed.lock().values().any(|partition| partition.summary.has_restored) {
+            return manifest::RESTORED_FORMAT;
+        }
+
+        // They would not warn that a restore may bring back half of a transaction.
+        if manifest.transactions.is_some() {
+            return manifest::TRANSACTIONS_FORMAT;
+        }
+
+        // They would report the rows of a grouped bucket as damaged.
+        if manifest.buckets.keys().any(|name| KeyGroup::applies_to(name)) {
+            return manifest::TRANSACTIONS_FORMAT;
+        }
+
+        manifest.format
+    }
+
+    /// Writes the manifest, and then its copy.
+    async fn write_manifest(&self, manifest: &Manifest) -> Result<(), Error> {
+        // The base must still exist. Another run with `--keep` may have removed it.
         if let Some(base) = &manifest.builds_on {
-            // Another run with `--keep` may have removed it.
             self.target.read(&format!("{base}/{}", manifest::FILE), manifest::BYTES_MAX).await?;
         }
-        // A later backup may build on the manifest of another run already.
-        let is_new = self.target.write_new(&self.path(manifest::FILE), manifest.encode()).await?;
-        if !is_new {
+
+        // If another run has completed this backup, its manifest must stay: a later backup may already build on it.
+        let is_created = self.target.write_new(&self.path(manifest::FILE), manifest.encode()).await?;
+        if !is_created {
             return Err(self.taken_over());
         }
-        self.target.write(&self.path(manifest::COPY), manifest.encode()).await?;
-        Ok(manifest)
+
+        self.target.write(&self.path(manifest::COPY), manifest.encode()).await
     }
 }
 
-fn has_restored(object: &Object) -> bool {
-    object.siblings.iter().any(|version| version.metadata.is_restored)
+/// Finds the partitions that earlier runs have completed. A damaged one is left out, so that it is copied again.
+async fn find_completed_partitions(
+    target: &Target,
+    name: &BackupName,
+    partitions: u16,
+) -> Result<BTreeMap<u16, CompletedPartition>, Error> {
+    let mut completed = BTreeMap::new();
+
+    for (file, size) in target.files(name).await? {
+        let Some((partition, run)) = PartitionFile::Index.parse(&file) else { continue };
+        let path = format!("{name}/{file}");
+        let bytes = target.read(&path, size).await?;
+        let Ok(Index { summary, .. }) = Index::decode(&path, &bytes) else { continue };
+
+        if let Some(rows) = summary.rows {
+            let rows_path = format!("{name}/{}", PartitionFile::Rows.name(partition, run));
+            match target.check(&rows_path, rows).await {
+                Ok(()) => {}
+                Err(error) if error.is_damage() => continue,
+                Err(error) => return Err(error),
+            }
+        }
+
+        if partition < partitions {
+            completed.insert(partition, CompletedPartition { run, summary, index: FileInfo::of(&bytes) });
+        }
+    }
+    Ok(completed)
 }
 
 impl PartitionWriter {
-    /// Adds the rows of the next page.
+    /// Adds the next page of rows from the cluster.
     pub async fn add(&mut self, page: Page) -> Result<(), Error> {
-        // A backup that shared these rows would not learn of the commit.
-        let digest = page.digest.filter(|_| !page.has_commit);
-        self.index.summary.digest = self.index.summary.digest.zip(digest).map(|(all, more)| all ^ more);
+        let summary = &mut self.index.summary;
+
+        // Without a digest, no later backup can leave this partition out as unchanged. That is intended if a row shows
+        // the commit of an unfinished transaction: such a backup would have the row without learning of the commit.
+        summary.digest = match (summary.digest, page.digest) {
+            (Some(so_far), Some(of_page)) if !page.has_commit => Some(so_far ^ of_page),
+            _ => None,
+        };
+
         for (bucket, live) in page.buckets {
-            self.index.summary.buckets.entry(bucket).or_default().add(live);
+            summary.buckets.entry(bucket).or_default().add(live);
         }
+
         for row in page.rows {
             let id = match row {
+                // The earlier backup has this row, so only the index needs it.
                 PageRow::Known(id) => id,
-                PageRow::New(row, envelope) => {
-                    let (Some(token), Some(digest)) = (row.first_chunk(), Object::digest(&envelope)) else {
-                        return Err(Error::damaged("a page from the cluster", "a row is too short"));
-                    };
-                    let file = || self.target.writer(&self.path).encrypted(self.encrypted_to.as_ref());
-                    let rows = self.rows.get_or_insert_with(|| RowsWriter::new(file()));
-                    rows.put(&row, &envelope).await?;
-                    self.index.summary.has_restored |= Object::decode(&envelope).is_ok_and(|it| has_restored(&it));
-                    (u64::from_be_bytes(*token), digest)
-                }
+                PageRow::New(row_key, envelope) => self.write_row(&row_key, &envelope).await?,
             };
             self.index.ids.push(id);
         }
         Ok(())
     }
+
+    /// Appends a row to the file of rows, and returns its id: its token and the digest of its envelope.
+    async fn write_row(&mut self, row_key: &[u8], envelope: &Bytes) -> Result<RowId, Error> {
+        // A row key begins with its token.
+        let (Some(token), Some(digest)) = (row_key.first_chunk(), Object::digest(envelope)) else {
+            return Err(Error::damaged("a page from the cluster", "a row is too short"));
+        };
+
+        let rows = self.rows.get_or_insert_with(|| {
+            let file = self.target.writer(&self.rows_path).encrypted(self.encrypted_to.as_ref());
+            RowsWriter::new(file)
+        });
+        rows.put(row_key, envelope).await?;
+
+        self.index.summary.has_restored |= has_restored_version(envelope);
+        Ok((u64::from_be_bytes(*token), digest))
+    }
+}
+
+/// Whether an envelope has a version that a conditional restore wrote.
+fn has_restored_version(envelope: &Bytes) -> bool {
+    let Ok(object) = Object::decode(envelope) else { return false };
+    object.siblings.iter().any(|version| version.metadata.is_restored)
 }
