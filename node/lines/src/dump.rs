@@ -1,4 +1,7 @@
-//! A key with its versions as a line of a dump. `POST /v1/batch` takes it back.
+//! Writes a key and its versions as a line of a dump: a `put` operation in JSON, which `POST /v1/batch` can load.
+//!
+//! Watches, lists of siblings and restores write their versions with the same functions. A value goes into one of three
+//! fields: `value` if it is JSON, `text` if it is other text, and otherwise `base64`.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +10,38 @@ use rondo_storage::Key;
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::{Conflict, Metadata, Object, Sibling};
 
-/// How a line has a value that is JSON.
+/// How to write a JSON value that cannot be embedded in a line as it is, because it has line breaks or surrounding
+/// white space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spelling {
-    /// Byte for byte. JSON with a line end, or with white space around it, is a text then.
+    /// As a string in `text`, which preserves every byte.
     Exact,
-    /// Always as JSON, without those bytes.
+
+    /// As JSON in `value`, without that white space.
     Readable,
-    /// Readable, with `base64` beside a `value` that lacks bytes. All released libraries take `base64` if it is there.
+
+    /// As JSON in `value`, and with the exact bytes in `base64`. All released client libraries prefer `base64`.
     Both,
 }
 
 impl Spelling {
+    /// Appends the field or fields with a value.
     fn push(self, out: &mut Vec<u8>, value: &[u8], content_type: &str) {
         let exact = ValueForm::exact(value, content_type);
-        if self == Self::Exact || matches!(exact, ValueForm::Json(_)) {
-            return exact.push(out);
+        let is_readable_already = matches!(exact, ValueForm::Json(_));
+        if self == Self::Exact || is_readable_already {
+            exact.push(out);
+            return;
         }
-        let json @ ValueForm::Json(_) = ValueForm::readable(value, content_type) else { return exact.push(out) };
-        json.push(out);
+
+        // A value that is not JSON is the same in every spelling.
+        let readable = ValueForm::readable(value, content_type);
+        if !matches!(readable, ValueForm::Json(_)) {
+            exact.push(out);
+            return;
+        }
+
+        readable.push(out);
         if self == Self::Both {
             out.push(b',');
             ValueForm::Base64(value).push(out);
@@ -33,8 +49,8 @@ impl Spelling {
     }
 }
 
-/// Writes the line that stores the versions of a key again. Empty if there is none. `conflict` and `blind_put` are
-/// properties of the key's bucket.
+/// Returns the line that stores the live versions of a key again, or nothing if there are none. `conflict` and
+/// `blind_put` are properties of the key's bucket.
 pub fn dump_line(
     key: &Key,
     object: &Object,
@@ -44,75 +60,99 @@ pub fn dump_line(
     spelling: Spelling,
 ) -> Vec<u8> {
     let live: Vec<&Sibling> = object.shown(now_us, conflict).collect();
-    let mut out = Vec::new();
     if live.is_empty() {
-        return out;
+        return Vec::new();
     }
+
+    let mut out = Vec::new();
     out.extend_from_slice(br#"{"op":"put","#);
     push(&mut out, "bucket", &key.bucket());
     out.push(b',');
     push(&mut out, "key", &key.key());
     out.push(b',');
+
+    // A line with `siblings` always replaces what the key has. A plain put does so only if the bucket lets blind writes
+    // overwrite.
     match live[..] {
-        // Without `siblings`, a write into such a bucket would be a sibling of what is there.
-        [one] if blind_put == BlindPut::Overwrite => push_version(&mut out, one, spelling),
+        [only] if blind_put == BlindPut::Overwrite => push_version(&mut out, only, spelling),
         _ => push_siblings(&mut out, &live, spelling),
     }
+
     out.extend_from_slice(b"}\n");
     out
 }
 
-/// The capacity for the text of these versions and of what surrounds them. A buffer that had to grow would exist twice for a
-/// moment. Only text with many escapes needs more.
+/// Estimates the size of the JSON for these versions and the object around them. Only text with many escapes needs
+/// more. Reserving it matters for large values, because a buffer that grows exists twice for a moment.
 pub fn text_capacity(versions: &[&Sibling]) -> usize {
-    const MEMBERS_BYTES: usize = 1 << 10;
-    let values_bytes: usize =
-        versions.iter().filter_map(|version| version.value.as_ref()).map(|value| value.len()).sum();
-    values_bytes / 2 * 3 + MEMBERS_BYTES * (versions.len() + 1)
+    /// The allowance for the other fields of each version, and of the object around them.
+    const OTHER_FIELDS_BYTES: usize = 1 << 10;
+
+    let values = versions.iter().filter_map(|version| version.value.as_ref());
+    let values_bytes: usize = values.map(|value| value.len()).sum();
+
+    // Half as much again covers base64, which adds a third.
+    let encoded_bytes = values_bytes / 2 * 3;
+    encoded_bytes + OTHER_FIELDS_BYTES * (versions.len() + 1)
 }
 
 /// Appends the field `siblings`.
 pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
     out.reserve(text_capacity(versions));
+
     out.extend_from_slice(b"\"siblings\":[");
     for (index, version) in versions.iter().enumerate() {
-        out.extend_from_slice(if index == 0 { b"{" } else { b",{" });
+        if index > 0 {
+            out.push(b',');
+        }
+        out.push(b'{');
         push_version(out, version, spelling);
         out.push(b'}');
     }
     out.push(b']');
 }
 
-/// Appends the fields of a version. Only those that it has, except for the content type.
+/// Appends the fields of a version. `content_encoding` and `meta` are left out if they are empty.
 pub fn push_version(out: &mut Vec<u8>, version: &Sibling, spelling: Spelling) {
-    let Metadata { content_encoding, user, expires_us, .. } = &version.metadata;
-    spelling.push(out, version.value.as_deref().unwrap_or_default(), &content_type(&version.metadata));
+    let metadata = &version.metadata;
+    let value = version.value.as_deref().unwrap_or_default();
+    spelling.push(out, value, &content_type(metadata));
+
+    let type_bytes = if metadata.content_type.is_empty() { DEFAULT_TYPE.as_bytes() } else { &metadata.content_type };
     out.push(b',');
-    let stored_type: &[u8] = &version.metadata.content_type;
-    push(
-        out,
-        "content_type",
-        &HeaderText::new(if stored_type.is_empty() { DEFAULT_TYPE.as_bytes() } else { stored_type }),
-    );
-    if !content_encoding.is_empty() {
+    push(out, "content_type", &HeaderText::new(type_bytes));
+
+    if !metadata.content_encoding.is_empty() {
         out.push(b',');
-        push(out, "content_encoding", &HeaderText::new(content_encoding));
+        push(out, "content_encoding", &HeaderText::new(&metadata.content_encoding));
     }
-    if !user.is_empty() {
-        // Fields with the same name are one list (RFC 9110, section 5.3).
-        let mut fields: BTreeMap<_, Vec<u8>> = BTreeMap::new();
-        for (name, value) in user {
-            let field = fields.entry(String::from_utf8_lossy(name)).or_default();
-            field.extend_from_slice(if field.is_empty() { b"" } else { b", " });
-            field.extend_from_slice(value);
+
+    if !metadata.user.is_empty() {
+        out.push(b',');
+        push_user_metadata(out, metadata);
+    }
+
+    // A version without a TTL has `null`. Without the field, it would get the TTL of the bucket that loads it.
+    let has_ttl = metadata.expires_us != 0;
+    let expires = has_ttl.then(|| rfc3339(metadata.expires_us));
+    out.push(b',');
+    push(out, "expires", &expires);
+}
+
+/// Appends the field `meta`.
+fn push_user_metadata(out: &mut Vec<u8>, metadata: &Metadata) {
+    // Headers with the same name are one comma-separated list (RFC 9110, section 5.3).
+    let mut lists: BTreeMap<_, Vec<u8>> = BTreeMap::new();
+    for (name, value) in &metadata.user {
+        let list = lists.entry(String::from_utf8_lossy(name)).or_default();
+        if !list.is_empty() {
+            list.extend_from_slice(b", ");
         }
-        let fields: BTreeMap<_, _> = fields.iter().map(|(name, value)| (name, HeaderText::new(value))).collect();
-        out.push(b',');
-        push(out, "meta", &fields);
+        list.extend_from_slice(value);
     }
-    // Without the field, the version would get the TTL of the bucket into which it is loaded.
-    out.push(b',');
-    push(out, "expires", &(*expires_us != 0).then(|| rfc3339(*expires_us)));
+
+    let fields: BTreeMap<_, _> = lists.iter().map(|(name, list)| (name, HeaderText::new(list))).collect();
+    push(out, "meta", &fields);
 }
 
 /// The content type as it was sent, or the default.

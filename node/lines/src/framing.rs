@@ -1,5 +1,7 @@
-//! Splits the body of a batch or a transaction into its operations. The body decides the format, because the media type is
-//! often just the default of the client's tool.
+//! Splits the body of a batch or a transaction into its operations, each of which is a JSON object.
+//!
+//! The body can be newline-delimited JSON, a sequence of objects that span several lines, or a JSON array. The format
+//! is detected from the body, because the media type is often just the default of the client's tool.
 
 use bytes::Bytes;
 use rondo_api::json::{Json, JsonError};
@@ -13,6 +15,7 @@ use crate::batch::Line;
 pub enum Framing {
     /// One object after the other. Results have one line each.
     Lines,
+
     /// One JSON array.
     Array,
 }
@@ -20,32 +23,35 @@ pub enum Framing {
 /// Why a body is refused as a whole.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FramingError {
-    /// It has more than this many operations.
+    /// The body has more than this many operations.
     #[error("has more than {0} lines, which is the limit")]
     TooMany(usize),
-    /// The boundaries of its operations are unknown.
+
+    /// A syntax error hides the boundaries between the operations.
     #[error("is truncated or invalid JSON: {0}")]
     Syntax(String),
 }
 
-/// The operations of a body. Each is a slice of it, and has yet to be parsed.
+/// The operations of a body, which have yet to be parsed.
 #[derive(Debug)]
 pub struct Operations {
     /// The format of the body.
     pub framing: Framing,
-    /// The text of each operation.
+
+    /// The text of each operation, as a slice of the body.
     pub texts: Vec<Bytes>,
 }
 
 impl Operations {
-    /// Takes an array, or objects with any white space in and between them. Only in newline-delimited JSON does a syntax error
-    /// stay within its line.
+    /// Splits a body. In newline-delimited JSON, a syntax error affects only its line. In the other formats, it makes
+    /// the whole body invalid.
     pub fn split(body: &Bytes, count_max: usize) -> Result<Self, FramingError> {
         let framing = if is_array(body) { Framing::Array } else { Framing::Lines };
         let texts = match framing {
-            Framing::Array => items(body, count_max)?,
-            Framing::Lines => objects(body, count_max)?,
+            Framing::Array => split_array(body, count_max)?,
+            Framing::Lines => split_objects(body, count_max)?,
         };
+
         if texts.len() > count_max {
             return Err(FramingError::TooMany(count_max));
         }
@@ -53,16 +59,19 @@ impl Operations {
     }
 }
 
-/// An array that ends on the first line, and has objects after it, is one bad line among others.
 fn is_array(body: &Bytes) -> bool {
-    let mut lines = lines(body);
-    match (lines.next(), lines.next()) {
-        (Some([b'[', .., b']']), Some([b'{', ..])) => false,
-        (first, _) => matches!(first, Some([b'[', ..])),
+    let mut lines = non_blank_lines(body);
+    let Some(first) = lines.next() else { return false };
+
+    // An array that ends on the first line, and is followed by an object, is a bad line of newline-delimited JSON.
+    if matches!(first, [b'[', .., b']']) && matches!(lines.next(), Some([b'{', ..])) {
+        return false;
     }
+
+    matches!(first, [b'[', ..])
 }
 
-fn items(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingError> {
+fn split_array(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingError> {
     match Json::new(body).items(count_max) {
         Ok(items) => Ok(items.iter().map(|item| body.slice_ref(item.raw())).collect()),
         Err(JsonError::Limit(..)) => Err(FramingError::TooMany(count_max)),
@@ -71,39 +80,51 @@ fn items(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingError> {
     }
 }
 
-/// Returns at most one object beyond the limit.
-fn objects(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingError> {
-    let lines = Vec::from_iter(lines(body).take(count_max + 1).map(|line| body.slice_ref(line)));
-    // No JSON value contains `}` followed by `{`, so the usual body need not be parsed twice.
-    if lines.len() > 1 && lines.iter().all(|line| matches!(line[..], [b'{', .., b'}'])) {
+/// Splits a body that is not an array. It stops one object after the limit, so that the caller can see the excess.
+fn split_objects(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingError> {
+    let lines: Vec<Bytes> = non_blank_lines(body).take(count_max + 1).map(|line| body.slice_ref(line)).collect();
+
+    // The usual body need not be parsed here. If each line begins with `{` and ends with `}`, no object spans two
+    // lines, because JSON never has `{` right after `}`. A single line could still be several objects.
+    let is_in_braces = |line: &Bytes| matches!(line[..], [b'{', .., b'}']);
+    if lines.len() > 1 && lines.iter().all(is_in_braces) {
         return Ok(lines);
     }
+
     let mut objects = Vec::new();
-    for value in Deserializer::from_slice(body).into_iter::<&RawValue>().take(count_max + 1) {
+    let values = Deserializer::from_slice(body).into_iter::<&RawValue>();
+    for value in values.take(count_max + 1) {
         match value {
             Ok(value) if value.get().starts_with('{') => objects.push(body.slice_ref(value.get().as_bytes())),
-            Err(error) if !is_newline_delimited(&lines, objects.first()) => {
-                return Err(FramingError::Syntax(error.to_string()));
-            }
-            Ok(_) | Err(_) => return Ok(lines),
+
+            // Split by lines instead, so that only the bad line fails.
+            Ok(_) => return Ok(lines),
+            Err(_) if is_newline_delimited(&lines, objects.first()) => return Ok(lines),
+
+            Err(error) => return Err(FramingError::Syntax(error.to_string())),
         }
     }
     Ok(objects)
 }
 
-/// Whether a body with a syntax error was meant to have one operation on each line.
+/// Guesses whether a body with a syntax error was meant to have one operation on each line. `first_object` is its first
+/// object, if that ends before the error.
 fn is_newline_delimited(lines: &[Bytes], first_object: Option<&Bytes>) -> bool {
-    let begins_with_a_line = match first_object {
+    let starts_like_it = match first_object {
+        // The first object must be exactly the first line.
         Some(object) => lines.first() == Some(object),
+        // A brace on a line of its own is the start of indented JSON.
         None => lines.first().is_none_or(|line| line != "{"),
     };
-    begins_with_a_line || lines.iter().any(|line| Line::parse(line).is_ok())
+
+    starts_like_it || lines.iter().any(|line| Line::parse(line).is_ok())
 }
 
-/// The lines that are not blank. Concatenated files may each begin with a byte order mark.
-fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let lines = body.split(|&byte| byte == b'\n').map(|line| rondo_text::without_mark(line).trim_ascii());
-    lines.filter(|line| !line.is_empty())
+/// The trimmed lines that are not blank. Any line may begin with a byte order mark, if files were concatenated.
+fn non_blank_lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    body.split(|&byte| byte == b'\n')
+        .map(|line| rondo_text::without_mark(line).trim_ascii())
+        .filter(|line| !line.is_empty())
 }
 
 #[cfg(test)]

@@ -1,62 +1,83 @@
-//! The fields of a line or of a version, before their values are read.
+//! Splits a JSON object into its fields, without parsing their values. The object is a line of a batch or a
+//! transaction, or one of a line's `siblings`.
+//!
+//! Clients often store what they have read, so this also adapts the results of reads and listings to a put.
+
+use rondo_api::json::{Json, TEXT_BYTES_MAX};
 
 use super::LineError;
-use rondo_api::json::{Json, TEXT_BYTES_MAX};
 
 /// The fields in which `null` has a meaning. In all others it counts as absent.
 const NULLABLE: [&str; 2] = ["value", "expires"];
 
-/// Lists of names.
-type Names<'a> = &'a [&'a [&'static str]];
+/// Several lists of field names, which are treated as one.
+type NameLists<'a> = &'a [&'a [&'static str]];
 
+/// The fields of a JSON object.
 #[derive(Debug)]
 pub(super) struct Fields {
+    /// The names and the unparsed values, in the order in which they were sent.
     all: Vec<(String, Json)>,
-    /// The `etag` of a put that is the hit of a listing. Neither this nor its `context` is among the others.
+
+    /// The `etag` of a put that was copied from a listing. It is removed from `all`, together with the `context`.
     pub(super) ignored_etag: Option<String>,
 }
 
 impl Fields {
     pub(super) fn read(object: &Json) -> Result<Self, LineError> {
-        let mut fields = object.fields().map_err(|error| LineError::Malformed(error.to_string()))?;
-        // The result of a read has this name.
-        fields.iter_mut().filter(|(name, _)| name == "metadata").for_each(|(name, _)| *name = "meta".into());
-        // The hit of a listing is stored like the line of a dump. Its context would fit neither another bucket nor a later time.
-        let find = |wanted: &str, text: &[u8]| {
-            fields.iter().find(|(name, json)| name == wanted && json.raw().starts_with(text))
-        };
-        let ignored_etag = find("op", b"\"put\"").and_then(|_| find("etag", b"\"")).map(|(_, etag)| etag.shown());
-        if ignored_etag.is_some() {
-            fields.retain(|(name, _)| name != "etag" && name != "context");
+        let mut all = object.fields().map_err(|error| LineError::Malformed(error.to_string()))?;
+
+        // The result of a read calls this field `metadata`.
+        for (name, _) in &mut all {
+            if name == "metadata" {
+                *name = "meta".into();
+            }
         }
-        Ok(Self { all: fields, ignored_etag })
+
+        // A hit of a listing is stored like a line of a dump. Its context would be wrong in another bucket, or at a
+        // later time.
+        let ignored_etag = etag_of_listing_hit(&all);
+        if ignored_etag.is_some() {
+            all.retain(|(name, _)| name != "etag" && name != "context");
+        }
+
+        Ok(Self { all, ignored_etag })
     }
 
     /// Refuses a field that is unknown or repeated.
-    pub(super) fn check_names(&self, known: Names<'_>) -> Result<(), LineError> {
+    pub(super) fn check_names(&self, known: NameLists<'_>) -> Result<(), LineError> {
         for (index, (name, _)) in self.all.iter().enumerate() {
-            if !known.iter().any(|names| names.contains(&name.as_str())) {
+            let is_known = known.iter().any(|names| names.contains(&name.as_str()));
+            if !is_known {
                 let known = known.concat().join(", ");
                 return Err(LineError::Malformed(format!("unknown field `{name}`, expected one of {known}")));
             }
-            if self.all[..index].iter().any(|(earlier, _)| earlier == name) {
+
+            let is_repeated = self.all[..index].iter().any(|(earlier, _)| earlier == name);
+            if is_repeated {
                 return Err(LineError::Malformed(format!("duplicate field `{name}`")));
             }
         }
         Ok(())
     }
 
-    /// Refuses the first of these fields that was sent.
-    pub(super) fn refuse(&self, names: Names<'_>, why: &str) -> Result<(), LineError> {
-        match names.iter().copied().flatten().find_map(|name| Some((name, self.get(name)?))) {
-            Some((name, json)) => Err(LineError::field(name, &json.shown(), format!("{name} {why}"))),
-            None => Ok(()),
+    /// Fails if any of these fields was sent. In the error, `why` follows the field's name: "ttl or expires, not both".
+    pub(super) fn refuse(&self, names: NameLists<'_>, why: &str) -> Result<(), LineError> {
+        for name in names.iter().copied().flatten() {
+            if let Some(json) = self.get(name) {
+                return Err(LineError::field(name, &json.shown(), format!("{name} {why}")));
+            }
         }
+        Ok(())
     }
 
+    /// Returns the value of a field. `null` counts as absent, unless the field is [`NULLABLE`].
     pub(super) fn get(&self, name: &str) -> Option<&Json> {
         let (_, json) = self.all.iter().find(|(sent, _)| sent == name)?;
-        (!json.is_null() || NULLABLE.contains(&name)).then_some(json)
+        if json.is_null() && !NULLABLE.contains(&name) {
+            return None;
+        }
+        Some(json)
     }
 
     /// Whether the field was sent as `null` or as an empty string.
@@ -64,8 +85,26 @@ impl Fields {
         self.all.iter().any(|(sent, json)| sent == name && matches!(json.raw(), b"null" | b"\"\""))
     }
 
+    /// Reads a field that must be a string if it is present.
     pub(super) fn text(&self, name: &'static str) -> Result<Option<String>, LineError> {
-        let read = |json: &Json| json.text(TEXT_BYTES_MAX).map_err(|error| LineError::unread(name, json, &error));
-        self.get(name).map(read).transpose()
+        let Some(json) = self.get(name) else { return Ok(None) };
+        let text = json.text(TEXT_BYTES_MAX).map_err(|error| LineError::unreadable(name, json, &error))?;
+        Ok(Some(text))
     }
+
+    /// Reads a field that must be present, and a string.
+    pub(super) fn required_text(&self, name: &'static str) -> Result<String, LineError> {
+        self.text(name)?.ok_or_else(|| LineError::Malformed(format!("missing field `{name}`")))
+    }
+}
+
+/// Returns the `etag` if the fields are a hit of a listing: a put whose `etag` is a string.
+fn etag_of_listing_hit(fields: &[(String, Json)]) -> Option<String> {
+    let is_put = fields.iter().any(|(name, json)| name == "op" && json.raw().starts_with(b"\"put\""));
+    if !is_put {
+        return None;
+    }
+
+    let (_, etag) = fields.iter().find(|(name, json)| name == "etag" && json.raw().starts_with(b"\""))?;
+    Some(etag.shown())
 }

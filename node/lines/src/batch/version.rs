@@ -1,4 +1,8 @@
-//! A version in a line of a batch: its value, and what is stored with it. A dump has the same fields.
+//! Reads the version that a `put` line of a batch stores: its value, its metadata and its expiry.
+//!
+//! The fields are in the line itself, or in each of its `siblings`. A dump writes the same fields. The value is in one
+//! of three: `value` for JSON, `text` for a string, or `base64` for any bytes. The metadata must be valid as HTTP
+//! headers, because a GET returns it that way.
 
 use std::collections::BTreeMap;
 
@@ -7,28 +11,34 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use jiff::Timestamp;
+use rondo_api::json::{Json, JsonError};
+use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX, TYPE_BYTES_MAX, is_form};
+use rondo_api::{DEFAULT_TYPE, rfc3339};
 use rondo_storage::store::{Expiration, Ttl};
 use rondo_storage::versions::Metadata;
 
 use super::LineError;
 use super::fields::Fields;
-use rondo_api::json::{Json, JsonError};
-use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX, TYPE_BYTES_MAX, is_form};
-use rondo_api::{DEFAULT_TYPE, rfc3339};
 
+/// The fields of a version.
 pub(super) const FIELDS: &[&str] = &["value", "text", "base64", "content_type", "content_encoding", "meta", "expires"];
 
-/// One of `siblings`, as it was sent. Built versions can take ten times their text, so a reader keeps one at a time.
+const SECONDS_PER_DAY: u32 = 86_400;
+
+/// One of a line's `siblings`, still unparsed. Its [`Content`] can take ten times as much memory as its text, so
+/// callers build one at a time.
 #[derive(Debug)]
 pub struct Version(pub(super) Json);
 
-/// A checked version.
+/// A parsed and checked version.
 #[derive(Clone, Debug)]
 pub struct Content {
     /// The bytes to store.
     pub value: Bytes,
-    /// What a plain request has in its headers.
+
+    /// The content type, content encoding and user metadata, which a plain PUT has in its headers.
     pub metadata: Metadata,
+
     /// The field `expires`.
     pub expiry: Expiry,
 }
@@ -36,11 +46,13 @@ pub struct Content {
 /// When a version expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// The line does not say it. Its `ttl` counts, or that of the bucket.
+    /// `expires` is absent. The line's `ttl` applies, or else the bucket's.
     Unset,
-    /// Not even the bucket's `ttl` counts.
+
+    /// `expires` is `null`. Not even the bucket's `ttl` applies.
     Never,
-    /// µs since 1970.
+
+    /// The version expires at this time, in µs since 1970.
     At(u64),
 }
 
@@ -55,96 +67,163 @@ impl Version {
 
 impl Content {
     pub(super) fn read(fields: &Fields, bytes_max: usize) -> Result<Self, LineError> {
-        let raw = |json: &Json| (json.raw().len() <= bytes_max).then(|| json.to_bytes());
-        let (value, default_type) = match ["value", "text", "base64"].map(|name| fields.get(name)) {
-            [Some(json), None, None] => (raw(json), "application/json"),
-            [None, Some(json), None] => (text("text", json, bytes_max)?, "text/plain"),
-            [None, None, Some(json)] => (decoded("base64", json, bytes_max)?, DEFAULT_TYPE),
-            // The event of a watch has both. A `value` that was edited since must not give way to the earlier bytes.
-            [Some(json), None, Some(exact)] => match decoded("base64", exact, bytes_max)? {
-                Some(bytes) if !tokens(&bytes).eq(tokens(&json.to_bytes())) => return Err(LineError::NoValue),
-                bytes => (bytes, "application/json"),
-            },
-            _ => return Err(LineError::NoValue),
-        };
-        let (metadata, expiry) = (metadata(fields, default_type)?, Expiry::read(fields)?);
-        Ok(Self { value: value.ok_or(LineError::ValueTooLarge(bytes_max))?, metadata, expiry })
+        let SentValue { bytes, default_type } = SentValue::read(fields, bytes_max)?;
+        let metadata = read_metadata(fields, default_type)?;
+        let expiry = Expiry::read(fields)?;
+
+        let value = bytes.ok_or(LineError::ValueTooLarge(bytes_max))?;
+        Ok(Self { value, metadata, expiry })
     }
 }
 
-/// The bytes of JSON without the white space between its tokens.
-fn tokens(json: &[u8]) -> impl Iterator<Item = u8> {
-    let (mut is_in_text, mut is_escaped) = (false, false);
+/// The value of a version, from whichever field has it.
+struct SentValue {
+    /// The bytes of the value, or `None` if they exceed the limit.
+    bytes: Option<Bytes>,
+
+    /// The content type that the field implies.
+    default_type: &'static str,
+}
+
+impl SentValue {
+    fn read(fields: &Fields, bytes_max: usize) -> Result<Self, LineError> {
+        match (fields.get("value"), fields.get("text"), fields.get("base64")) {
+            (Some(json), None, None) => {
+                let fits = json.raw().len() <= bytes_max;
+                Ok(Self { bytes: fits.then(|| json.to_bytes()), default_type: "application/json" })
+            }
+            (None, Some(text), None) => {
+                Ok(Self { bytes: read_string("text", text, bytes_max)?, default_type: "text/plain" })
+            }
+            (None, None, Some(base64)) => {
+                Ok(Self { bytes: read_base64("base64", base64, bytes_max)?, default_type: DEFAULT_TYPE })
+            }
+
+            // The event of a watch can have both: readable JSON in `value`, and its exact bytes in `base64`.
+            (Some(json), None, Some(base64)) => {
+                let bytes = read_base64("base64", base64, bytes_max)?;
+
+                // If the two differ, the client has edited one of them. Storing `base64` could silently lose that edit.
+                if let Some(exact) = &bytes
+                    && !without_white_space(exact).eq(without_white_space(&json.to_bytes()))
+                {
+                    return Err(LineError::NoValue);
+                }
+                Ok(Self { bytes, default_type: "application/json" })
+            }
+
+            _ => Err(LineError::NoValue),
+        }
+    }
+}
+
+/// The bytes of JSON without the white space outside its strings.
+fn without_white_space(json: &[u8]) -> impl Iterator<Item = u8> {
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
     json.iter().copied().filter(move |&byte| {
-        is_in_text ^= byte == b'"' && !is_escaped;
+        if byte == b'"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
+
+        // A backslash escapes the next byte, unless it is escaped itself.
         is_escaped = byte == b'\\' && !is_escaped;
-        is_in_text || !byte.is_ascii_whitespace()
+
+        is_in_string || !byte.is_ascii_whitespace()
     })
 }
 
-fn metadata(fields: &Fields, default_type: &'static str) -> Result<Metadata, LineError> {
-    let read = |name| {
-        let Some(json) = fields.get(name) else { return Ok(Bytes::new()) };
-        header(name, json, TYPE_BYTES_MAX)?.ok_or_else(|| LineError::field(name, &json.shown(), "up to 1,024 bytes"))
-    };
-    let content_type = match read("content_type")? {
+fn read_metadata(fields: &Fields, default_type: &'static str) -> Result<Metadata, LineError> {
+    let content_type = match read_content_header(fields, "content_type")? {
         sent if sent.is_empty() => Bytes::from(default_type),
+        // As in a plain PUT, the type that `curl -d` sends with any data is not stored.
         sent if is_form(&sent) => Bytes::new(),
         sent => sent,
     };
-    let user = fields.get("meta").map(user_metadata).transpose()?.unwrap_or_default().into();
-    Ok(Metadata { content_type, content_encoding: read("content_encoding")?, user, ..Metadata::default() })
+
+    let user = match fields.get("meta") {
+        Some(meta) => read_user_metadata(meta)?,
+        None => Vec::new(),
+    };
+    let content_encoding = read_content_header(fields, "content_encoding")?;
+
+    Ok(Metadata { content_type, content_encoding, user: user.into(), ..Metadata::default() })
 }
 
-/// The entries of `meta`, with names in lower case, and sorted. The last one of a repeated name counts.
-fn user_metadata(meta: &Json) -> Result<Vec<(Bytes, Bytes)>, LineError> {
+/// Reads `content_type` or `content_encoding`. An absent field counts as empty.
+fn read_content_header(fields: &Fields, name: &'static str) -> Result<Bytes, LineError> {
+    let Some(json) = fields.get(name) else { return Ok(Bytes::new()) };
+    let value = read_header_value(name, json, TYPE_BYTES_MAX)?;
+    value.ok_or_else(|| LineError::field(name, &json.shown(), "up to 1,024 bytes"))
+}
+
+/// Returns the entries of `meta`, sorted, and with their names in lower case.
+fn read_user_metadata(meta: &Json) -> Result<Vec<(Bytes, Bytes)>, LineError> {
     let entries = meta.fields_within(META_FIELDS_MAX, META_BYTES_MAX).map_err(|error| match error {
         JsonError::Limit(..) => LineError::TooMuchMetadata,
-        error => LineError::unread("meta", meta, &error),
+        error => LineError::unreadable("meta", meta, &error),
     })?;
-    let (mut user, mut bytes_left) = (Vec::new(), META_BYTES_MAX);
-    for (name, json) in BTreeMap::from_iter(entries) {
+
+    // If a name is repeated exactly, its last value counts.
+    let entries = BTreeMap::from_iter(entries);
+
+    let mut user = Vec::new();
+    let mut bytes_left = META_BYTES_MAX;
+    for (name, json) in entries {
         if HeaderName::from_bytes(name.as_bytes()).is_err() {
             return Err(LineError::field("meta", &name, "names of letters, digits, - and _"));
         }
-        let value = header("meta", &json, bytes_left)?.ok_or(LineError::TooMuchMetadata)?;
+
+        let value = read_header_value("meta", &json, bytes_left)?.ok_or(LineError::TooMuchMetadata)?;
         bytes_left = bytes_left.checked_sub(name.len() + value.len()).ok_or(LineError::TooMuchMetadata)?;
         user.push((Bytes::from(name.to_ascii_lowercase()), value));
     }
+
     user.sort();
     Ok(user)
 }
 
-/// Reads the value of a header: a string, or `{"base64":…}` if it is not UTF-8. `None` if it is too long.
-fn header(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
-    let value = match json.fields().unwrap_or_default().iter().find(|(name, _)| name == "base64") {
-        Some((_, encoded)) => decoded(field, encoded, bytes_max)?,
-        None => text(field, json, bytes_max)?,
+/// Reads the value of a header: a string, or `{"base64":…}` if it is not UTF-8. Returns `None` if it is too long.
+fn read_header_value(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
+    let members = json.fields().unwrap_or_default();
+    let value = match members.iter().find(|(name, _)| name == "base64") {
+        Some((_, encoded)) => read_base64(field, encoded, bytes_max)?,
+        None => read_string(field, json, bytes_max)?,
     };
-    match value {
-        Some(value) if HeaderValue::from_bytes(&value).is_err() => {
-            Err(LineError::field(field, &String::from_utf8_lossy(&value), "a string without control characters"))
-        }
-        value => Ok(value),
+
+    if let Some(value) = &value
+        && HeaderValue::from_bytes(value).is_err()
+    {
+        return Err(LineError::field(field, &String::from_utf8_lossy(value), "a string without control characters"));
     }
+    Ok(value)
 }
 
-/// Reads a string. `None` if it is too long.
-fn text(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
+/// Reads a string. Returns `None` if it is too long.
+fn read_string(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
     match json.text_bytes(bytes_max) {
         Ok(text) => Ok(Some(text)),
         Err(JsonError::Limit(..)) => Ok(None),
-        Err(error) => Err(LineError::unread(field, json, &error)),
+        Err(error) => Err(LineError::unreadable(field, json, &error)),
     }
 }
 
-/// Reads a string of base64. `None` if it stands for too many bytes.
-fn decoded(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
-    let encoded_max = base64::encoded_len(bytes_max, true).unwrap_or(usize::MAX);
-    let Some(encoded) = text(field, json, encoded_max)? else { return Ok(None) };
-    let refused = |_| LineError::field(field, &json.shown(), "base64 with padding (RFC 4648, section 4)");
-    let bytes = STANDARD.decode(encoded).map_err(refused)?;
-    Ok((bytes.len() <= bytes_max).then(|| bytes.into()))
+/// Reads and decodes a string of base64. Returns `None` if the result is too long.
+fn read_base64(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
+    let has_padding = true;
+    let encoded_bytes_max = base64::encoded_len(bytes_max, has_padding).unwrap_or(usize::MAX);
+    let Some(encoded) = read_string(field, json, encoded_bytes_max)? else { return Ok(None) };
+
+    let Ok(bytes) = STANDARD.decode(encoded) else {
+        return Err(LineError::field(field, &json.shown(), "base64 with padding (RFC 4648, section 4)"));
+    };
+
+    // Base64 encodes three bytes at a time, so the first limit can let two bytes too many pass.
+    if bytes.len() > bytes_max {
+        return Ok(None);
+    }
+    Ok(Some(bytes.into()))
 }
 
 impl Expiry {
@@ -153,27 +232,33 @@ impl Expiry {
             return Ok(Self::Never);
         }
         let Some(text) = fields.text("expires")? else { return Ok(Self::Unset) };
-        let time = text.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_microsecond()).ok());
-        let refused = || LineError::field("expires", &text, "a time such as 2031-01-31T12:00:00.000001Z, or null");
-        time.map(Self::At).ok_or_else(refused)
+
+        if let Ok(time) = text.parse::<Timestamp>()
+            && let Ok(at_us) = u64::try_from(time.as_microsecond())
+        {
+            return Ok(Self::At(at_us));
+        }
+        Err(LineError::field("expires", &text, "a time such as 2031-01-31T12:00:00.000001Z, or null"))
     }
 
     /// Whether the version has expired already.
     pub fn has_passed(self, now_us: u64) -> bool {
-        matches!(self, Self::At(at) if at <= now_us)
+        matches!(self, Self::At(at_us) if at_us <= now_us)
     }
 
-    /// The TTL to store. `of_request` is that of the line or the bucket.
+    /// Returns the TTL to store. `of_request` is the TTL of the line, or else of the bucket.
     pub fn expiration(self, of_request: Option<Expiration>, now_us: u64) -> Result<Option<Expiration>, LineError> {
-        match self {
-            Self::Unset => Ok(of_request),
-            Self::Never => Ok(None),
-            Self::At(at) => {
-                let allowed = || format!("at most {} days from now", Ttl::SECONDS_MAX / 86_400);
-                let refused = |_| LineError::field("expires", &rfc3339(at), allowed());
-                Expiration::until(at, now_us).map(Some).map_err(refused)
-            }
-        }
+        let at_us = match self {
+            Self::Unset => return Ok(of_request),
+            Self::Never => return Ok(None),
+            Self::At(at_us) => at_us,
+        };
+
+        let Ok(expiration) = Expiration::until(at_us, now_us) else {
+            let allowed = format!("at most {} days from now", Ttl::SECONDS_MAX / SECONDS_PER_DAY);
+            return Err(LineError::field("expires", &rfc3339(at_us), allowed));
+        };
+        Ok(Some(expiration))
     }
 }
 
