@@ -127,7 +127,7 @@ pub(crate) enum ConfigCommand {
 
     /// Create a file with a new cluster secret, unless the file exists
     Secret {
-        /// The file, readable by its replica only. An existing file is checked and kept
+        /// The file, readable by its owner only. An existing file is checked and kept
         file: PathBuf,
     },
 }

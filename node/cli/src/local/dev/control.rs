@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_question_gets_its_reply_and_the_socket_ends_with_its_replica() {
+    async fn a_question_gets_its_reply_and_the_socket_ends_with_its_owner() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("s");
         // The file of a process that was killed.
