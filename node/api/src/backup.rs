@@ -198,7 +198,7 @@ impl SurveyRequest {
 
 /// The result of a [`SurveyRequest`] for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Surveyed {
+pub struct PartitionSurvey {
     /// A replica that has every write that a majority had acknowledged before the request.
     pub source: u128,
 

@@ -1,6 +1,6 @@
 //! The requests and responses with which one node collects the status of the other members.
 //!
-//! When a client asks about the whole cluster, as with `GET /v1/nodes`, the node sends a [`Question`] to each member
+//! When a client asks about the whole cluster, as with `GET /v1/nodes`, the node sends a [`ReportRequest`] to each member
 //! and combines the responses. These types are encoded with postcard, so the order of their fields and variants is a
 //! wire format (`docs/internals/peers.md`). A node id is a `u128` here.
 
@@ -21,7 +21,7 @@ pub type Histogram = [u64; BOUNDS_US.len() + 1];
 
 /// A request to a member. Each variant names the type of its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum ReportRequest {
     /// Requests the member's [`NodeReport`].
     Report,
 
@@ -48,7 +48,7 @@ pub enum Question {
     /// Requests the member's [`Reach`]. Only in a cluster with regions.
     Reach,
 
-    /// Requests the member's [`Vitals`] of the last hour, in the steps of [`Question::History`]. Releases up to 0.4.0
+    /// Requests the member's [`Vitals`] of the last hour, in the steps of [`ReportRequest::History`]. Releases up to 0.4.0
     /// send an empty response.
     Vitals,
 
@@ -75,7 +75,7 @@ pub enum Question {
     /// Requests the member's [`DiskSpace`]. Releases up to 0.5.0 send an empty response.
     DiskSpace,
 
-    /// Like [`Question::Copy`], with the size of the largest row to send. The response is an `Option<BoundedCopy>`.
+    /// Like [`ReportRequest::Copy`], with the size of the largest row to send. The response is an `Option<BoundedCopy>`.
     /// From cluster version 11 on.
     BoundedCopy(Bytes, usize),
 }
@@ -267,7 +267,7 @@ pub struct NodeReport {
     /// What it knows of the other members.
     pub peers: Vec<PeerReport>,
 
-    /// Its response to [`Question::Hot`]. This is sent separately, and the requesting node fills it in.
+    /// Its response to [`ReportRequest::Hot`]. This is sent separately, and the requesting node fills it in.
     #[serde(skip)]
     pub hot: Hot,
 }

@@ -6,7 +6,7 @@
 use rondo_api::backup::Gaps;
 
 use crate::survey::Survey;
-use crate::{BackupReader, Catalogue, CopyOptions, Error, Manifest, Since, Source, State, Verifier};
+use crate::{BackupReader, CopyOptions, Error, Manifest, Since, Source, State, StoredBackups, Verifier};
 
 /// Maximum length of a chain. Backups without changes do not count.
 const CHAIN_MAX: usize = 31;
@@ -18,7 +18,7 @@ const GROWTH_MAX: u16 = 4;
 pub(crate) async fn choose<S: Source>(
     source: &S,
     verifier: &mut Verifier,
-    catalogue: &Catalogue,
+    catalogue: &StoredBackups,
     options: &CopyOptions,
     gaps: &Gaps,
 ) -> Result<Option<BackupReader>, S::Error> {
@@ -62,7 +62,7 @@ pub(crate) async fn choose<S: Source>(
 }
 
 /// Returns the backup that the user asked for, or `None` if that is the latest one and there is none.
-fn requested_base<'a>(catalogue: &'a Catalogue, since: &Since) -> Result<Option<&'a Manifest>, Error> {
+fn requested_base<'a>(catalogue: &'a StoredBackups, since: &Since) -> Result<Option<&'a Manifest>, Error> {
     match since {
         Since::Latest => Ok(catalogue.latest()),
         Since::Named(name) => match catalogue.backups().get(name) {
@@ -76,7 +76,7 @@ fn requested_base<'a>(catalogue: &'a Catalogue, since: &Since) -> Result<Option<
 async fn why_unusable(
     manifest: &Manifest,
     verifier: &mut Verifier,
-    catalogue: &Catalogue,
+    catalogue: &StoredBackups,
     options: &CopyOptions,
 ) -> Result<Option<String>, Error> {
     if manifest.cluster != options.cluster || !options.allows_partitions(manifest.partitions) {

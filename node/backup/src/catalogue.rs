@@ -42,7 +42,7 @@ pub enum State {
 
 /// The backups of a target, by name.
 #[derive(Debug)]
-pub struct Catalogue {
+pub struct StoredBackups {
     target: Arc<Target>,
     backups: BTreeMap<BackupName, State>,
 
@@ -50,7 +50,7 @@ pub struct Catalogue {
     others: Vec<String>,
 }
 
-impl Catalogue {
+impl StoredBackups {
     /// Reads the manifests of a target.
     pub async fn read(target: Arc<Target>) -> Result<Self, Error> {
         let listing = target.list().await?;
@@ -156,7 +156,7 @@ impl Catalogue {
 
     /// Returns as much of a damaged [`chain`](Self::chain) as can be read. A damaged manifest is replaced by its copy,
     /// and the chain ends where both are lost.
-    pub async fn remains(&self, name: &BackupName) -> Vec<Manifest> {
+    pub async fn readable_chain(&self, name: &BackupName) -> Vec<Manifest> {
         let mut chain = Vec::new();
         let mut next = Some(name.clone());
 
@@ -281,14 +281,14 @@ mod tests {
     }
 
     /// A complete backup for each hour, which builds on that of another hour, and interrupted ones.
-    fn catalogue(whole: &[(usize, Option<usize>)], interrupted: &[usize]) -> Catalogue {
+    fn catalogue(whole: &[(usize, Option<usize>)], interrupted: &[usize]) -> StoredBackups {
         let whole = whole.iter().map(|&(hour, on)| {
             let on = on.map(|on| name(on).to_string());
             (name(hour), State::Complete(Box::new(manifest(&name(hour).to_string(), on.as_deref()))))
         });
         let interrupted = interrupted.iter().map(|&hour| (name(hour), State::Interrupted(Some(plan()))));
         let target = Arc::new(Target::open(".").unwrap());
-        Catalogue { target, backups: whole.chain(interrupted).collect(), others: Vec::new() }
+        StoredBackups { target, backups: whole.chain(interrupted).collect(), others: Vec::new() }
     }
 
     #[test]
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn a_place_is_for_backups_only() {
         assert!(catalogue(&[(1, None)], &[]).check_is_for_backups().is_ok());
-        let photos = Catalogue { others: vec!["photos".into()], ..catalogue(&[], &[]) };
+        let photos = StoredBackups { others: vec!["photos".into()], ..catalogue(&[], &[]) };
         assert!(photos.check_is_for_backups().unwrap_err().to_string().contains("other files (photos)"));
     }
 }

@@ -24,7 +24,7 @@ use crate::survey::Survey;
 use crate::throttle::Throttle;
 use crate::transactions::TransactionWitness;
 use crate::{
-    BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, Plan, Recipients, Target, Verifier,
+    BackupName, BackupReader, BackupWriter, Depth, Error, Manifest, Plan, Recipients, StoredBackups, Target, Verifier,
     base, snapshot,
 };
 use workers::{PageFlags, Workers};
@@ -157,7 +157,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
 async fn check_target<S: Source>(
     source: &S,
     target: &Target,
-    catalogue: &Catalogue,
+    catalogue: &StoredBackups,
     options: &CopyOptions,
     gaps: &Gaps,
 ) -> Result<(), S::Error> {
@@ -205,7 +205,7 @@ fn new_plan(base: Option<&Manifest>, options: &CopyOptions, gaps: &Gaps) -> Plan
 async fn begin_or_continue(
     source: &impl Source,
     target: &Arc<Target>,
-    catalogue: &Catalogue,
+    catalogue: &StoredBackups,
     plan: Plan,
     options: &CopyOptions,
     witness: &TransactionWitness,
@@ -238,7 +238,7 @@ async fn begin_or_continue(
 
 /// Returns the name of a backup that begins at `now`, or `None` if the caller should wait for a later name. The name
 /// must follow all others, because no backup can build on a later one.
-fn new_name(catalogue: &Catalogue, now: Timestamp) -> Result<Option<BackupName>, String> {
+fn new_name(catalogue: &StoredBackups, now: Timestamp) -> Result<Option<BackupName>, String> {
     let name = BackupName::of(now);
     let Some(last) = catalogue.backups().keys().next_back() else { return Ok(Some(name)) };
 
@@ -350,7 +350,7 @@ impl TransactionEvidence {
     }
 }
 
-fn warn_if_unencrypted(source: &impl Source, catalogue: &Catalogue, options: &CopyOptions) {
+fn warn_if_unencrypted(source: &impl Source, catalogue: &StoredBackups, options: &CopyOptions) {
     if options.encrypt_to.is_none() && catalogue.complete().any(|other| other.encrypted_to.is_some()) {
         source.notice("warning: this backup is not encrypted, although others in the same location are");
         source.found(Finding::Plain);
@@ -368,7 +368,7 @@ mod tests {
         std::fs::create_dir(&earlier).unwrap();
         std::fs::write(earlier.join("begun.json"), "").unwrap();
         let target = Arc::new(Target::open(folder.path().to_str().unwrap()).unwrap());
-        let catalogue = Catalogue::read(target).await.unwrap();
+        let catalogue = StoredBackups::read(target).await.unwrap();
         let named = |time: &str| new_name(&catalogue, time.parse().unwrap());
         assert_eq!(named("2026-12-22T17:05:01Z").unwrap().unwrap().to_string(), "2026-12-22T17-05-01Z");
         assert_eq!(named("2026-12-22T17:05:00.9Z").unwrap(), None);

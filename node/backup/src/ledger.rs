@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::manifest::{self, Manifest};
 use crate::survey::estimated_row_bytes;
-use crate::{BackupName, Catalogue, Error, Target};
+use crate::{BackupName, Error, StoredBackups, Target};
 
 /// The name of the file. It is hidden, so that earlier releases ignore it. A change of its format needs another name.
 pub(crate) const FILE: &str = ".ledger";
@@ -109,7 +109,7 @@ impl Ledger {
     }
 
     /// Adds the complete backups that the ledger lacks. Their files count as unchecked.
-    pub(crate) fn add_new_backups(&mut self, catalogue: &Catalogue, fingerprints: &BTreeMap<BackupName, u64>) {
+    pub(crate) fn add_new_backups(&mut self, catalogue: &StoredBackups, fingerprints: &BTreeMap<BackupName, u64>) {
         for manifest in catalogue.complete() {
             let Some(&fingerprint) = fingerprints.get(&manifest.name) else { continue };
             let new_entry = || Entry { fingerprint, manifest: manifest.clone(), slices: BTreeMap::new() };

@@ -58,7 +58,7 @@ mod transactions;
 mod verifier;
 mod writer;
 
-pub use catalogue::{Catalogue, State};
+pub use catalogue::{State, StoredBackups};
 pub use copy::{CopyOptions, Since, copy};
 pub use encryption::{Identities, Recipients};
 pub use error::Error;

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use rondo_api::backup::{
-    Definitions, Finding, LiveCount, Marks, MarksRequest, Page, PageRequest, RowId, SnapshotAnswer, SnapshotRequest,
-    SurveyRequest, Surveyed,
+    Definitions, Finding, LiveCount, Marks, MarksRequest, Page, PageRequest, PartitionSurvey, RowId, SnapshotAnswer,
+    SnapshotRequest, SurveyRequest,
 };
 
 use crate::error::Error;
@@ -34,7 +34,8 @@ pub trait Source {
 
     /// Lets one replica of each of these partitions catch up with the others. Returns that replica and the digest of
     /// its rows for each partition, or `None` where no replica has caught up.
-    fn survey(&self, request: SurveyRequest) -> impl Future<Output = Result<Vec<Option<Surveyed>>, Self::Error>>;
+    fn survey(&self, request: SurveyRequest)
+    -> impl Future<Output = Result<Vec<Option<PartitionSurvey>>, Self::Error>>;
 
     /// Returns the bucket properties and the access tokens.
     fn definitions(&self) -> impl Future<Output = Result<Definitions, Self::Error>>;

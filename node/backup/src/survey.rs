@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use rondo_api::backup::{Gaps, LiveCount, Snapshot, SurveyRequest, Surveyed};
+use rondo_api::backup::{Gaps, LiveCount, PartitionSurvey, Snapshot, SurveyRequest};
 
 use crate::{BackupReader, CopyOptions, Error, Source};
 
@@ -56,7 +56,7 @@ impl CopyOptions {
 
 /// The result of a survey for each of the cluster's partitions. Where it is `None`, the partition is always copied, and
 /// a replica catches up when its first page of rows is requested.
-pub(crate) struct Survey(Vec<Option<Surveyed>>);
+pub(crate) struct Survey(Vec<Option<PartitionSurvey>>);
 
 impl Survey {
     /// Surveys all partitions, without the regions that `gaps` lists as unreachable.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 
-use crate::catalogue::{Catalogue, State};
+use crate::catalogue::{State, StoredBackups};
 use crate::error::Error;
 use crate::file::FileInfo;
 use crate::ledger::{self, DueCheck, Ledger};
@@ -100,7 +100,7 @@ impl Verifier {
     }
 
     /// Returns the backups that the target has at present. The manifests of unchanged ones come from the ledger.
-    pub async fn catalogue(&mut self) -> Result<Catalogue, Error> {
+    pub async fn catalogue(&mut self) -> Result<StoredBackups, Error> {
         let mut listing = self.target.list().await?;
         if self.ledger.is_empty() && !listing.backups.is_empty() {
             self.ledger = Ledger::read(&self.target).await?;
@@ -112,7 +112,7 @@ impl Verifier {
         listing.backups.retain(|name| fingerprints.contains_key(name));
 
         self.ledger.keep_unchanged(&fingerprints);
-        let catalogue = Catalogue::read_with_ledger(self.target.clone(), listing, &self.ledger).await?;
+        let catalogue = StoredBackups::read_with_ledger(self.target.clone(), listing, &self.ledger).await?;
         self.ledger.add_new_backups(&catalogue, &fingerprints);
         Ok(catalogue)
     }
@@ -131,7 +131,7 @@ impl Verifier {
     /// Returns a message for each damaged or missing file of a backup, and of those that it builds on.
     pub async fn damage(
         &mut self,
-        catalogue: &Catalogue,
+        catalogue: &StoredBackups,
         name: &BackupName,
         depth: Depth,
     ) -> Result<Vec<String>, Error> {
@@ -220,7 +220,7 @@ impl Verifier {
 
     /// Removes the backups before the last `keep` intact ones, except those that others build on. If there is something
     /// to remove, damage to the newest backup is an error.
-    pub async fn prune(&mut self, catalogue: &Catalogue, mut keep: usize) -> Result<Pruned, Error> {
+    pub async fn prune(&mut self, catalogue: &StoredBackups, mut keep: usize) -> Result<Pruned, Error> {
         let now = Timestamp::now();
         let mut warnings = warn_of_unreadable(catalogue);
 
@@ -252,7 +252,7 @@ impl Verifier {
 }
 
 /// Returns a warning for each backup whose manifest cannot be read. Such a backup may build on any older one.
-fn warn_of_unreadable(catalogue: &Catalogue) -> Vec<String> {
+fn warn_of_unreadable(catalogue: &StoredBackups) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, state) in catalogue.backups() {
         if let State::Unreadable(error) = state {
@@ -263,7 +263,7 @@ fn warn_of_unreadable(catalogue: &Catalogue) -> Vec<String> {
 }
 
 /// Returns warnings that explain why backups stay although they are not among the last `keep`.
-fn warn_of_extra_backups(catalogue: &Catalogue, keep: usize) -> Vec<String> {
+fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> {
     // The cluster's recoveries divide the backups into periods. Everything here is ordered newest first.
     let mut periods = catalogue.kept_by_period(keep).into_iter();
     let since_recovery = periods.next().unwrap_or_default();

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_api::backup::{
-    Definitions, Hold, LiveCount, Marks, MarksRequest, Page, PageRequest, PageRow, RowId, Snapshot, SnapshotAnswer,
-    SnapshotRequest, SurveyRequest, Surveyed, Transactions, encode,
+    Definitions, Hold, LiveCount, Marks, MarksRequest, Page, PageRequest, PageRow, PartitionSurvey, RowId, Snapshot,
+    SnapshotAnswer, SnapshotRequest, SurveyRequest, Transactions, encode,
 };
 use rondo_backup::{
-    BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, Plan, Since, Source, Target,
+    BackupName, BackupReader, BackupWriter, CopyOptions, Depth, Error, Plan, Since, Source, StoredBackups, Target,
     Verifier, copy,
 };
 use rondo_storage::Key;
@@ -76,7 +76,7 @@ async fn finish(writer: BackupWriter) {
 
 async fn reader(folder: &Path, hour: u8) -> BackupReader {
     let target = target(folder);
-    let chain = Catalogue::read(target.clone()).await.unwrap().chain(&name(hour)).unwrap();
+    let chain = StoredBackups::read(target.clone()).await.unwrap().chain(&name(hour)).unwrap();
     BackupReader::new(target, chain)
 }
 
@@ -90,7 +90,7 @@ async fn read(backup: &BackupReader, partition: u16) -> Vec<Row> {
 }
 
 async fn is_whole(folder: &Path, hour: u8, depth: Depth) -> bool {
-    let catalogue = Catalogue::read(target(folder)).await.unwrap();
+    let catalogue = StoredBackups::read(target(folder)).await.unwrap();
     Verifier::new(target(folder), drop).damage(&catalogue, &name(hour), depth).await.unwrap().is_empty()
 }
 
@@ -234,7 +234,10 @@ impl Source for Failing {
         Ok(encode(&Page { rows: vec![PageRow::New(key, envelope)], next, ..Page::default() }).into())
     }
 
-    async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
+    async fn survey(
+        &self,
+        SurveyRequest { partitions, .. }: SurveyRequest,
+    ) -> Result<Vec<Option<PartitionSurvey>>, Error> {
         Ok(vec![None; partitions.len()])
     }
 
@@ -327,9 +330,12 @@ impl Source for Changing {
         Ok(Page { rows, buckets, digest: Some(digest(&self.paged, partition)), ..Page::default() }.encode().into())
     }
 
-    async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
+    async fn survey(
+        &self,
+        SurveyRequest { partitions, .. }: SurveyRequest,
+    ) -> Result<Vec<Option<PartitionSurvey>>, Error> {
         Ok(partitions
-            .map(|partition| Some(Surveyed { source: 1, digest: Some(digest(&self.surveyed, partition)) }))
+            .map(|partition| Some(PartitionSurvey { source: 1, digest: Some(digest(&self.surveyed, partition)) }))
             .collect())
     }
 
@@ -387,8 +393,11 @@ impl Source for Marked {
         Ok(Page { has_commit: self.has_commit, digest: Some(1), is_from_snapshot, ..Page::default() }.encode().into())
     }
 
-    async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
-        Ok(vec![Some(Surveyed { source: 1, digest: Some(1) }); partitions.len()])
+    async fn survey(
+        &self,
+        SurveyRequest { partitions, .. }: SurveyRequest,
+    ) -> Result<Vec<Option<PartitionSurvey>>, Error> {
+        Ok(vec![Some(PartitionSurvey { source: 1, digest: Some(1) }); partitions.len()])
     }
 
     async fn definitions(&self) -> Result<Definitions, Error> {

@@ -170,7 +170,7 @@ impl ApiServer {
     ) -> Result<Value, KubernetesError> {
         for _ in 1..ATTEMPTS_MAX {
             match self.send_once(&method, kind, name, body.clone()).await {
-                Err(error) if error.may_pass() => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
                 result => return result,
             }
         }

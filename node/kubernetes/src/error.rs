@@ -87,7 +87,7 @@ pub enum KubernetesError {
 
 impl KubernetesError {
     /// Whether the error may be transient, so that the same request may succeed a moment later.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             // The API server is overloaded, or has an internal error.

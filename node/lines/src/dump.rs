@@ -13,7 +13,7 @@ use rondo_storage::versions::{Conflict, Metadata, Object, Sibling};
 /// How to write a JSON value that cannot be embedded in a line as it is, because it has line breaks or surrounding
 /// white space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spelling {
+pub enum JsonSpelling {
     /// As a string in `text`, which preserves every byte.
     Exact,
 
@@ -24,7 +24,7 @@ pub enum Spelling {
     Both,
 }
 
-impl Spelling {
+impl JsonSpelling {
     /// Appends the field or fields with a value.
     fn push(self, out: &mut Vec<u8>, value: &[u8], content_type: &str) {
         let exact = ValueForm::exact(value, content_type);
@@ -57,7 +57,7 @@ pub fn dump_line(
     conflict: Conflict,
     blind_put: BlindPut,
     now_us: u64,
-    spelling: Spelling,
+    spelling: JsonSpelling,
 ) -> Vec<u8> {
     let live: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     if live.is_empty() {
@@ -97,7 +97,7 @@ pub fn text_capacity(versions: &[&Sibling]) -> usize {
 }
 
 /// Appends the field `siblings`.
-pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
+pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling], spelling: JsonSpelling) {
     out.reserve(text_capacity(versions));
 
     out.extend_from_slice(b"\"siblings\":[");
@@ -113,7 +113,7 @@ pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling], spelling: Spellin
 }
 
 /// Appends the fields of a version. `content_encoding` and `meta` are left out if they are empty.
-pub fn push_version(out: &mut Vec<u8>, version: &Sibling, spelling: Spelling) {
+pub fn push_version(out: &mut Vec<u8>, version: &Sibling, spelling: JsonSpelling) {
     let metadata = &version.metadata;
     let value = version.value.as_deref().unwrap_or_default();
     spelling.push(out, value, &content_type(metadata));
@@ -177,8 +177,14 @@ mod tests {
     }
 
     fn shown(object: &Object, blind_put: BlindPut) -> Value {
-        let text =
-            dump_line(&Key::new("b", "a\n\u{e9}").unwrap(), object, Conflict::Siblings, blind_put, 5, Spelling::Exact);
+        let text = dump_line(
+            &Key::new("b", "a\n\u{e9}").unwrap(),
+            object,
+            Conflict::Siblings,
+            blind_put,
+            5,
+            JsonSpelling::Exact,
+        );
         assert!(text.iter().filter(|&&byte| byte == b'\n').count() == 1 && text.ends_with(b"\n"));
         serde_json::from_slice(&text).unwrap()
     }
@@ -187,7 +193,7 @@ mod tests {
     fn a_line_has_what_was_stored_and_nothing_else() {
         let (mut object, replaces) = (Object::default(), BlindPut::Overwrite);
         assert!(
-            dump_line(&Key::new("b", "k").unwrap(), &object, Conflict::Siblings, replaces, 5, Spelling::Exact)
+            dump_line(&Key::new("b", "k").unwrap(), &object, Conflict::Siblings, replaces, 5, JsonSpelling::Exact)
                 .is_empty()
         );
         written(&mut object, 1, b"", Metadata::default());
@@ -227,7 +233,7 @@ mod tests {
     fn readable_json_stays_json_and_on_its_line() {
         let field = |value: &[u8]| {
             let mut out = Vec::new();
-            Spelling::Readable.push(&mut out, value, "application/json");
+            JsonSpelling::Readable.push(&mut out, value, "application/json");
             String::from_utf8(out).unwrap()
         };
         assert_eq!(field(b"{\r\n \"a\": 1.10\n}\n"), r#""value":{ "a": 1.10}"#);

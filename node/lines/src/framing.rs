@@ -123,7 +123,7 @@ fn is_newline_delimited(lines: &[Bytes], first_object: Option<&Bytes>) -> bool {
 /// The trimmed lines that are not blank. Any line may begin with a byte order mark, if files were concatenated.
 fn non_blank_lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
     body.split(|&byte| byte == b'\n')
-        .map(|line| rondo_text::without_mark(line).trim_ascii())
+        .map(|line| rondo_text::without_byte_order_mark(line).trim_ascii())
         .filter(|line| !line.is_empty())
 }
 

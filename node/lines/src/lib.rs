@@ -15,4 +15,4 @@ pub mod batch;
 mod dump;
 pub mod framing;
 
-pub use dump::{Spelling, content_type, dump_line, push_siblings, push_version, text_capacity};
+pub use dump::{JsonSpelling, content_type, dump_line, push_siblings, push_version, text_capacity};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_host::workers::MovingStream;
-use rondo_tls::{Followed, PeerCertificates, is_handshake};
+use rondo_tls::{PeerCertificates, Reloaded, is_handshake};
 use tokio::io::{AsyncWriteExt, Interest, copy, sink};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -28,8 +28,8 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How this node speaks TLS with other nodes.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
-    /// This node's certificate, and the CAs that it trusts. `Followed` reads them again when their files change.
-    pub certificates: Arc<Followed<PeerCertificates>>,
+    /// This node's certificate, and the CAs that it trusts. `Reloaded` reads them again when their files change.
+    pub certificates: Arc<Reloaded<PeerCertificates>>,
     /// Whether it also talks to nodes without TLS, until all nodes have certificates.
     pub is_optional: bool,
 }

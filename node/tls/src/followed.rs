@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A value that was read from files. If changed files cannot be used, the previous value stays.
-pub struct Followed<T> {
+pub struct Reloaded<T> {
     /// The name of the value in the log.
     what: &'static str,
 
@@ -52,7 +52,7 @@ struct FileVersion {
     changed_ns: i64,
 }
 
-impl<T: Send + Sync + 'static> Followed<T> {
+impl<T: Send + Sync + 'static> Reloaded<T> {
     /// Reads the files for the first time. `what` names the value in the log.
     pub fn load<E: Display, const N: usize>(
         what: &'static str,
@@ -127,7 +127,7 @@ impl<T: Send + Sync + 'static> Followed<T> {
     }
 }
 
-impl<T> fmt::Debug for Followed<T> {
+impl<T> fmt::Debug for Reloaded<T> {
     /// Shows no value, because it may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Followed").field("files", &self.files).finish_non_exhaustive()
@@ -160,7 +160,7 @@ mod tests {
     fn a_new_value_is_read_once_its_file_stays_the_same_for_a_second() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "1").unwrap();
-        let followed = Followed::load("number", [file.path()], |[file]| number(file)).unwrap();
+        let followed = Reloaded::load("number", [file.path()], |[file]| number(file)).unwrap();
         assert!(!followed.poll_files());
         fs::write(file.path(), "20").unwrap();
         assert_eq!((followed.poll_files(), *followed.current()), (false, 1), "the file may be incomplete");
@@ -172,7 +172,7 @@ mod tests {
     fn the_previous_value_stays_until_the_file_is_good_again() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "1").unwrap();
-        let followed = Followed::load("number", [file.path()], |[file]| number(file)).unwrap();
+        let followed = Reloaded::load("number", [file.path()], |[file]| number(file)).unwrap();
         fs::write(file.path(), "none").unwrap();
         assert_eq!((followed.poll_files(), followed.poll_files(), *followed.current()), (false, false, 1));
         fs::write(file.path(), "333").unwrap();

@@ -1,7 +1,7 @@
 //! Reads a node's certificates and keys, and builds the rustls configurations for its ports.
 //!
 //! Start with [`for_clients`] for the client port, or [`for_peers`] for connections between nodes. Both return a
-//! [`Followed`] value, which is reloaded when its files change. Open connections keep the certificate with which they
+//! [`Reloaded`] value, which is reloaded when its files change. Open connections keep the certificate with which they
 //! began. [`read_authority`] loads a certificate authority, with which `rondo cert` signs certificates.
 
 mod authority;
@@ -17,7 +17,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 pub use authority::read_authority;
-pub use followed::Followed;
+pub use followed::Reloaded;
 pub use peers::{PeerCertificates, for_peers};
 
 /// The name of HTTP/2 in ALPN, the TLS extension in which a client offers its protocols.
@@ -44,7 +44,7 @@ impl TlsError {
 }
 
 /// The TLS configuration of the client port, which is reloaded when its certificate or key changes.
-pub type TlsIdentity = Followed<ClientPort>;
+pub type TlsIdentity = Reloaded<ClientPort>;
 
 /// What a node needs for TLS with clients.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl ClientPort {
 
 /// Reads the certificate chain and the key of the client port, both in PEM format.
 pub fn for_clients(certificate: &Path, key: &Path) -> Result<Arc<TlsIdentity>, TlsError> {
-    Followed::load("TLS certificate", [certificate, key], |[certificate, key]| read_client_port(certificate, key))
+    Reloaded::load("TLS certificate", [certificate, key], |[certificate, key]| read_client_port(certificate, key))
 }
 
 fn read_client_port(certificate_file: &Path, key_file: &Path) -> Result<ClientPort, TlsError> {

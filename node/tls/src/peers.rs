@@ -21,7 +21,7 @@ use tokio_rustls::rustls::{
 };
 
 use crate::fields::{CertificateFields, chain_expiry, latest_issuer_expiry};
-use crate::{Followed, TlsError, pem, provider};
+use crate::{Reloaded, TlsError, pem, provider};
 
 /// Nodes use only TLS 1.3. The peer handshake binds its proofs to keying material that is exported from the connection,
 /// and in TLS 1.2 that may be the same on two connections. Both ends are Rondo nodes, so neither needs TLS 1.2.
@@ -48,8 +48,8 @@ pub fn for_peers(
     certificate: &Path,
     key: &Path,
     authorities: &Path,
-) -> Result<Arc<Followed<PeerCertificates>>, TlsError> {
-    Followed::load("peer certificate", [certificate, key, authorities], PeerCertificates::read)
+) -> Result<Arc<Reloaded<PeerCertificates>>, TlsError> {
+    Reloaded::load("peer certificate", [certificate, key, authorities], PeerCertificates::read)
 }
 
 impl PeerCertificates {

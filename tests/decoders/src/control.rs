@@ -9,7 +9,8 @@ use rondo_antientropy::{OldestHint, OldestHintAge};
 use rondo_api::Advice;
 use rondo_api::backup::{FinishedBackup, LiveCount, Page, PageRequest, PageRow};
 use rondo_api::reports::{
-    BackupShare, Drain, KeyCopy, NodeReport, PeerReport, ProblemReport, Question, ReportedProblem, Seen, WordedFindings,
+    BackupShare, Drain, KeyCopy, NodeReport, PeerReport, ProblemReport, ReportRequest, ReportedProblem, Seen,
+    WordedFindings,
 };
 use rondo_ring::Token;
 use rondo_storage::store::{DiskRecord, StableContext};
@@ -29,7 +30,7 @@ pub fn control(bytes: &[u8]) {
     check::<PageRequest>(bytes);
     check::<Page>(bytes);
     check::<FinishedBackup>(bytes);
-    check::<Question>(bytes);
+    check::<ReportRequest>(bytes);
     check::<WordedFindings>(bytes);
     check::<ProblemReport>(bytes);
     check::<NodeReport>(bytes);
@@ -62,7 +63,7 @@ fn checks() -> Vec<Vec<u8>> {
     let findings = WordedFindings { advice: vec![advice.clone()], untrusted: vec![3] };
     let problem = ReportedProblem { value: r#""NoBackup""#.into(), advice, ..ReportedProblem::default() };
     let report = ProblemReport { problems: vec![problem], untrusted: vec![3] };
-    vec![encoded(&Question::Checks), encoded(&findings), encoded(&report)]
+    vec![encoded(&ReportRequest::Checks), encoded(&findings), encoded(&report)]
 }
 
 fn reports() -> Vec<Vec<u8>> {
@@ -73,12 +74,12 @@ fn reports() -> Vec<Vec<u8>> {
         ..NodeReport::default()
     };
     let copy = KeyCopy { envelope: Some(Bytes::from("envelope")), hint_for: Some(2), is_damaged: false };
-    let drain = Question::Drain(Drain { node: 2, is_drained: true, by: "ada".into() });
-    let bounded = Question::BoundedCopy(Bytes::from("key"), 65_536);
+    let drain = ReportRequest::Drain(Drain { node: 2, is_drained: true, by: "ada".into() });
+    let bounded = ReportRequest::BoundedCopy(Bytes::from("key"), 65_536);
     vec![
         encoded(&report),
         encoded(&Some(copy)),
-        encoded(&Question::Copy(Bytes::from("key"))),
+        encoded(&ReportRequest::Copy(Bytes::from("key"))),
         encoded(&drain),
         encoded(&bounded),
     ]

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::responder::{Reply, reply};
 use rondo_antientropy::refill::NextStep;
+use rondo_antientropy::responder::{Reply, reply};
 use rondo_antientropy::round::{Action, Event};
 use rondo_antientropy::{
     AntiEntropyOptions, AntiEntropyRequest, AntiEntropyResponse, PairState, Refill, RepairRound, ReplicaPair,

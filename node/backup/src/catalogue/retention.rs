@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use rondo_api::backup::Transactions;
 
-use super::{Catalogue, State, is_recent};
+use super::{State, StoredBackups, is_recent};
 use crate::manifest::Manifest;
 use crate::name::BackupName;
 
-impl Catalogue {
+impl StoredBackups {
     /// The last backup of the period before this backup's. One that lacks no bucket is preferred.
     pub fn last_before_recovery(&self, name: &BackupName) -> Option<&BackupName> {
         let periods = self.periods();

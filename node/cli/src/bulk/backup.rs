@@ -1,7 +1,7 @@
 //! `rondo backup`: makes, lists and verifies copies of the whole cluster in a folder or an S3 bucket.
 //!
 //! The crate `rondo-backup` reads and writes the files. There, a [`Target`] is the folder or bucket, and a
-//! [`Catalogue`] is the list of the backups in it (not the cluster's catalogue). A backup is complete once its
+//! [`StoredBackups`] is the list of the backups in it (not the cluster's catalogue). A backup is complete once its
 //! *manifest*, which describes its files, has been written. `rondo restore` opens backups with the functions here too.
 
 pub(crate) mod arguments;
@@ -13,7 +13,7 @@ mod verify;
 
 use std::sync::Arc;
 
-use rondo_backup::{BackupName, Catalogue, Error, State, Target, Verifier};
+use rondo_backup::{BackupName, Error, State, StoredBackups, Target, Verifier};
 
 use self::arguments::{BackupArgs, BackupCommand};
 use crate::terminal::failure::Failure;
@@ -57,9 +57,9 @@ fn verifier_with_progress(target: Arc<Target>) -> Verifier {
 }
 
 /// Opens a folder and lists its backups. Fails if there are none.
-pub(crate) async fn open_folder(folder: &str) -> Result<(Arc<Target>, Catalogue), Failure> {
+pub(crate) async fn open_folder(folder: &str) -> Result<(Arc<Target>, StoredBackups), Failure> {
     let target = Arc::new(Target::open(folder)?);
-    let catalogue = Catalogue::read(target.clone()).await?;
+    let catalogue = StoredBackups::read(target.clone()).await?;
 
     if catalogue.backups().is_empty() {
         return Err(no_backups(folder));
@@ -79,7 +79,7 @@ fn no_backups(folder: &str) -> Failure {
 }
 
 /// Fails if the named backup does not exist, or was interrupted before its manifest was written.
-pub(crate) fn check_name(catalogue: &Catalogue, folder: &str, name: &BackupName) -> Result<(), Failure> {
+pub(crate) fn check_name(catalogue: &StoredBackups, folder: &str, name: &BackupName) -> Result<(), Failure> {
     match catalogue.backups().get(name) {
         Some(State::Complete(_) | State::Unreadable(_)) => Ok(()),
         Some(State::Interrupted(_)) => {

@@ -31,7 +31,7 @@ const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 4] = [
 
 /// An error after which a file cannot be read any further.
 #[derive(Debug)]
-pub(crate) struct Broken {
+pub(crate) struct FatalReadError {
     /// The line number, counted from 1.
     pub(crate) line: u64,
 
@@ -39,7 +39,7 @@ pub(crate) struct Broken {
     pub(crate) what: String,
 }
 
-impl Broken {
+impl FatalReadError {
     pub(crate) fn unreadable(line: u64, error: impl std::fmt::Display) -> Self {
         Self { line, what: format!("the file cannot be read any further: {error}") }
     }

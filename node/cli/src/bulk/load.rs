@@ -37,7 +37,7 @@ use self::record::{DEFAULT_BUCKET, Interpretation};
 use self::sample::{Recording, Sample};
 use self::send::Summary;
 use crate::bulk::input;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
 
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     }
 
     // Fail before the progress bar appears if no node is reachable.
-    call(&args.target.endpoint, Request::get("/livez"), PATIENCE).await?;
+    call(&args.target.endpoint, Request::get("/livez"), ATTEMPT_TIMEOUT).await?;
 
     let bucket = args.read.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
     let recording = lines.recording();

@@ -15,7 +15,7 @@ use crate::terminal::failure::Failure;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A client that retries failed requests, together with the command's options for writing.
-pub(super) struct Nodes<'a> {
+pub(super) struct BulkClient<'a> {
     pub(super) client: Client,
     pub(super) options: &'a BulkWrite,
 
@@ -23,7 +23,7 @@ pub(super) struct Nodes<'a> {
     next_endpoint: Cell<usize>,
 }
 
-impl<'a> Nodes<'a> {
+impl<'a> BulkClient<'a> {
     pub(super) fn new(endpoints: &[Endpoint], options: &'a BulkWrite) -> Result<Self, Failure> {
         let client = connect(endpoints)?.retrying_for(options.retry_for).with_attempt_timeout(ATTEMPT_TIMEOUT);
         Ok(Self { client, options, next_endpoint: Cell::new(0) })

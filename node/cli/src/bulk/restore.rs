@@ -40,7 +40,7 @@ use self::report::RestoreResult;
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::backup::report_finding;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::catalogue::bucket::accept_loss;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
@@ -48,7 +48,7 @@ use crate::terminal::output::say;
 
 pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let began = Instant::now();
-    let mut nodes = Nodes::new(&args.target.endpoint, &args.write)?;
+    let mut nodes = BulkClient::new(&args.target.endpoint, &args.write)?;
 
     if let (Some(from), Some(until)) = (args.undo_from, args.undo_until)
         && from >= until
@@ -82,7 +82,7 @@ async fn execute(
     args: &RestoreArgs,
     selection: &Selection,
     plan: &mut Plan,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
     began: Instant,
 ) -> Result<(), Failure> {
     let endpoints = &args.target.endpoint;
@@ -123,7 +123,7 @@ async fn execute(
 }
 
 /// Gives the buckets the properties with which their keys are written. A bucket that rejects them is left out.
-async fn prepare_buckets(plan: &mut Plan, nodes: &Nodes<'_>) {
+async fn prepare_buckets(plan: &mut Plan, nodes: &BulkClient<'_>) {
     for bucket in plan.buckets.values_mut() {
         if bucket.conflict.is_some() {
             continue;
@@ -143,7 +143,7 @@ async fn prepare_buckets(plan: &mut Plan, nodes: &Nodes<'_>) {
 }
 
 /// Puts back the limits that were lifted. Returns a message for each bucket in which that has failed.
-async fn put_back_limits(plan: &Plan, nodes: &Nodes<'_>, endpoints: &[Endpoint]) -> Vec<String> {
+async fn put_back_limits(plan: &Plan, nodes: &BulkClient<'_>, endpoints: &[Endpoint]) -> Vec<String> {
     let mut problems = Vec::new();
 
     for bucket in plan.included_buckets() {

@@ -19,7 +19,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::nodes::Nodes;
+use super::nodes::BulkClient;
 use crate::terminal::failure::Failure;
 
 const BATCH_ITEMS_MAX: usize = 500;
@@ -76,7 +76,7 @@ pub(super) struct Lane {
 ///
 /// A write that fails cancels all others. If `feed` fails, the items that it has queued are still written.
 pub(super) async fn in_batches<T, R>(
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
     feed: impl AsyncFnOnce(Queue<T>) -> Result<R, Failure>,
     write: impl AsyncFn(&Lane, Vec<T>) -> Result<(), Failure>,
 ) -> Result<R, Failure> {
@@ -213,8 +213,8 @@ mod tests {
         BulkWrite { w: None, concurrency, retry_for: Duration::ZERO }
     }
 
-    fn nodes(options: &BulkWrite) -> Nodes<'_> {
-        Nodes::new(&["127.0.0.1:1".parse().unwrap()], options).unwrap()
+    fn nodes(options: &BulkWrite) -> BulkClient<'_> {
+        BulkClient::new(&["127.0.0.1:1".parse().unwrap()], options).unwrap()
     }
 
     /// Queues items with these keys and sizes, and then fails. Returns the places of the items in each batch, as these end.

@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use crate::arguments::{BucketCommand, Target};
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::{defaults, index};
-use crate::connection::client::{PATIENCE, call, fetch};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say, table};
 
@@ -87,7 +87,7 @@ fn request(method: Method, bucket: &str) -> Request {
 
 /// Sends a request on one bucket. Prints the bucket's properties, and any indexes that the request has dropped.
 async fn send_and_print(target: &Target, request: Request) -> Result<(), Failure> {
-    let response = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+    let response = call(&target.endpoint, request, ATTEMPT_TIMEOUT).await?.successful()?;
 
     let dropped = index::dropped_by(&response);
     let note = if dropped.is_empty() { None } else { Some(format!("dropped indexes: {}", dropped.join(", "))) };

@@ -13,10 +13,10 @@ use serde_json::Value;
 use crate::arguments::Target;
 use crate::connection::client::call;
 use crate::operate::cluster::show;
-use crate::operate::members::admin;
+use crate::operate::members::admin_request;
 use crate::operate::members::arguments::SpaceOption;
 use crate::operate::transfers::wait::{Goal, until};
-use crate::terminal::confirmation::agrees;
+use crate::terminal::confirmation::confirm;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, table};
 
@@ -50,13 +50,13 @@ pub(crate) async fn spread(options: &DefaultsOptions) -> Result<(), Failure> {
 pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOptions) -> Result<(), Failure> {
     let DefaultsOptions { wait, space, target, .. } = options;
 
-    let plan_request = admin(&format!("{command}?plan=true"), body).only_reading();
+    let plan_request = admin_request(&format!("{command}?plan=true"), body).only_reading();
     let plan_response = send(target, plan_request).await?;
     if !confirm(&plan_response, options)? {
         return Err(Failure::Failed("nothing has changed; --yes makes this change".into()));
     }
 
-    let request = space.applied_to(admin(command, body));
+    let request = space.applied_to(admin_request(command, body));
     let response = send(target, request).await?;
     if !wait {
         return show(target, &response, || {
@@ -85,7 +85,7 @@ fn confirm(plan_response: &Answer, options: &DefaultsOptions) -> Result<bool, Fa
         }
         Output::Table => {
             show_plan()?;
-            Ok(options.yes || agrees("Type \"yes\" to continue:")?)
+            Ok(options.yes || confirm("Type \"yes\" to continue:")?)
         }
     }
 }

@@ -7,7 +7,7 @@ use rondo_client::{Answer, Request, encoded};
 use serde_json::{Value, json};
 
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call, fetch};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json, table};
 
@@ -133,7 +133,7 @@ impl IndexArgs {
     }
 
     async fn send(&self, request: Request) -> Result<Answer, Failure> {
-        let response = call(&self.target.endpoint, request, PATIENCE).await?;
+        let response = call(&self.target.endpoint, request, ATTEMPT_TIMEOUT).await?;
         Ok(response.successful()?)
     }
 

@@ -9,7 +9,7 @@ use rondo_client::{Request, encoded};
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::connection::credentials;
 use crate::operate::cluster::report;
 use crate::terminal::failure::Failure;
@@ -143,7 +143,7 @@ fn scope_names(scopes: &[Scope]) -> Vec<String> {
 async fn create(target: &Target, body: &str) -> Result<(), Failure> {
     let request =
         Request::new(Method::POST, "/v1/tokens").header("Content-Type", "application/json").body(body.to_owned());
-    let response = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+    let response = call(&target.endpoint, request, ATTEMPT_TIMEOUT).await?.successful()?;
     if target.output == Output::Json {
         return print_json(&response.json()?);
     }
@@ -166,7 +166,7 @@ async fn create(target: &Target, body: &str) -> Result<(), Failure> {
 
 async fn revoke(target: &Target, name: &str) -> Result<(), Failure> {
     let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
-    let response = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+    let response = call(&target.endpoint, request, ATTEMPT_TIMEOUT).await?.successful()?;
 
     let caveat = match response.header("rondo-unreached") {
         Some(regions) => format!(

@@ -17,7 +17,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 /// The attempt timeout for a request that needs no quorum.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest wait for more data of a stream. The server's own deadlines are up to 600 s.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(630);
@@ -63,7 +63,7 @@ pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
 
     let builder = Builder::new(endpoints.iter().cloned());
     let mut builder = credentials::authorize(builder).without_routing().on_warning(warn_once);
-    if let Some(authorities) = tls::given() {
+    if let Some(authorities) = tls::configured_authorities() {
         builder = builder.authorities(authorities);
     }
     let client = builder.build()?.hedging_after(HEDGE_AFTER);
@@ -145,7 +145,7 @@ pub(crate) async fn call(
 
 /// Like [`call`], for a GET. Fails unless the response is a success.
 pub(crate) async fn fetch(endpoints: &[Endpoint], path: &str) -> Result<Answer, Failure> {
-    let response = call(endpoints, Request::get(path), PATIENCE).await?;
+    let response = call(endpoints, Request::get(path), ATTEMPT_TIMEOUT).await?;
     Ok(response.successful()?)
 }
 

@@ -18,6 +18,6 @@ pub(crate) fn trust(file: &str) -> rondo_client::Result<PathBuf> {
 }
 
 /// Returns the CA certificates from `--ca-file`, or `None` without that flag.
-pub(crate) fn given() -> Option<Authorities> {
+pub(crate) fn configured_authorities() -> Option<Authorities> {
     AUTHORITIES.get().cloned()
 }

@@ -152,7 +152,7 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
     }
 
     // A JSON Patch is an array. Sent as a merge patch, that array would replace the whole value.
-    let without_byte_order_mark = patch.slice_ref(rondo_text::without_mark(&patch));
+    let without_byte_order_mark = patch.slice_ref(rondo_text::without_byte_order_mark(&patch));
     let json = Json::new(&without_byte_order_mark);
     if !args.json_patch && json.looks_like_json_patch() {
         return Err(Failure::Usage(

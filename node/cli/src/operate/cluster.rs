@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::{RingArgs, Target};
 use crate::bulk::backup::LastBackup;
-use crate::connection::client::{PATIENCE, call, call_unchecked, fetch};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call, call_unchecked, fetch};
 use crate::operate::members::{regions, upgrade};
 use crate::operate::transfers;
 use crate::terminal::failure::Failure;
@@ -20,7 +20,7 @@ use crate::terminal::output::{Output, bytes, print, print_json, say, shell_word,
 
 /// `rondo status`. The exit code tells a script whether the cluster is healthy.
 pub(crate) async fn status(target: &Target) -> Result<(), Failure> {
-    let response = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?;
+    let response = call(&target.endpoint, Request::get("/v1/cluster"), ATTEMPT_TIMEOUT).await?;
     if response.status == StatusCode::SERVICE_UNAVAILABLE {
         say(&format!("rondo: {}", response.error()));
         return Err(Failure::Degraded);

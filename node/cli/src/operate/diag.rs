@@ -19,7 +19,7 @@ use serde_json::Value;
 use tar::{Builder, Header};
 
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call, connect};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call, connect};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{self, say};
 
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: &DiagArgs) -> Result<(), Failure> {
 
 /// Returns the name and the endpoint of every member, or nothing if no node can list the members.
 async fn member_endpoints(given: &[Endpoint]) -> Vec<(String, Endpoint)> {
-    let Ok(response) = call(given, Request::get("/v1/cluster"), PATIENCE).await else { return Vec::new() };
+    let Ok(response) = call(given, Request::get("/v1/cluster"), ATTEMPT_TIMEOUT).await else { return Vec::new() };
     let Ok(cluster) = response.json::<Cluster>() else { return Vec::new() };
 
     let mut endpoints = Vec::new();
@@ -102,7 +102,7 @@ async fn member_endpoints(given: &[Endpoint]) -> Vec<(String, Endpoint)> {
 }
 
 async fn get_from(node: &Endpoint, path: &str) -> Result<Answer, Failure> {
-    let client = connect(std::slice::from_ref(node))?.with_attempt_timeout(PATIENCE);
+    let client = connect(std::slice::from_ref(node))?.with_attempt_timeout(ATTEMPT_TIMEOUT);
     Ok(client.send_once_waiting(&Request::get(path), RETRY_FOR).await?)
 }
 

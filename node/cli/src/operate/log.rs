@@ -7,7 +7,7 @@ use rondo_client::Request;
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::operate::cluster::show;
 use crate::terminal::failure::Failure;
 
@@ -30,7 +30,7 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
             .body(json!({"level": level}).to_string()),
     };
 
-    let response = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
+    let response = call(&args.target.endpoint, request, ATTEMPT_TIMEOUT).await?.successful()?;
     let log: Log = response.json()?;
 
     show(&args.target, &response, || match args.level {

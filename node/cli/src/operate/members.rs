@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call, call_unchecked};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call, call_unchecked};
 use crate::operate::cluster::show;
 use crate::operate::transfers::wait::{self, Goal};
 use crate::terminal::failure::Failure;
@@ -94,7 +94,7 @@ pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
                 body["region"] = json!(region);
             }
 
-            let response = send_as_plan(target, admin("join", &body)).await?;
+            let response = send_as_plan(target, admin_request("join", &body)).await?;
             let planned: PlannedChange = response.json()?;
             show(target, &response, || describe_plan(&planned))
         }
@@ -117,7 +117,7 @@ async fn plan_change(change: &ChangeCommand<Target>) -> Result<(), Failure> {
 
 /// Says whether a member may stop now. If it may not, the node refuses the request with the reason.
 async fn plan_drain(member: Option<&str>, target: &Target) -> Result<(), Failure> {
-    let request = admin("drain", &json!({"node": member, "if_safe": true}));
+    let request = admin_request("drain", &json!({"node": member, "if_safe": true}));
     let response = send_as_plan(target, request).await?;
 
     let Drained { node, if_stopped, .. } = response.json()?;
@@ -142,11 +142,11 @@ async fn send_as_plan(target: &Target, mut request: Request) -> Result<Answer, F
 
 /// Sends a request to the first endpoint that responds and sees most members. Fails unless it succeeds there.
 async fn send(target: &Target, request: Request) -> Result<Answer, Failure> {
-    Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
+    Ok(call(&target.endpoint, request, ATTEMPT_TIMEOUT).await?.successful()?)
 }
 
 /// Creates a POST to `/v1/admin/{command}`. It names the local user, whom `rondo events` then shows as the sender.
-pub(crate) fn admin(command: &str, body: &Value) -> Request {
+pub(crate) fn admin_request(command: &str, body: &Value) -> Request {
     Request::new(Method::POST, format!("/v1/admin/{command}"))
         .optional("Rondo-By", user_name().as_deref())
         .header("Content-Type", "application/json")
@@ -186,14 +186,14 @@ impl<O: Args> ChangeCommand<O> {
 
     fn request(&self) -> Request {
         match self {
-            Self::Leave { member: None, .. } => admin("leave", &json!({})),
-            Self::Leave { member: Some(member), .. } => admin("leave", &json!({"node": member})),
-            Self::Stay { member, .. } => admin("stay", &json!({"node": member})),
-            Self::Remove { member, .. } => admin("remove", &json!({"node": member})),
-            Self::Replace { lost, new, .. } => admin("replace", &json!({"old": lost, "new": new})),
-            Self::Weight { member, weight, .. } => admin("weight", &json!({"node": member, "weight": weight})),
-            Self::Zone { member, zone, .. } => admin("zone", &json!({"node": member, "zone": zone})),
-            Self::Regions { regions, .. } => admin("regions", &json!({ "regions": regions })),
+            Self::Leave { member: None, .. } => admin_request("leave", &json!({})),
+            Self::Leave { member: Some(member), .. } => admin_request("leave", &json!({"node": member})),
+            Self::Stay { member, .. } => admin_request("stay", &json!({"node": member})),
+            Self::Remove { member, .. } => admin_request("remove", &json!({"node": member})),
+            Self::Replace { lost, new, .. } => admin_request("replace", &json!({"old": lost, "new": new})),
+            Self::Weight { member, weight, .. } => admin_request("weight", &json!({"node": member, "weight": weight})),
+            Self::Zone { member, zone, .. } => admin_request("zone", &json!({"node": member, "zone": zone})),
+            Self::Regions { regions, .. } => admin_request("regions", &json!({ "regions": regions })),
         }
     }
 

@@ -6,7 +6,7 @@ use rondo_client::Request;
 use rondo_text::counted;
 
 use crate::arguments::RepairArgs;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::operate::cluster::report;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{bytes, say, table};
@@ -25,7 +25,7 @@ async fn start_repair(args: &RepairArgs) -> Result<(), Failure> {
     if args.scrub {
         request = request.header("Content-Type", "application/json").body("{\"scrub\":true}");
     }
-    call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
+    call(&args.target.endpoint, request, ATTEMPT_TIMEOUT).await?.successful()?;
 
     say("rondo: the node is comparing its data with all other nodes");
     if args.scrub {

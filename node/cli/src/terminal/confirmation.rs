@@ -6,7 +6,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 /// Prints the question, and returns whether the user types `yes`. Returns false if stdin is not a terminal.
-pub(crate) fn agrees(question: &str) -> Result<bool, Failure> {
+pub(crate) fn confirm(question: &str) -> Result<bool, Failure> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Ok(false);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rondo_peers::{Cause, Control, Identity, PeerError, PeerTls, Peers, Secret, TlsFailure};
 use rondo_ring::NodeId;
-use rondo_tls::{Followed, PeerCertificates};
+use rondo_tls::{PeerCertificates, Reloaded};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::rustls::ClientConnection;
@@ -42,7 +42,7 @@ impl Authority {
     }
 
     /// Makes a certificate. Its name is not that of any node.
-    fn sign(&self) -> Arc<Followed<PeerCertificates>> {
+    fn sign(&self) -> Arc<Reloaded<PeerCertificates>> {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(["any.test".to_string()]).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();

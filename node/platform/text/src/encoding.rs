@@ -66,7 +66,7 @@ fn validate_utf8(bytes: &[u8]) -> Result<&str, TextError> {
 }
 
 /// Removes a UTF-8 byte order mark from the start of a line. If files were concatenated, any line can have one.
-pub fn without_mark(line: &[u8]) -> &[u8] {
+pub fn without_byte_order_mark(line: &[u8]) -> &[u8] {
     line.strip_prefix(UTF8_MARK).unwrap_or(line)
 }
 
@@ -153,7 +153,7 @@ impl Encoding {
             [1..=0x7f, 0, 1..=0x7f, 0, ..] => Ok((little_endian, text)),
             [0, 1..=0x7f, 0, 1..=0x7f, ..] => Ok((big_endian, text)),
 
-            _ => Ok((Self::Utf8, without_mark(text))),
+            _ => Ok((Self::Utf8, without_byte_order_mark(text))),
         }
     }
 }

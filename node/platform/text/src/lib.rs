@@ -19,7 +19,7 @@ mod reader;
 mod terminal;
 mod words;
 
-pub use encoding::{Decoder, TextError, decode, without_mark};
+pub use encoding::{Decoder, TextError, decode, without_byte_order_mark};
 pub use hex::push_hex;
 pub use media_type::is_json;
 pub use parts::Container;

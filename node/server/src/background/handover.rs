@@ -23,7 +23,7 @@ use bytes::Bytes;
 use rondo_antientropy::handoff::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use rondo_antientropy::round::PARTITIONS_MAX;
 use rondo_api::backup::decode;
-use rondo_api::reports::{NodeReport, Question};
+use rondo_api::reports::{NodeReport, ReportRequest};
 use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionId, Replication, View};
 use rondo_simulation::mutant;
@@ -265,7 +265,7 @@ impl HandoverJob<'_> {
     ///
     /// So a drained peer does not count. One that is drained later hands these rows over itself.
     async fn will_keep_rows(&self, peer: NodeId) -> bool {
-        let response = self.anti_entropy.peers.send::<OverviewMessage>(peer, &Question::Report).await;
+        let response = self.anti_entropy.peers.send::<OverviewMessage>(peer, &ReportRequest::Report).await;
         let report = response.and_then(|response| decode::<NodeReport>(&response));
 
         report.is_some_and(|report| !report.is_drained)

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_api::backup::decode;
-use rondo_api::reports::{Holdings, Question};
+use rondo_api::reports::{Holdings, ReportRequest};
 use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, View};
 use rondo_storage::store::Store;
@@ -121,7 +121,7 @@ impl RegionWatch {
         let members = Vec::from_iter(regions.iter().flat_map(|region| self.members_to_poll(view, region, poll_number)));
 
         let requests = self.peers.ask_each(members.iter().copied(), |peers, node| async move {
-            let response = peers.send::<OverviewMessage>(node, &Question::Holdings).await?;
+            let response = peers.send::<OverviewMessage>(node, &ReportRequest::Holdings).await?;
             Some((node, response))
         });
         let responses = BTreeMap::from_iter(requests.join_all().await.into_iter().flatten());

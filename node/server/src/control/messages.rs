@@ -120,7 +120,7 @@ pub(crate) struct OverviewMessage;
 
 impl ControlMessage for OverviewMessage {
     const TAG: u8 = 13;
-    type Request = reports::Question;
+    type Request = reports::ReportRequest;
     /// The type depends on the request. The payload is empty if the receiver's release does not know the request.
     type Response = RawPayload;
 }

@@ -2,7 +2,7 @@
 //! token.
 //!
 //! The files are first read when the node starts. An operator may replace them while it runs, so each is held as a
-//! [`Followed`], which reads it again when it changes. [`Credentials::follow`] then passes the new values on.
+//! [`Reloaded`], which reads it again when it changes. [`Credentials::follow`] then passes the new values on.
 //!
 //! The file of the cluster secret can hold several secrets, so that they can be rotated. A node uses the first one, and
 //! accepts all of them. They authenticate connections between nodes, and the node derives access tokens and the
@@ -15,7 +15,7 @@ use rondo_config::{AccessToken, ClusterSecret, Settings};
 use rondo_peers::{Identity, PeerTls, Secret, WireVersions};
 use rondo_ring::NodeId;
 use rondo_storage::versions::ContextTokens;
-use rondo_tls::Followed;
+use rondo_tls::Reloaded;
 
 use crate::catalogue::access::FileToken;
 use crate::error::ServerError;
@@ -24,16 +24,16 @@ use crate::service::SharedServices;
 
 /// The credential files that the settings name.
 pub(crate) struct Credentials {
-    secret: Option<Arc<Followed<ClusterSecret>>>,
+    secret: Option<Arc<Reloaded<ClusterSecret>>>,
     /// The operator's tokens. Their file has the same format as the cluster secret's.
-    admin_token: Option<Arc<Followed<ClusterSecret>>>,
+    admin_token: Option<Arc<Reloaded<ClusterSecret>>>,
     /// The certificates for connections to other nodes.
     tls: Option<PeerTls>,
 }
 
 impl Server {
     /// The certificates for other nodes, if this node has some.
-    pub fn peer_certificates(&self) -> Option<Arc<Followed<rondo_tls::PeerCertificates>>> {
+    pub fn peer_certificates(&self) -> Option<Arc<Reloaded<rondo_tls::PeerCertificates>>> {
         self.credentials.tls.as_ref().map(|tls| tls.certificates.clone())
     }
 }
@@ -134,9 +134,9 @@ impl Credentials {
 }
 
 /// Reads a file of secrets, if the settings name one. `what` names the file in messages.
-fn load_secret(what: &'static str, file: Option<&Path>) -> Result<Option<Arc<Followed<ClusterSecret>>>, ServerError> {
+fn load_secret(what: &'static str, file: Option<&Path>) -> Result<Option<Arc<Reloaded<ClusterSecret>>>, ServerError> {
     let Some(file) = file else { return Ok(None) };
-    let secret = Followed::load(what, [file], |[file]| ClusterSecret::read(file))?;
+    let secret = Reloaded::load(what, [file], |[file]| ClusterSecret::read(file))?;
     Ok(Some(secret))
 }
 

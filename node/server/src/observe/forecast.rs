@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_api::backup::decode;
-use rondo_api::reports::{DiskSpace, Question};
+use rondo_api::reports::{DiskSpace, ReportRequest};
 use rondo_coordinator::{Bucket, Now};
 use rondo_gossip::NodeInfo;
 use rondo_host::spawn_blocking;
@@ -236,7 +236,7 @@ impl Forecaster {
         estimated.await.expect("invariant: the estimate does not panic and is not cancelled")
     }
 
-    /// This node's response to [`Question::DiskSpace`].
+    /// This node's response to [`ReportRequest::DiskSpace`].
     pub(crate) fn own_disk(&self) -> DiskSpace {
         let engine = self.parts.store.status().engine;
         DiskSpace {
@@ -253,7 +253,7 @@ impl Forecaster {
         let others = infos.iter().filter(|info| info.id != view.this() && is_serving(view, info.id));
 
         let requests = self.parts.peers.ask_each(others.clone().map(|info| info.id), |peers, node| async move {
-            let response = peers.send::<OverviewMessage>(node, &Question::DiskSpace).await?;
+            let response = peers.send::<OverviewMessage>(node, &ReportRequest::DiskSpace).await?;
             Some((node, decode(&response)?))
         });
 

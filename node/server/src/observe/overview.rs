@@ -3,7 +3,7 @@
 //! There are two sides, and every node has both:
 //!
 //! - The [`Reporter`] speaks for this node. It samples the node's counters every second, and responds when another node
-//!   sends it a [`Question`], which is the type of all requests between the two sides.
+//!   sends it a [`ReportRequest`], which is the type of all requests between the two sides.
 //! - The [`Overview`] runs on the node that a client has asked. It sends a request to every member, adds this node's
 //!   own result, and combines them. A member that does not respond within a second is left out.
 //!
@@ -34,7 +34,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_api::backup::{decode, encode};
 use rondo_api::nodes::{NodePoint, Nodes, Point};
-use rondo_api::reports::{NodeReport, PeerReport, Question, RequestCounts, Seen, Vitals};
+use rondo_api::reports::{NodeReport, PeerReport, ReportRequest, RequestCounts, Seen, Vitals};
 use rondo_coordinator::Now;
 use rondo_gossip::health::Totals;
 use rondo_host::spawn_blocking;
@@ -279,49 +279,49 @@ impl Reporter {
     }
 
     /// Responds to a request from another node. The response is empty if this node cannot give one.
-    pub(crate) async fn answer(&self, local: &LocalStore, request: Question) -> Vec<u8> {
+    pub(crate) async fn answer(&self, local: &LocalStore, request: ReportRequest) -> Vec<u8> {
         match request {
-            Question::Report => encode(&self.report()),
+            ReportRequest::Report => encode(&self.report()),
             // The busiest keys and access tokens.
-            Question::Hot => encode(&self.samples.lock().hottest()),
+            ReportRequest::Hot => encode(&self.samples.lock().hottest()),
             // The client requests of the last hour, in steps of time.
-            Question::History => encode(&self.history.lock().steps()),
-            Question::Vitals => encode(&self.history.lock().vitals()),
+            ReportRequest::History => encode(&self.history.lock().steps()),
+            ReportRequest::Vitals => encode(&self.history.lock().vitals()),
 
             // A node that is starting has not checked its disk yet. If it responded, it would count as a sound replica.
-            Question::Checks | Question::Problems if self.view().is_none() => Vec::new(),
+            ReportRequest::Checks | ReportRequest::Problems if self.view().is_none() => Vec::new(),
             // The findings: as text below cluster version 11, and as values from then on.
-            Question::Checks => encode(&self.findings().worded()),
-            Question::Problems => encode(&self.findings().report()),
+            ReportRequest::Checks => encode(&self.findings().worded()),
+            ReportRequest::Problems => encode(&self.findings().report()),
 
-            Question::Machine => encode(&self.machines.own()),
-            Question::Writers(instances) => encode(&self.known_writers(&instances)),
+            ReportRequest::Machine => encode(&self.machines.own()),
+            ReportRequest::Writers(instances) => encode(&self.known_writers(&instances)),
             // How many seconds each other region is behind this node.
-            Question::Lags => encode(&self.lags()),
+            ReportRequest::Lags => encode(&self.lags()),
             // The buckets that have data on this disk.
-            Question::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
+            ReportRequest::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
             // The regions that do not respond to this node, and the partitions that it can serve without them.
-            Question::Reach => encode(&self.reach()),
+            ReportRequest::Reach => encode(&self.reach()),
             // The replicas that lack writes, as far as this node knows.
-            Question::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
-            Question::DiskSpace => encode(&self.parts.forecaster.own_disk()),
+            ReportRequest::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
+            ReportRequest::DiskSpace => encode(&self.parts.forecaster.own_disk()),
 
             // What this disk holds of one key. The bounded form limits the size of the row that is sent.
-            Question::Copy(row) => match Key::from_row(row) {
+            ReportRequest::Copy(row) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),
             },
-            Question::BoundedCopy(row, bytes_max) => match Key::from_row(row) {
+            ReportRequest::BoundedCopy(row, bytes_max) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await.map(|copy| copy.bounded(bytes_max))),
                 Err(_) => Vec::new(),
             },
 
-            Question::Drain(drain) => {
+            ReportRequest::Drain(drain) => {
                 self.on_drain(&drain);
                 encode(&true)
             }
             // A drain that ends by itself unless the request is repeated.
-            Question::ProvisionalDrain(is_drained) => encode(&self.on_provisional_drain(is_drained)),
+            ReportRequest::ProvisionalDrain(is_drained) => encode(&self.on_provisional_drain(is_drained)),
         }
     }
 }
@@ -349,15 +349,15 @@ impl Overview<'_> {
     /// The client requests of the last hour, added up over the members that respond within a second. Below cluster
     /// version 7, only this node's requests are included.
     pub async fn history(&self, view: &View) -> Vec<Point> {
-        let steps_by_member = self.collect_history(view, &Question::History, History::steps).await;
+        let steps_by_member = self.collect_history(view, &ReportRequest::History, History::steps).await;
         summary::history(steps_by_member.into_values().flatten())
     }
 
     /// The recent client requests and vitals of each member, by its name.
     pub async fn node_histories(&self, view: &View) -> BTreeMap<String, Vec<NodePoint>> {
         let (requests, vitals) = tokio::join!(
-            self.collect_history(view, &Question::History, History::steps),
-            self.collect_history(view, &Question::Vitals, History::vitals),
+            self.collect_history(view, &ReportRequest::History, History::steps),
+            self.collect_history(view, &ReportRequest::Vitals, History::vitals),
         );
         summary::node_histories(view, requests, vitals)
     }
@@ -366,7 +366,7 @@ impl Overview<'_> {
     async fn collect_history<T>(
         &self,
         view: &View,
-        request: &Question,
+        request: &ReportRequest,
         read_own: fn(&History) -> T,
     ) -> BTreeMap<NodeId, T>
     where
@@ -393,8 +393,8 @@ impl Overview<'_> {
 
         let (mut reports, mut hot): (Reports, _) = tokio::join!(
             biased;
-            self.ask(view, others(view), &Question::Report),
-            self.ask(view, others(view), &Question::Hot),
+            self.ask(view, others(view), &ReportRequest::Report),
+            self.ask(view, others(view), &ReportRequest::Hot),
         );
         reports.insert(view.this(), self.reporter.report());
         hot.insert(view.this(), self.reporter.samples.lock().hottest());
@@ -410,7 +410,12 @@ impl Overview<'_> {
     }
 
     /// Sends a request to each of the nodes that is not down. Returns the responses that arrive within a second.
-    async fn ask<T>(&self, view: &View, nodes: impl Iterator<Item = NodeId>, request: &Question) -> BTreeMap<NodeId, T>
+    async fn ask<T>(
+        &self,
+        view: &View,
+        nodes: impl Iterator<Item = NodeId>,
+        request: &ReportRequest,
+    ) -> BTreeMap<NodeId, T>
     where
         T: DeserializeOwned + Send + 'static,
     {
@@ -422,7 +427,7 @@ impl Overview<'_> {
         &self,
         view: &View,
         nodes: impl Iterator<Item = NodeId>,
-        request: &Question,
+        request: &ReportRequest,
     ) -> JoinSet<Option<(NodeId, T)>>
     where
         T: DeserializeOwned + Send + 'static,

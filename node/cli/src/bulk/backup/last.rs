@@ -10,8 +10,8 @@ use rondo_client::Endpoint;
 use rondo_text::counted;
 use serde_json::json;
 
-use crate::connection::client::{PATIENCE, call, fetch};
-use crate::operate::members::admin;
+use crate::connection::client::{ATTEMPT_TIMEOUT, call, fetch};
+use crate::operate::members::admin_request;
 use crate::terminal::age::age;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::bytes;
@@ -50,8 +50,8 @@ impl LastBackup {
 
 /// Reports a complete backup to the cluster.
 pub(super) async fn report_backup(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
-    let request = admin("backup", &json!(manifest.note(target)));
-    call(endpoints, request, PATIENCE).await?.successful()?;
+    let request = admin_request("backup", &json!(manifest.note(target)));
+    call(endpoints, request, ATTEMPT_TIMEOUT).await?.successful()?;
 
     if manifest.may_split_transactions() {
         report_finding(endpoints, Finding::Inconsistent).await;
@@ -61,10 +61,10 @@ pub(super) async fn report_backup(endpoints: &[Endpoint], manifest: &Manifest, t
 
 /// Reports a finding to the cluster, so that `rondo status` shows it.
 pub(crate) async fn report_finding(endpoints: &[Endpoint], finding: Finding) {
-    let request = admin("backup/finding", &json!(BackupFinding { finding }));
+    let request = admin_request("backup/finding", &json!(BackupFinding { finding }));
 
     // Earlier releases reject the request. A failure does no harm, because the command prints the finding too.
-    drop(call(endpoints, request, PATIENCE).await);
+    drop(call(endpoints, request, ATTEMPT_TIMEOUT).await);
 }
 
 #[cfg(test)]

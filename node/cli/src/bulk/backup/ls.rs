@@ -1,7 +1,7 @@
 //! `rondo backup ls`: lists the backups in a folder, and checks each for damage.
 
 use jiff::Timestamp;
-use rondo_backup::{BackupName, Catalogue, Depth, Manifest, State, Verifier};
+use rondo_backup::{BackupName, Depth, Manifest, State, StoredBackups, Verifier};
 use serde_json::{Value, json};
 
 use super::arguments::LsArgs;
@@ -54,7 +54,7 @@ pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {
 }
 
 async fn check_all(
-    catalogue: &Catalogue,
+    catalogue: &StoredBackups,
     mut verifier: Verifier,
     depth: Depth,
 ) -> Result<Vec<CheckedBackup<'_>>, Failure> {

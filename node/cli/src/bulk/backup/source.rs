@@ -18,8 +18,8 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use rondo_api::backup::{
-    Definitions, Finding, Late, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, SnapshotAnswer,
-    SnapshotRequest, SurveyRequest, Surveyed, decode, encode,
+    Definitions, Finding, Late, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, PartitionSurvey,
+    SnapshotAnswer, SnapshotRequest, SurveyRequest, decode, encode,
 };
 use rondo_backup::Source;
 use rondo_client::{Answer, Attempts, Client, Endpoint, Error, Request};
@@ -202,7 +202,7 @@ impl Source for ClusterSource<'_> {
         Ok(response.successful()?.body)
     }
 
-    async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Failure> {
+    async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<PartitionSurvey>>, Failure> {
         let attempt = || Attempt { body: encode(&request), timeout: CATCH_UP_TIMEOUT };
         let response = self.post(FIRST_ENDPOINT, "survey", attempt).await?;
         decode_body(response)

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_backup::{BackupName, Catalogue, Depth, Manifest, State, Verifier};
+use rondo_backup::{BackupName, Depth, Manifest, State, StoredBackups, Verifier};
 use rondo_text::{agreeing, counted};
 use serde_json::json;
 
@@ -63,7 +63,7 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
 
 /// Verifies the backup named `only`, or else all backups. It consumes the verifier, which removes its progress bar.
 async fn verify<'a>(
-    catalogue: &'a Catalogue,
+    catalogue: &'a StoredBackups,
     mut verifier: Verifier,
     only: Option<&BackupName>,
 ) -> Result<Verification<'a>, Failure> {

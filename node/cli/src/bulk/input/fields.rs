@@ -31,7 +31,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
         serde_json::from_str(text).map_err(|error| {
             let kind = if error.is_data() { "not a record" } else { "not JSON" };
-            format!("{kind}: {}", explain(&error))
+            format!("{kind}: {}", describe_json_error(&error))
         })
     }
 
@@ -41,7 +41,8 @@ impl<'a> Fields<'a> {
             return Self::parse(text);
         }
 
-        serde_json::from_str::<&RawValue>(text).map_err(|error| format!("not JSON: {}", explain(&error)))?;
+        serde_json::from_str::<&RawValue>(text)
+            .map_err(|error| format!("not JSON: {}", describe_json_error(&error)))?;
         if !text.starts_with('[') {
             return Ok(Self { entries: Vec::new() });
         }
@@ -171,7 +172,7 @@ fn truncate(text: &str, characters_max: usize) -> String {
 }
 
 /// Returns serde's message with the position of the error within the record.
-pub(crate) fn explain(error: &serde_json::Error) -> String {
+pub(crate) fn describe_json_error(error: &serde_json::Error) -> String {
     let message = message_without_position(error);
 
     match error.line() {

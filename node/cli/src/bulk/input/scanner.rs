@@ -8,7 +8,7 @@
 
 use std::io::BufRead;
 
-use super::{Broken, Text};
+use super::{FatalReadError, Text};
 
 /// An envelope has at most this many bytes before its array.
 const ENVELOPE_BYTES_MAX: usize = 8 << 10;
@@ -20,7 +20,7 @@ const SKIP_FACTOR_MAX: usize = 4;
 /// The nesting depth inside an array that is a field of the outermost object.
 const ENVELOPE_ARRAY_DEPTH: u64 = 2;
 
-/// Where a [`Piece`] is in the structure of the file.
+/// Where a [`RecordText`] is in the structure of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PiecePosition {
     /// Outside any array, as in JSON Lines.
@@ -38,7 +38,7 @@ pub(crate) enum PiecePosition {
 
 /// The text of one record or envelope. It should be a JSON object, but has not been validated.
 #[derive(Debug)]
-pub(crate) struct Piece {
+pub(crate) struct RecordText {
     /// The line on which the piece begins, counted from 1.
     pub(crate) line: u64,
 
@@ -48,7 +48,7 @@ pub(crate) struct Piece {
     pub(crate) text: Vec<u8>,
 }
 
-impl Piece {
+impl RecordText {
     /// Splits off everything after the first line, if the next line that is not blank begins with `{`.
     fn split_after_first_line(&mut self) -> Option<Self> {
         let line_end = self.text.iter().position(|byte| *byte == b'\n')?;
@@ -85,7 +85,7 @@ pub(crate) struct Scanner {
     envelope: Vec<u8>,
 
     /// A piece that was read as a part of a damaged line, and that is returned next.
-    read_ahead: Option<Piece>,
+    read_ahead: Option<RecordText>,
 }
 
 impl Scanner {
@@ -112,7 +112,7 @@ impl Scanner {
     }
 
     /// Returns the next piece, or `None` at the end of the file.
-    pub(crate) fn next(&mut self) -> Result<Option<Piece>, Broken> {
+    pub(crate) fn next(&mut self) -> Result<Option<RecordText>, FatalReadError> {
         if let Some(piece) = self.read_ahead.take() {
             return Ok(Some(piece));
         }
@@ -146,8 +146,8 @@ impl Scanner {
     }
 
     /// Reads a record. Returns `None` if it turns out to be the start of an envelope, or only a byte order mark.
-    fn scan_record(&mut self) -> Result<Option<Piece>, Broken> {
-        let mut piece = Piece { line: self.line, position: self.position, text: Vec::new() };
+    fn scan_record(&mut self) -> Result<Option<RecordText>, FatalReadError> {
+        let mut piece = RecordText { line: self.line, position: self.position, text: Vec::new() };
 
         if self.scan(&mut piece, Nesting::default())? == Step::OpensArray {
             self.position = PiecePosition::InEnvelope;
@@ -155,7 +155,7 @@ impl Scanner {
             return Ok(None);
         }
 
-        if rondo_text::without_mark(&piece.text).is_empty() {
+        if rondo_text::without_byte_order_mark(&piece.text).is_empty() {
             return Ok(None);
         }
 
@@ -163,9 +163,9 @@ impl Scanner {
     }
 
     /// Reads the rest of the current envelope, from the `]` after its records.
-    fn finish_envelope(&mut self) -> Result<Piece, Broken> {
+    fn finish_envelope(&mut self) -> Result<RecordText, FatalReadError> {
         let text = std::mem::take(&mut self.envelope);
-        let mut piece = Piece { line: self.line, position: PiecePosition::Envelope, text };
+        let mut piece = RecordText { line: self.line, position: PiecePosition::Envelope, text };
         self.position = PiecePosition::TopLevel;
 
         self.scan(&mut piece, Nesting { depth: ENVELOPE_ARRAY_DEPTH, ..Nesting::default() })?;
@@ -178,9 +178,9 @@ impl Scanner {
     }
 
     /// Skips white space, and returns the next byte without consuming it.
-    fn skip_space(&mut self) -> Result<Option<u8>, Broken> {
+    fn skip_space(&mut self) -> Result<Option<u8>, FatalReadError> {
         loop {
-            let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
+            let buffer = self.source.fill_buf().map_err(|error| FatalReadError::unreadable(self.line, error))?;
             let Some(&byte) = buffer.first() else { return Ok(None) };
             if !byte.is_ascii_whitespace() {
                 return Ok(Some(byte));
@@ -194,13 +194,13 @@ impl Scanner {
     }
 
     /// Appends to the piece until it ends ([`Step::Ends`]), or turns out to be an envelope ([`Step::OpensArray`]).
-    fn scan(&mut self, piece: &mut Piece, mut nesting: Nesting) -> Result<Step, Broken> {
+    fn scan(&mut self, piece: &mut RecordText, mut nesting: Nesting) -> Result<Step, FatalReadError> {
         let is_top_level = piece.position == PiecePosition::TopLevel;
         nesting.is_top_level = is_top_level;
         let mut skipped_bytes = 0;
 
         loop {
-            let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
+            let buffer = self.source.fill_buf().map_err(|error| FatalReadError::unreadable(self.line, error))?;
             let (length, step) = nesting.advance(buffer);
 
             let room = (self.bytes_max + 1).saturating_sub(piece.text.len());
@@ -211,7 +211,7 @@ impl Scanner {
             skipped_bytes += length.saturating_sub(room);
             if skipped_bytes > SKIP_FACTOR_MAX * self.bytes_max {
                 let what = format!("the line is too long: the limit is {} bytes", self.bytes_max);
-                return Err(Broken { line: piece.line, what });
+                return Err(FatalReadError { line: piece.line, what });
             }
 
             match step {
@@ -235,8 +235,8 @@ impl Scanner {
         }
     }
 
-    fn broken(&self, what: &str) -> Broken {
-        Broken { line: self.line, what: what.into() }
+    fn broken(&self, what: &str) -> FatalReadError {
+        FatalReadError { line: self.line, what: what.into() }
     }
 }
 
@@ -357,7 +357,7 @@ mod tests {
         let [bytewise, whole] = [1, 1_000].map(|capacity| {
             let source = Box::new(BufReader::with_capacity(capacity, Cursor::new(text.to_owned())));
             let mut scanner = Scanner::new(source, 20, |start| start == br#"{"all":["#);
-            let shown = |piece: Piece| format!("{} {}", piece.line, String::from_utf8(piece.text).unwrap().trim());
+            let shown = |piece: RecordText| format!("{} {}", piece.line, String::from_utf8(piece.text).unwrap().trim());
             std::iter::from_fn(|| scanner.next().unwrap()).map(shown).collect::<Vec<_>>()
         });
         assert_eq!(bytewise, whole);

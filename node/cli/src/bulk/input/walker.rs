@@ -7,9 +7,9 @@ use std::io::BufRead;
 
 use serde::de::IgnoredAny;
 
-use super::fields::explain;
-use super::scanner::{Piece, PiecePosition};
-use super::{Broken, Text, pointer};
+use super::fields::describe_json_error;
+use super::scanner::{PiecePosition, RecordText};
+use super::{FatalReadError, Text, pointer};
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
@@ -66,7 +66,7 @@ impl Walker {
     }
 
     /// Moves to the start of the next value. Returns `None` at the end of the file.
-    pub(crate) fn next(&mut self) -> Result<Option<ValueStart>, Broken> {
+    pub(crate) fn next(&mut self) -> Result<Option<ValueStart>, FatalReadError> {
         self.leave_finished_containers()?;
 
         let mut name = String::new();
@@ -95,7 +95,7 @@ impl Walker {
     }
 
     /// Validates and skips a value. Returns its length, which is exact only up to the size limit of a record.
-    pub(crate) fn skip(&mut self) -> Result<usize, Broken> {
+    pub(crate) fn skip(&mut self) -> Result<usize, FatalReadError> {
         let line = self.line;
         let text = self.read_value(usize::MAX)?;
 
@@ -103,18 +103,18 @@ impl Walker {
         if text.len() <= self.bytes_max
             && let Err(error) = serde_json::from_slice::<IgnoredAny>(&text)
         {
-            return Err(Broken { line, what: format!("not JSON: {}", explain(&error)) });
+            return Err(FatalReadError { line, what: format!("not JSON: {}", describe_json_error(&error)) });
         }
 
         Ok(text.len())
     }
 
     /// Returns the text of a value, without validating it.
-    fn take(&mut self) -> Result<Vec<u8>, Broken> {
+    fn take(&mut self) -> Result<Vec<u8>, FatalReadError> {
         self.read_value(self.bytes_max)
     }
 
-    fn leave_finished_containers(&mut self) -> Result<(), Broken> {
+    fn leave_finished_containers(&mut self) -> Result<(), FatalReadError> {
         while let Some(&OpenContainer { closing_bracket, .. }) = self.open.last()
             && self.peek()? == Some(closing_bracket)
         {
@@ -126,7 +126,7 @@ impl Walker {
     }
 
     /// Reads the name of an object's member, and the colon after it.
-    fn read_member_name(&mut self) -> Result<String, Broken> {
+    fn read_member_name(&mut self) -> Result<String, FatalReadError> {
         // Skip the white space before the name.
         self.peek()?;
 
@@ -139,13 +139,13 @@ impl Walker {
 
     /// Reads a value of up to `length_max` bytes. Once the text exceeds the size limit of a record, the rest of the
     /// value is consumed but not kept.
-    fn read_value(&mut self, length_max: usize) -> Result<Vec<u8>, Broken> {
+    fn read_value(&mut self, length_max: usize) -> Result<Vec<u8>, FatalReadError> {
         let line = self.line;
         let mut text = Vec::new();
         let mut extent = ValueExtent::default();
 
         loop {
-            let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(line, error))?;
+            let buffer = self.source.fill_buf().map_err(|error| FatalReadError::unreadable(line, error))?;
             let length = buffer.iter().take_while(|byte| extent.includes(**byte)).count();
             let has_ended = length < buffer.len() || buffer.is_empty();
 
@@ -157,7 +157,10 @@ impl Walker {
             self.source.consume(length);
 
             if text.len() > length_max {
-                return Err(Broken { line, what: format!("the record is too long: the limit is {length_max} bytes") });
+                return Err(FatalReadError {
+                    line,
+                    what: format!("the record is too long: the limit is {length_max} bytes"),
+                });
             }
 
             if has_ended {
@@ -169,11 +172,11 @@ impl Walker {
     }
 
     /// Skips white space, and returns the next byte without consuming it. The file may end only between documents.
-    fn peek(&mut self) -> Result<Option<u8>, Broken> {
+    fn peek(&mut self) -> Result<Option<u8>, FatalReadError> {
         let is_between_documents = self.open.is_empty();
 
         loop {
-            let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
+            let buffer = self.source.fill_buf().map_err(|error| FatalReadError::unreadable(self.line, error))?;
 
             match buffer.first().copied() {
                 Some(b'\n') => self.line += 1,
@@ -190,7 +193,7 @@ impl Walker {
     }
 
     /// Consumes a comma or a colon, and fails if anything else follows.
-    fn expect(&mut self, separator: u8) -> Result<(), Broken> {
+    fn expect(&mut self, separator: u8) -> Result<(), FatalReadError> {
         if self.peek()? != Some(separator) {
             return Err(self.broken(&format!("not JSON: `{}` is missing", char::from(separator))));
         }
@@ -199,8 +202,8 @@ impl Walker {
         Ok(())
     }
 
-    fn broken(&self, what: &str) -> Broken {
-        Broken { line: self.line, what: what.into() }
+    fn broken(&self, what: &str) -> FatalReadError {
+        FatalReadError { line: self.line, what: what.into() }
     }
 }
 
@@ -237,7 +240,7 @@ impl ValueExtent {
 /// The text of a record, with its name if the record is a member of an object.
 pub(crate) struct NamedPiece {
     pub(crate) name: Option<String>,
-    pub(crate) piece: Piece,
+    pub(crate) piece: RecordText,
 }
 
 /// Reads the records in the *list* of each document: the array or object at a JSON Pointer.
@@ -260,7 +263,7 @@ impl NestedRecords {
     }
 
     /// Returns the next record, or `None` at the end of the file.
-    pub(crate) fn next(&mut self) -> Result<Option<NamedPiece>, Broken> {
+    pub(crate) fn next(&mut self) -> Result<Option<NamedPiece>, FatalReadError> {
         let list_depth = self.steps.len();
 
         while let Some(value) = self.walker.next()? {
@@ -269,7 +272,7 @@ impl NestedRecords {
             // Only containers along the pointer are entered, so a value at this depth is in the list.
             if value.depth > list_depth {
                 let text = self.walker.take()?;
-                let piece = Piece { line, position: PiecePosition::InArray, text };
+                let piece = RecordText { line, position: PiecePosition::InArray, text };
                 return Ok(Some(NamedPiece { name: value.is_member.then_some(value.name), piece }));
             }
 
@@ -296,9 +299,11 @@ impl NestedRecords {
     }
 
     /// Fails if the document that has just ended had no list.
-    fn check_list_was_found(&self) -> Result<(), Broken> {
+    fn check_list_was_found(&self) -> Result<(), FatalReadError> {
         match self.document_without_list {
-            Some(line) => Err(Broken { line, what: format!("there is no array or object at {:?}", self.pointer) }),
+            Some(line) => {
+                Err(FatalReadError { line, what: format!("there is no array or object at {:?}", self.pointer) })
+            }
             None => Ok(()),
         }
     }

@@ -15,9 +15,9 @@ use super::key_parts::KeyParts;
 use super::record::{Interpretation, NOT_UTF8, ParsedLine, RECORD_BYTES_MAX, RawRecord};
 use super::{dynamodb, exports, keys};
 use crate::bulk::input::fields::Fields;
-use crate::bulk::input::scanner::{Piece, PiecePosition, Scanner};
+use crate::bulk::input::scanner::{PiecePosition, RecordText, Scanner};
 use crate::bulk::input::walker::{NamedPiece, NestedRecords, Walker};
-use crate::bulk::input::{Broken, Text, pointer};
+use crate::bulk::input::{FatalReadError, Text, pointer};
 
 /// The end of an error message about an object that is not a record.
 const SCHEMA: &str = "a record is {\"key\": text, \"value\": any JSON}, or any object with --key FIELD";
@@ -51,7 +51,7 @@ impl PieceSource {
         Self::WholeFile(Scanner::new(text, RECORD_BYTES_MAX, is_envelope))
     }
 
-    fn next(&mut self) -> Result<Option<NamedPiece>, Broken> {
+    fn next(&mut self) -> Result<Option<NamedPiece>, FatalReadError> {
         match self {
             Self::WholeFile(scanner) => Ok(scanner.next()?.map(|piece| NamedPiece { name: None, piece })),
             Self::Nested(records) => records.next(),
@@ -105,7 +105,7 @@ impl JsonReader {
     }
 
     /// Returns the next record, or `None` at the end of the file.
-    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, Broken> {
+    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, FatalReadError> {
         while let Some(NamedPiece { name, piece }) = self.source.next()? {
             if let Some(record) = self.read_piece(name, &piece, options).transpose() {
                 self.completeness.count_record();
@@ -127,7 +127,7 @@ impl JsonReader {
     fn read_piece(
         &mut self,
         name: Option<String>,
-        piece: &Piece,
+        piece: &RecordText,
         options: &ReadOptions,
     ) -> Result<Option<RawRecord>, String> {
         let text = checked_text(piece)?;
@@ -301,7 +301,7 @@ impl JsonReader {
 }
 
 /// Returns the text of a piece, unless it is too long or not UTF-8.
-fn checked_text(piece: &Piece) -> Result<&str, String> {
+fn checked_text(piece: &RecordText) -> Result<&str, String> {
     if piece.text.len() > RECORD_BYTES_MAX {
         let start = String::from_utf8_lossy(&piece.text[..SHOWN_BYTES]);
         return Err(format!("the line is too long: {start}… (at most {RECORD_BYTES_MAX} bytes are allowed)"));

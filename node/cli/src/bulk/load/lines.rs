@@ -15,7 +15,7 @@ use super::key_parts::KeyParts;
 use super::record::{Interpretation, ParsedLine, RawRecord, Record};
 use super::sample::Recording;
 use super::table::TableReader;
-use crate::bulk::input::{self, Broken, Text};
+use crate::bulk::input::{self, FatalReadError, Text};
 use crate::terminal::failure::Failure;
 
 /// The number of bad lines that are reported. Further ones are only counted.
@@ -64,7 +64,7 @@ enum Reader {
     /// The file cannot be read any further.
     Stopped {
         /// The reason, until the iterator has returned it.
-        unreported: Option<Broken>,
+        unreported: Option<FatalReadError>,
         format: Format,
     },
 }
@@ -122,7 +122,7 @@ impl Lines {
     }
 
     /// Reads JSON records in Rondo's own format. `bucket` replaces the buckets that they name.
-    pub(crate) fn over(
+    pub(crate) fn from_native_json(
         name: &str,
         source: Box<dyn Read + Send>,
         bucket: Option<&str>,
@@ -244,7 +244,7 @@ impl Iterator for Lines {
         let ParsedLine { line, record } = match next {
             Ok(Some(parsed)) => parsed,
             Ok(None) => return None,
-            Err(Broken { line, what }) => {
+            Err(FatalReadError { line, what }) => {
                 self.reader = Reader::Stopped { unreported: None, format: self.interpretation().format };
                 return Some(Err(BadLine { file: self.name.clone(), line, record: None, what }));
             }
@@ -298,23 +298,26 @@ impl BadLines {
 impl Reader {
     /// Chooses the reader. It looks only at the first characters, so that JSON lines from a slow pipe can be stored as
     /// they arrive.
-    fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
-        let start = read_start(&mut text).map_err(|error| Broken::unreadable(1, error))?;
+    fn open(mut text: Text, options: &ReadOptions) -> Result<Self, FatalReadError> {
+        let start = read_start(&mut text).map_err(|error| FatalReadError::unreadable(1, error))?;
 
         // The command that wrote an empty file has usually failed. Success would look as if everything had been loaded.
         if start.trim_ascii().is_empty() {
-            return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() });
+            return Err(FatalReadError { line: 1, what: "the file is empty: there are no lines".into() });
         }
 
         let is_table = is_table(start.trim_ascii(), options);
         if (is_table && options.records.is_some()) || (!is_table && !options.columns.is_empty()) {
-            return Err(Broken { line: 1, what: "--records is only for JSON, and --columns only for tables".into() });
+            return Err(FatalReadError {
+                line: 1,
+                what: "--records is only for JSON, and --columns only for tables".into(),
+            });
         }
         if !is_table && !options.types.is_empty() {
-            return Err(Broken { line: 1, what: "--types is only for tables; JSON has its own types".into() });
+            return Err(FatalReadError { line: 1, what: "--types is only for tables; JSON has its own types".into() });
         }
 
-        let key_parts = KeyParts::new(options).map_err(|what| Broken { line: 1, what })?;
+        let key_parts = KeyParts::new(options).map_err(|what| FatalReadError { line: 1, what })?;
         let text = Box::new(Cursor::new(start).chain(text));
 
         if !is_table {

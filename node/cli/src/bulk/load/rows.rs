@@ -12,7 +12,7 @@ use csv::{ByteRecord, ReaderBuilder, StringRecord};
 use super::arguments::ReadOptions;
 use super::cassandra::{CqlshDetector, CqlshDialect};
 use super::record::{NOT_UTF8, RECORD_BYTES_MAX};
-use crate::bulk::input::Broken;
+use crate::bulk::input::FatalReadError;
 
 /// The number of bytes that a row may have in addition to its value.
 const AROUND_VALUE_BYTES_MAX: u64 = 1 << 20;
@@ -104,12 +104,12 @@ impl<R: Read> Rows<R> {
     }
 
     /// Returns the next row that is not blank, or `None` at the end of the file.
-    pub(super) fn next(&mut self) -> Result<Option<Row>, Broken> {
+    pub(super) fn next(&mut self) -> Result<Option<Row>, FatalReadError> {
         loop {
             let start = self.reader.position().byte();
             let mut csv_cells = ByteRecord::new();
             let read = self.reader.read_byte_record(&mut csv_cells);
-            let has_row = read.map_err(|error| Broken::unreadable(self.line, error))?;
+            let has_row = read.map_err(|error| FatalReadError::unreadable(self.line, error))?;
             if !has_row {
                 return Ok(None);
             }

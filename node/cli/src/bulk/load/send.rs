@@ -18,7 +18,7 @@ use super::lines::{Lines, Totals};
 use super::record::{Interpretation, Record, RecordKind};
 use crate::arguments::BulkWrite;
 use crate::bulk::input::fields::json_string;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::bulk::sender::{BATCH_BYTES_MAX, Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
@@ -86,7 +86,7 @@ pub(crate) async fn send(
     options: &BulkWrite,
 ) -> Result<Summary, Failure> {
     let started = Instant::now();
-    let nodes = Nodes::new(endpoints, options)?;
+    let nodes = BulkClient::new(endpoints, options)?;
     let progress = Progress::new(expected.map(|all| all.records), "records");
     let tally = RefCell::new(Tally { summary: Summary::default(), progress });
 
@@ -298,7 +298,7 @@ mod tests {
     }
 
     fn lines(text: &str) -> Lines {
-        Lines::over("f", Box::new(Cursor::new(text.to_owned())), Some("b"), 1_000).unwrap()
+        Lines::from_native_json("f", Box::new(Cursor::new(text.to_owned())), Some("b"), 1_000).unwrap()
     }
 
     async fn load(endpoints: Vec<Endpoint>, retry_for: Duration) -> Result<Summary, Failure> {

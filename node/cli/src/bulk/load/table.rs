@@ -20,7 +20,7 @@ use super::record::{EMPTY_KEY, Interpretation, ParsedLine, RawRecord};
 use super::rows::{Row, Rows};
 use super::types::{self, Column};
 use crate::bulk::input::fields::{index_of, json_object, json_string, name_list, shortened};
-use crate::bulk::input::{Broken, Text};
+use crate::bulk::input::{FatalReadError, Text};
 
 const ROW_NUMBERS_NOTE: &str =
     "the unnamed column is assumed to hold row numbers and is left out; name it in the header to keep it";
@@ -44,15 +44,15 @@ pub(super) struct TableReader {
 }
 
 impl TableReader {
-    pub(super) fn open(mut text: Text, key_parts: KeyParts, options: &ReadOptions) -> Result<Self, Broken> {
+    pub(super) fn open(mut text: Text, key_parts: KeyParts, options: &ReadOptions) -> Result<Self, FatalReadError> {
         let mut start = Vec::new();
         let read = text.by_ref().take(detection::START_BYTES_MAX).read_to_end(&mut start);
-        read.map_err(|error| Broken::unreadable(1, error))?;
+        read.map_err(|error| FatalReadError::unreadable(1, error))?;
 
         let header = detection::find_header(&start, options)?;
 
         // A header from `--columns` has the line number 0.
-        let header_error = |what| Broken { line: header.line.max(1), what };
+        let header_error = |what| FatalReadError { line: header.line.max(1), what };
 
         let mut key_columns = Vec::new();
         for name in options.key_names() {
@@ -111,7 +111,7 @@ impl TableReader {
     }
 
     /// Returns the next record, or `None` at the end of the file.
-    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, Broken> {
+    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, FatalReadError> {
         while let Some(Row { line, cells }) = self.rows.next()? {
             // Skip the header, and any titles above it.
             if line <= self.header.line {

@@ -6,7 +6,7 @@ use serde::de::IgnoredAny;
 
 use super::arguments::{ReadOptions, separator_before};
 use super::numbers::{self, NumberStyle};
-use crate::bulk::input::fields::{explain, index_of, json_string, name_list, shortened};
+use crate::bulk::input::fields::{describe_json_error, index_of, json_string, name_list, shortened};
 use crate::terminal::output::shell_word;
 
 /// How spreadsheets, R and databases write that a cell has no value.
@@ -160,7 +160,7 @@ fn convert_boolean(cell: &str) -> Result<String, String> {
 fn validate_json(cell: &str) -> Result<String, String> {
     match serde_json::from_str::<IgnoredAny>(cell) {
         Ok(_) => Ok(cell.into()),
-        Err(error) => Err(format!("which is not JSON: {}", explain(&error))),
+        Err(error) => Err(format!("which is not JSON: {}", describe_json_error(&error))),
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use rondo_api::{Problem, push};
 use rondo_client::{Entry, Error, Version};
-use rondo_lines::{Spelling, push_version};
+use rondo_lines::{JsonSpelling, push_version};
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 
@@ -87,10 +87,10 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing:
     let is_blind = matches!(replacing, Replacing::Everything);
     if is_blind && bucket.properties.during.blind_put == BlindPut::Sibling {
         out.extend_from_slice(b"\"siblings\":[{");
-        push_version(&mut out, version, Spelling::Exact);
+        push_version(&mut out, version, JsonSpelling::Exact);
         out.extend_from_slice(b"}]");
     } else {
-        push_version(&mut out, version, Spelling::Exact);
+        push_version(&mut out, version, JsonSpelling::Exact);
     }
 
     out.extend_from_slice(b"}\n");

@@ -17,7 +17,7 @@ use super::plan::{BucketPlan, Plan, WriteMode};
 use super::policy::Decision;
 use super::selection::{SavedKey, Selection};
 use crate::bulk::backup::arguments::RestoreArgs;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
@@ -98,7 +98,7 @@ pub(super) async fn compare_buckets(
     args: &RestoreArgs,
     selection: &Selection,
     plan: &mut Plan,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
     is_wanted: impl Fn(&BucketPlan) -> bool,
 ) -> Result<(), Failure> {
     let mut reads = BucketReads::new();
@@ -144,7 +144,7 @@ fn compare_key(args: &RestoreArgs, bucket: &mut BucketPlan, saved: &SavedKey, re
 /// Sets the `comparison` of the buckets that a plain restore is about to overwrite, unless planning has done so.
 ///
 /// A failure causes only a warning, because the restore's token may not allow reads.
-pub(super) async fn count_overwrites(selection: &Selection, plan: &mut Plan, nodes: &Nodes<'_>) {
+pub(super) async fn count_overwrites(selection: &Selection, plan: &mut Plan, nodes: &BulkClient<'_>) {
     let mut reads = BucketReads::new();
     for (saved_name, bucket) in &plan.buckets {
         let is_overwritten = bucket.holds_keys && bucket.is_included() && !bucket.policy.is_conditional();
@@ -189,7 +189,7 @@ fn r_within(write_mode: WriteMode) -> Option<ConsistencyLevel> {
 async fn read_each(
     selection: &Selection,
     reads: &BucketReads,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
     mut visit: impl FnMut(&SavedKey, ReadResult) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     if reads.is_empty() {
@@ -222,7 +222,11 @@ async fn read_each(
     Ok(())
 }
 
-async fn read_key(nodes: &Nodes<'_>, bucket: &BucketRead, saved: SavedKey) -> Result<(SavedKey, ReadResult), Failure> {
+async fn read_key(
+    nodes: &BulkClient<'_>,
+    bucket: &BucketRead,
+    saved: SavedKey,
+) -> Result<(SavedKey, ReadResult), Failure> {
     let read = CurrentKey::read(nodes, &bucket.name, saved.key.key(), bucket.r).await?;
     Ok((saved, read))
 }

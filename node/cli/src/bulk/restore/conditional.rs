@@ -11,7 +11,7 @@ use super::current::CurrentKey;
 use super::plan::{BucketPlan, Plan};
 use super::policy::Decision;
 use super::selection::SavedKey;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::bulk::sender::Lane;
 use crate::terminal::failure::Failure;
 
@@ -39,7 +39,7 @@ enum PendingOutcome {
 /// Reads each key, and writes it if its bucket's policy says so. Returns the outcomes in the order of the keys.
 pub(super) async fn write(
     plan: &Plan,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
     lane: &Lane,
     keys: &[SavedKey],
 ) -> Result<Vec<Outcome>, Failure> {
@@ -74,7 +74,7 @@ pub(super) async fn write(
     Ok(outcomes.collect())
 }
 
-async fn read_and_decide(nodes: &Nodes<'_>, bucket: &BucketPlan, saved: &SavedKey) -> Result<NextStep, Failure> {
+async fn read_and_decide(nodes: &BulkClient<'_>, bucket: &BucketPlan, saved: &SavedKey) -> Result<NextStep, Failure> {
     if !saved.is_live(Timestamp::now()) {
         return Ok(NextStep::Report(Outcome::Expired));
     }

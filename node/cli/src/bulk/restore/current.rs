@@ -17,7 +17,7 @@ use rondo_storage::versions::{ActorId, Dot, ETag, Metadata, Sibling};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::terminal::failure::Failure;
 
 /// The state of a key in the cluster, as a GET has shown it.
@@ -76,7 +76,7 @@ struct SiblingJson {
 impl CurrentKey {
     /// Reads a key. `r` is `None` in a linearizable bucket. Fails if no node gives a final response.
     pub(super) async fn read(
-        nodes: &Nodes<'_>,
+        nodes: &BulkClient<'_>,
         bucket: &str,
         key: &str,
         r: Option<ConsistencyLevel>,

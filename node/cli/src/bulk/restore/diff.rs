@@ -7,7 +7,7 @@
 //! ```
 
 use rondo_api::{push, rfc3339};
-use rondo_lines::{Spelling, push_version};
+use rondo_lines::{JsonSpelling, push_version};
 use rondo_storage::versions::Sibling;
 use rondo_text::printable;
 
@@ -159,7 +159,7 @@ fn push_versions(out: &mut Vec<u8>, versions: &[Sibling]) {
         }
 
         out.push(b'{');
-        push_version(out, version, Spelling::Readable);
+        push_version(out, version, JsonSpelling::Readable);
         out.push(b'}');
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_backup::{BackupName, BackupReader, Catalogue, Damage, State, Target};
+use rondo_backup::{BackupName, BackupReader, Damage, State, StoredBackups, Target};
 use tokio::time::Instant;
 
 use super::open::read_identities;
@@ -48,7 +48,7 @@ pub(super) async fn advice(args: &RestoreArgs, chosen: Option<&BackupName>) -> S
 async fn has_selected_key(
     args: &RestoreArgs,
     target: &Arc<Target>,
-    catalogue: &Catalogue,
+    catalogue: &StoredBackups,
     name: &BackupName,
 ) -> Result<bool, Failure> {
     let manifests = catalogue.chain(name)?;

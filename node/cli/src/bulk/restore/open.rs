@@ -4,7 +4,7 @@
 //! builds on. Their manifests form its *chain*, which starts with its own.
 
 use jiff::Timestamp;
-use rondo_backup::{BackupName, BackupReader, Catalogue, Damage, Identities, Manifest, State};
+use rondo_backup::{BackupName, BackupReader, Damage, Identities, Manifest, State, StoredBackups};
 
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::backup::{check_name, no_complete_backup, open_folder};
@@ -22,8 +22,8 @@ pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(Bac
     };
     check_name(&catalogue, folder, name)?;
 
-    // `remains` returns as much of the chain as can be read, and `chain` fails unless all of it is intact.
-    let readable_chain = catalogue.remains(name).await;
+    // `readable_chain` returns as much of the chain as can be read, and `chain` fails unless all of it is intact.
+    let readable_chain = catalogue.readable_chain(name).await;
     let mut damage = Damage::default();
     match catalogue.chain(name) {
         Err(error) if readable_chain.is_empty() => return Err(error.into()),
@@ -50,7 +50,11 @@ pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(Bac
 /// Returns the last backup that was complete at the time of `--at` or `--undo-from`, or else the last of all.
 ///
 /// A damaged backup is not passed over: only the operator may choose older data.
-fn latest_backup<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs) -> Result<&'a BackupName, Failure> {
+fn latest_backup<'a>(
+    catalogue: &'a StoredBackups,
+    folder: &str,
+    args: &RestoreArgs,
+) -> Result<&'a BackupName, Failure> {
     let requested_time = args.at.or(args.undo_from);
     let deadline = requested_time.unwrap_or(Timestamp::MAX);
 
@@ -75,7 +79,7 @@ fn latest_backup<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs)
 }
 
 /// Warns if the cluster could not provide all of its data when the backup was made.
-fn warn_about_gaps(catalogue: &Catalogue, name: &BackupName, manifest: &Manifest) {
+fn warn_about_gaps(catalogue: &StoredBackups, name: &BackupName, manifest: &Manifest) {
     let Some(warning) = manifest.warning() else { return };
 
     let advice = match catalogue.last_without_gaps(name) {
@@ -95,7 +99,7 @@ fn warn_if_after_window_start(args: &RestoreArgs, name: &BackupName, manifest: &
 }
 
 /// Warns if the backup was made after a `rondo recover`, in which the cluster may have lost keys.
-fn warn_about_recovery(catalogue: &Catalogue, name: &BackupName) {
+fn warn_about_recovery(catalogue: &StoredBackups, name: &BackupName) {
     if let Some(before) = catalogue.last_before_recovery(name) {
         say(&format!(
             "warning: the backup {name} may be missing data that was lost in a recovery; restore that data \
@@ -105,7 +109,7 @@ fn warn_about_recovery(catalogue: &Catalogue, name: &BackupName) {
 }
 
 /// Says whether the backup contains each transaction in full, if the cluster had seen any.
-fn report_consistency(catalogue: &Catalogue, name: &BackupName, manifest: &Manifest) {
+fn report_consistency(catalogue: &StoredBackups, name: &BackupName, manifest: &Manifest) {
     let Some(sentence) = manifest.of_transactions() else { return };
 
     let mut advice = String::new();

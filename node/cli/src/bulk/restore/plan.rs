@@ -21,7 +21,7 @@ use super::properties::Properties;
 use super::selection::{SavedKey, Selection};
 use super::tokens::TokenPlan;
 use crate::bulk::backup::arguments::RestoreArgs;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
@@ -130,7 +130,7 @@ impl Plan {
         args: &RestoreArgs,
         selection: &Selection,
         cluster_buckets: Buckets,
-        nodes: &Nodes<'_>,
+        nodes: &BulkClient<'_>,
     ) -> Result<Self, Failure> {
         let planner = BucketPlanner::new(args, cluster_buckets, nodes).await?;
         let mut plan = Self::from_saved_keys(args, selection).await?;

@@ -19,7 +19,7 @@ use super::plan::{BucketPlan, SavedStats, WriteMode};
 use super::policy::Policy;
 use super::properties::{self, Properties};
 use crate::bulk::backup::arguments::RestoreArgs;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
@@ -35,7 +35,7 @@ const DATE_LAG_MAX: SignedDuration = SignedDuration::from_secs(2);
 /// What planning knows of the cluster.
 pub(super) struct BucketPlanner<'a> {
     args: &'a RestoreArgs,
-    nodes: &'a Nodes<'a>,
+    nodes: &'a BulkClient<'a>,
     cluster_buckets: Buckets,
 
     /// The properties of a bucket that has not been configured.
@@ -58,7 +58,7 @@ impl<'a> BucketPlanner<'a> {
     pub(super) async fn new(
         args: &'a RestoreArgs,
         cluster_buckets: Buckets,
-        nodes: &'a Nodes<'a>,
+        nodes: &'a BulkClient<'a>,
     ) -> Result<Self, Failure> {
         let requested_w = args.write.w.as_deref().map(str::parse).transpose();
         let requested_w = requested_w.map_err(|why| Failure::Failed(format!("--w: {why}")))?;

@@ -11,7 +11,7 @@ use rondo_client::{Endpoint, encoded};
 use rondo_coordinator::{Bucket, ConsistencyLevel, TrafficLimits};
 use serde_json::{Map, Value, json};
 
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 
@@ -197,7 +197,7 @@ pub(super) async fn read_current(endpoints: &[Endpoint], name: &str) -> Result<B
 }
 
 /// Sets those properties of a bucket in which `to` differs from `from`.
-pub(super) async fn change(nodes: &Nodes<'_>, name: &str, from: &Bucket, to: &Bucket) -> Result<(), Failure> {
+pub(super) async fn change(nodes: &BulkClient<'_>, name: &str, from: &Bucket, to: &Bucket) -> Result<(), Failure> {
     if from == to {
         return Ok(());
     }

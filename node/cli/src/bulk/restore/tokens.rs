@@ -10,7 +10,7 @@ use rondo_ring::ClusterVersion;
 use serde_json::json;
 
 use crate::bulk::backup::definitions;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::terminal::failure::Failure;
 
 /// What a restore does with the tokens of the backup.
@@ -70,7 +70,7 @@ impl TokenPlan {
     }
 
     /// Returns the number of tokens that were restored, and adds a problem for each one that was not.
-    pub(super) async fn restore(&self, nodes: &Nodes<'_>, problems: &mut Vec<String>) -> usize {
+    pub(super) async fn restore(&self, nodes: &BulkClient<'_>, problems: &mut Vec<String>) -> usize {
         let mut restored = 0;
 
         for token in &self.new {
@@ -88,7 +88,7 @@ fn release_too_old(what: &str) -> Failure {
     Failure::Failed(format!("--tokens: {what} is from a release that does not back up tokens"))
 }
 
-async fn create(nodes: &Nodes<'_>, token: &SavedToken) -> Result<(), Failure> {
+async fn create(nodes: &BulkClient<'_>, token: &SavedToken) -> Result<(), Failure> {
     // A release that does not know `single_keys` would drop this restriction, and restore a token that allows more.
     let is_restricted = token.grant["single_keys"] == true;
     let min_version = is_restricted.then(|| ClusterVersion::SINGLE_KEY_TOKENS.to_string());

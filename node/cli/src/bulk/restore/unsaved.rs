@@ -15,7 +15,7 @@ use super::plan::{BucketPlan, Plan};
 use super::policy::Policy;
 use super::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
@@ -30,7 +30,7 @@ pub(super) async fn count(
     args: &RestoreArgs,
     selection: &Selection,
     plan: &Plan,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
 ) -> Result<u64, Failure> {
     // The restore of a single key is not concerned with others.
     if args.key.is_some() {
@@ -78,7 +78,7 @@ async fn print_keys(
     args: &RestoreArgs,
     bucket: &BucketPlan,
     keys: &BTreeSet<String>,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
 ) -> Result<(), Failure> {
     for key in keys {
         let read = CurrentKey::read(nodes, &bucket.name, key, bucket.properties.r_before()).await?;
@@ -100,7 +100,7 @@ async fn keys_written_in(
     bucket: &BucketPlan,
     prefix: &str,
     keys_max: usize,
-    nodes: &Nodes<'_>,
+    nodes: &BulkClient<'_>,
 ) -> Result<BTreeSet<String>, Failure> {
     let prefix = if prefix.is_empty() { None } else { Some(prefix) };
     let r = bucket.properties.r_before().map(|r| r.to_string());

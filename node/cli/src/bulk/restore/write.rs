@@ -18,7 +18,7 @@ use super::conditional;
 use super::plan::{BucketPlan, Plan, WriteMode};
 use super::policy::{Decision, Policy};
 use super::selection::{SavedKey, SavedKeys, Selection};
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::BulkClient;
 use crate::bulk::sender::{Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
@@ -106,12 +106,16 @@ impl WriteTotals {
 /// The state that the concurrent batches share.
 struct Writer<'a> {
     plan: &'a Plan,
-    nodes: &'a Nodes<'a>,
+    nodes: &'a BulkClient<'a>,
     totals: Mutex<WriteTotals>,
     progress: Mutex<Progress>,
 }
 
-pub(super) async fn write_keys(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -> Result<WriteTotals, Failure> {
+pub(super) async fn write_keys(
+    selection: &Selection,
+    plan: &Plan,
+    nodes: &BulkClient<'_>,
+) -> Result<WriteTotals, Failure> {
     let progress = Progress::new(Some(plan.keys()), "keys");
     let writer = &Writer { plan, nodes, totals: Mutex::default(), progress: Mutex::new(progress) };
 

@@ -6,10 +6,10 @@ use rondo_client::{Answer, Endpoint};
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::operate::cluster::show;
-use crate::operate::members::admin;
-use crate::terminal::confirmation::agrees;
+use crate::operate::members::admin_request;
+use crate::terminal::confirmation::confirm;
 use crate::terminal::failure::Failure;
 
 /// `rondo bucket accept-loss`.
@@ -31,7 +31,7 @@ pub(super) async fn run(args: &AcceptLossArgs) -> Result<(), Failure> {
 
     let risk =
         format!("counters in {bucket} can go backwards, so fencing numbers can repeat, and lost locks are released");
-    if !yes && !agrees(&format!("After this, {risk}. Type \"yes\" to continue:"))? {
+    if !yes && !confirm(&format!("After this, {risk}. Type \"yes\" to continue:"))? {
         return Err(Failure::Failed(format!("nothing has changed; with --yes, {risk}")));
     }
 
@@ -44,8 +44,8 @@ pub(super) async fn run(args: &AcceptLossArgs) -> Result<(), Failure> {
 
 /// Tells the cluster to reopen the bucket. `rondo restore` calls this too.
 pub(crate) async fn send(endpoints: &[Endpoint], bucket: &str) -> Result<Answer, Failure> {
-    let request = admin("accept-loss", &json!({"bucket": bucket}));
-    let response = call(endpoints, request, PATIENCE).await?;
+    let request = admin_request("accept-loss", &json!({"bucket": bucket}));
+    let response = call(endpoints, request, ATTEMPT_TIMEOUT).await?;
 
     Ok(response.successful()?)
 }

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use crate::arguments::Target;
 use crate::connection::client::call;
 use crate::operate::members::arguments::SpaceOption;
-use crate::terminal::confirmation::agrees;
+use crate::terminal::confirmation::confirm;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json, say};
 use crate::terminal::progress::Progress;
@@ -124,7 +124,7 @@ pub(super) async fn run(args: &ConvertArgs) -> Result<(), Failure> {
     }
 
     say(&consequences);
-    if !args.yes && !agrees("Type \"yes\" to continue:")? {
+    if !args.yes && !confirm("Type \"yes\" to continue:")? {
         return Err(Failure::Failed("nothing has changed; --yes converts the bucket".into()));
     }
 
@@ -311,7 +311,7 @@ async fn cancel(args: &ConvertArgs) -> Result<(), Failure> {
         && running.step == "filling"
     {
         say(&messages::risk_of_cancelling(&args.bucket, running));
-        if !args.yes && !agrees("Type \"yes\" to continue:")? {
+        if !args.yes && !confirm("Type \"yes\" to continue:")? {
             return Err(Failure::Failed("nothing has changed; --yes accepts the loss".into()));
         }
         accepts_loss = true;

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::arguments::Target;
 use crate::connection::client::{describe_problem, for_streams, next_line};
-use crate::terminal::confirmation::agrees;
+use crate::terminal::confirmation::confirm;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
 use crate::terminal::progress::Progress;
@@ -74,7 +74,7 @@ struct Line {
 
 pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
     let what = describe_keys(args);
-    if !args.yes && !agrees(&format!("This permanently deletes {what}. Type \"yes\" to continue:"))? {
+    if !args.yes && !confirm(&format!("This permanently deletes {what}. Type \"yes\" to continue:"))? {
         return Err(Failure::Failed(format!("nothing was deleted; --yes deletes {what}")));
     }
 

@@ -92,7 +92,7 @@ pub(super) async fn run(cluster: &mut LocalCluster) -> Result<(), Failure> {
 /// Returns a reader of the package records.
 fn packages() -> Result<Lines, Failure> {
     let input = Box::new(Cursor::new(PACKAGES));
-    let lines = Lines::over("packages.jsonl", input, Some(PACKAGES_BUCKET), VALUE_BYTES_MAX);
+    let lines = Lines::from_native_json("packages.jsonl", input, Some(PACKAGES_BUCKET), VALUE_BYTES_MAX);
     lines.map_err(|e| Failure::Failed(format!("packages.jsonl: {e}")))
 }
 

@@ -154,7 +154,7 @@ async fn start_tls_if_needed(endpoint: &Endpoint, tcp: TcpStream) -> Option<Box<
 
 /// Returns a connector that trusts the certificate authorities from the command line, or else those of the system.
 fn tls_connector() -> TlsConnector {
-    let authorities = tls::given().unwrap_or_else(Authorities::of_system);
+    let authorities = tls::configured_authorities().unwrap_or_else(Authorities::of_system);
     Arc::new(authorities.config()).into()
 }
 

@@ -7,7 +7,7 @@ use rondo_api::Cluster;
 use rondo_client::{Endpoint, Request};
 
 use super::generator::Target;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::terminal::failure::Failure;
 
 /// The start of the line in `/metrics` that has a node's CPU time.
@@ -25,7 +25,7 @@ pub(crate) async fn resolve(endpoints: &[Endpoint]) -> Result<Vec<Target>, Failu
     let mut targets = Vec::new();
 
     for endpoint in endpoints {
-        call(std::slice::from_ref(endpoint), Request::get("/livez"), PATIENCE).await?;
+        call(std::slice::from_ref(endpoint), Request::get("/livez"), ATTEMPT_TIMEOUT).await?;
 
         let Some(address) = look_up_address(endpoint).await else {
             return Err(Failure::Unreachable(format!("{endpoint}: the name has no address")));
@@ -69,7 +69,7 @@ pub(crate) async fn discover(targets: &[Target]) -> Vec<Node> {
 
 /// Returns the members that a node knows, or `None` if it does not list them.
 async fn fetch_members(endpoint: &Endpoint) -> Option<Vec<Node>> {
-    let response = call(std::slice::from_ref(endpoint), Request::get("/v1/cluster"), PATIENCE).await.ok()?;
+    let response = call(std::slice::from_ref(endpoint), Request::get("/v1/cluster"), ATTEMPT_TIMEOUT).await.ok()?;
     let cluster: Cluster = response.json().ok()?;
 
     let mut members = Vec::new();
@@ -91,7 +91,7 @@ pub(crate) async fn cpu_seconds(nodes: &[Node]) -> Vec<Option<f64>> {
 }
 
 async fn fetch_cpu_seconds(endpoint: &Endpoint) -> Option<f64> {
-    let response = call(std::slice::from_ref(endpoint), Request::get("/metrics"), PATIENCE).await.ok()?;
+    let response = call(std::slice::from_ref(endpoint), Request::get("/metrics"), ATTEMPT_TIMEOUT).await.ok()?;
     parse_cpu_seconds(&String::from_utf8_lossy(&response.body))
 }
 

@@ -7,7 +7,7 @@ use rondo_ring::{PartitionCount, Token};
 
 use super::generator::Target;
 use super::nodes;
-use crate::connection::client::{PATIENCE, call};
+use crate::connection::client::{ATTEMPT_TIMEOUT, call};
 use crate::terminal::failure::Failure;
 
 /// The first replica of each partition when the command starts.
@@ -30,7 +30,7 @@ impl Routes {
     /// Fetches the ring from a node. Fails if a partition has no replica that is up, or if a member that is up cannot
     /// be reached.
     pub(crate) async fn fetch(endpoint: &Endpoint) -> Result<Self, Failure> {
-        let response = call(std::slice::from_ref(endpoint), Request::get("/v1/partitions"), PATIENCE).await?;
+        let response = call(std::slice::from_ref(endpoint), Request::get("/v1/partitions"), ATTEMPT_TIMEOUT).await?;
         let ring: Ring = response.json().map_err(|error| Failure::Failed(format!("--route: {error}")))?;
 
         // The ring has an address only for the members that are up and in the responding node's region.

@@ -14,9 +14,9 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::transactions::{self, NumberByKey, Transactions};
-use crate::bulk::input::fields::explain;
-use crate::bulk::input::scanner::{Piece, Scanner};
-use crate::bulk::input::{self, Broken, Text};
+use crate::bulk::input::fields::describe_json_error;
+use crate::bulk::input::scanner::{RecordText, Scanner};
+use crate::bulk::input::{self, FatalReadError, Text};
 use crate::terminal::failure::Failure;
 
 /// The size limit of a line.
@@ -158,8 +158,8 @@ fn parse(text: Text) -> Result<Histories, String> {
     let mut parsed = Vec::new();
 
     loop {
-        let piece = scanner.next().map_err(|Broken { line, what }| format!("{line}: {what}"))?;
-        let Some(Piece { line, text, .. }) = piece else { break };
+        let piece = scanner.next().map_err(|FatalReadError { line, what }| format!("{line}: {what}"))?;
+        let Some(RecordText { line, text, .. }) = piece else { break };
         let at_line = |what: String| format!("{line}: {what}");
 
         if text.len() > LINE_BYTES_MAX {
@@ -183,7 +183,7 @@ fn parse(text: Text) -> Result<Histories, String> {
 
 /// Parses one line. Returns `None` for a valid operation on one key that was not applied.
 fn parse_line(number: u64, text: &[u8]) -> Result<Option<ParsedLine>, String> {
-    let line: Line = serde_json::from_slice(text).map_err(|error| explain(&error))?;
+    let line: Line = serde_json::from_slice(text).map_err(|error| describe_json_error(&error))?;
     let Line { op, begin, result, .. } = line;
     if line.end.is_some_and(|end| end < begin) {
         return Err("`end` is before `begin`".into());

@@ -11,7 +11,7 @@ use rondo_client::Answer;
 use rondo_text::counted;
 use serde_json::json;
 
-use super::{admin, send};
+use super::{admin_request, send};
 use crate::arguments::Target;
 use crate::operate::cluster::show;
 use crate::terminal::failure::Failure;
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
     let response = if args.wait {
         drain_when_safe(args).await?
     } else {
-        let request = admin("drain", &json!({"node": args.member, "undo": args.undo}));
+        let request = admin_request("drain", &json!({"node": args.member, "undo": args.undo}));
         send(&args.target, request).await?
     };
     let state: Drained = response.json()?;
@@ -103,7 +103,7 @@ async fn drain_when_safe(args: &DrainArgs) -> Result<Answer, Failure> {
     let started = Instant::now();
     let mut last_reason = String::new();
     loop {
-        let request = admin("drain", &json!({"node": args.member, "if_safe": true}));
+        let request = admin_request("drain", &json!({"node": args.member, "if_safe": true}));
         let has_been_refused = !last_reason.is_empty();
 
         let reason = match send(&args.target, request).await {

@@ -12,11 +12,11 @@ use rondo_client::{Answer, Endpoint};
 use rondo_text::{agreeing, counted};
 use serde_json::json;
 
-use super::admin;
+use super::admin_request;
 use super::arguments::RecoverArgs;
 use crate::connection::client::{call, fetch};
 use crate::operate::cluster::show;
-use crate::terminal::confirmation::agrees;
+use crate::terminal::confirmation::confirm;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, say};
 
@@ -84,13 +84,13 @@ fn is_confirmed(args: &RecoverArgs) -> Result<bool, Failure> {
     }
 
     match args.target.output {
-        Output::Table => agrees(CONFIRMATION_PROMPT),
+        Output::Table => confirm(CONFIRMATION_PROMPT),
         Output::Json => Ok(false),
     }
 }
 
 async fn send(args: &RecoverArgs, mode: Mode) -> Result<Answer, Failure> {
-    let request = admin("recover", &json!({"lost": args.lost, "confirm": mode == Mode::Confirm}));
+    let request = admin_request("recover", &json!({"lost": args.lost, "confirm": mode == Mode::Confirm}));
     Ok(call(&args.target.endpoint, request, RESPONSE_TIMEOUT).await?.successful()?)
 }
 

@@ -9,7 +9,7 @@ use http::StatusCode;
 use rondo_api::Upgrade;
 use serde_json::json;
 
-use super::admin;
+use super::admin_request;
 use crate::arguments::Target;
 use crate::connection::client::call;
 use crate::operate::cluster::show;
@@ -34,7 +34,7 @@ pub(crate) async fn run(command: &UpgradeCommand) -> Result<(), Failure> {
         UpgradeCommand::Finish(target) => ("finish", target),
     };
 
-    let request = admin("upgrade", &json!({"action": action}));
+    let request = admin_request("upgrade", &json!({"action": action}));
     let response = call(&target.endpoint, request, RESPONSE_TIMEOUT).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Err(Failure::Failed("this node runs an earlier release: point --endpoint at an upgraded node".into()));

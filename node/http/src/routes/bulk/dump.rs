@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use rondo_api::push;
 use rondo_coordinator::{Failure, ListAnswer, ReadAnswer, Trace};
-use rondo_lines::{Spelling, dump_line};
+use rondo_lines::{JsonSpelling, dump_line};
 use rondo_server::panics::contained;
 use rondo_server::{Reservation, aside};
 use rondo_storage::Key;
@@ -53,19 +53,19 @@ const PIECE_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LineForm {
     /// Whether values keep their exact bytes, or are written for easy reading.
-    spelling: Spelling,
+    spelling: JsonSpelling,
     /// Whether a line has the ETag and the context of its key.
     has_version: bool,
 }
 
 impl LineForm {
     /// The form for search results: readable values, with the ETag and the context that a client needs to update them.
-    pub(crate) const HITS: Self = Self { spelling: Spelling::Readable, has_version: true };
+    pub(crate) const HITS: Self = Self { spelling: JsonSpelling::Readable, has_version: true };
 
     /// The form for a dump: exact values without versions, unless the `Prefer` header asks otherwise. Earlier releases
     /// ignore `Prefer`, so a client can send it to any node.
     pub(crate) fn of_dump(headers: &HeaderMap) -> Self {
-        let spelling = if prefers(headers, "readable") { Spelling::Readable } else { Spelling::Exact };
+        let spelling = if prefers(headers, "readable") { JsonSpelling::Readable } else { JsonSpelling::Exact };
         Self { spelling, has_version: prefers(headers, "versions") }
     }
 }

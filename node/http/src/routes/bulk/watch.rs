@@ -27,7 +27,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use http::{HeaderMap, Response};
-use rondo_lines::Spelling;
+use rondo_lines::JsonSpelling;
 use rondo_ring::{KeyGroup, Token};
 use rondo_server::panics::contained;
 use rondo_server::{Subscription, WatchPosition, WatchRefused};
@@ -140,13 +140,13 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
 
 /// How the values in events are written. Released client libraries state no preference, and promise their callers the
 /// stored bytes. So the default has both the readable form and the exact one.
-fn spelling(headers: &HeaderMap) -> Spelling {
+fn spelling(headers: &HeaderMap) -> JsonSpelling {
     if prefers(headers, "exact") {
-        Spelling::Exact
+        JsonSpelling::Exact
     } else if prefers(headers, "readable") {
-        Spelling::Readable
+        JsonSpelling::Readable
     } else {
-        Spelling::Both
+        JsonSpelling::Both
     }
 }
 

@@ -306,7 +306,7 @@ async fn patch_operation(parts: &Parts, body: Bytes) -> Result<Operation, Proble
     }
 
     // A merge patch may begin with a byte order mark, so the check must look behind one.
-    let json = Json::new(&body.slice_ref(rondo_text::without_mark(&body)));
+    let json = Json::new(&body.slice_ref(rondo_text::without_byte_order_mark(&body)));
     let looks_like_json_patch = aside(body.len(), move || json.looks_like_json_patch()).await;
     if !looks_like_json_patch {
         return Ok(Operation::Patch(body));

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_api::backup::{
-    BackupList, Definitions, Finding, ListedBackup, LiveCount, Marks, MarksRequest, PageRequest, SnapshotAnswer,
-    SnapshotRequest, SurveyRequest, Surveyed,
+    BackupList, Definitions, Finding, ListedBackup, LiveCount, Marks, MarksRequest, PageRequest, PartitionSurvey,
+    SnapshotAnswer, SnapshotRequest, SurveyRequest,
 };
-use rondo_backup::{BackupBucket, BackupName, Catalogue, CopyOptions, Source, State, Target, Verifier, copy};
+use rondo_backup::{BackupBucket, BackupName, CopyOptions, Source, State, StoredBackups, Target, Verifier, copy};
 use rondo_coordinator::{Bucket, BucketState};
 use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
@@ -276,7 +276,7 @@ impl Source for LocalSource<'_> {
     }
 
     /// Makes replicas fetch what the other replicas have, in many partitions at once, before their pages are read.
-    async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupJobError> {
+    async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<PartitionSurvey>>, BackupJobError> {
         Ok(self.backups.survey(request).await?)
     }
 
@@ -333,7 +333,7 @@ async fn list_backups(target: String) -> Result<Vec<ListedBackup>, BackupJobErro
     let Some(target) = opened? else { return Ok(Vec::new()) };
 
     // This is the list of the backups in the target, not the cluster's catalogue.
-    let catalogue = Catalogue::read(Arc::new(target)).await?;
+    let catalogue = StoredBackups::read(Arc::new(target)).await?;
     let latest = catalogue.backups().iter().rev().take(LISTED_MAX);
     Ok(latest.map(|(name, state)| list_entry(name, state)).collect())
 }

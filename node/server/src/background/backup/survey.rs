@@ -8,13 +8,13 @@
 //! The node that receives the request ([`Backups::survey`]) splits it among the sources ([`Backups::own_survey`]).
 //!
 //! The *writer* is `rondo backup`, or a node that writes a backup itself. It copies each partition in *pages* of rows.
-//! A result, `Surveyed`, names the source and gives the Merkle root as `digest`. `without` lists the regions that the
+//! A result, `PartitionSurvey`, names the source and gives the Merkle root as `digest`. `without` lists the regions that the
 //! backup leaves out, because they are out of reach.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rondo_api::backup::{SURVEYS_SINCE, SurveyRequest, Surveyed};
+use rondo_api::backup::{PartitionSurvey, SURVEYS_SINCE, SurveyRequest};
 use rondo_host::spawn_blocking;
 use rondo_ring::{NodeId, PartitionId, View};
 use rondo_storage::store::Store;
@@ -31,13 +31,16 @@ pub(super) fn has_surveys(view: &View) -> bool {
 impl Backups {
     /// Returns a result for each partition, or `None` where no replica has caught up. A request for a page of such a
     /// partition tries all replicas, and says what is wrong.
-    pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
+    pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<PartitionSurvey>>, BackupError> {
         let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(request)));
         // Without a result, this node is stopping.
         survey.await.map_err(|_| BackupError::NotServing)?
     }
 
-    async fn collect_survey(self: Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
+    async fn collect_survey(
+        self: Arc<Self>,
+        request: SurveyRequest,
+    ) -> Result<Vec<Option<PartitionSurvey>>, BackupError> {
         let SurveyRequest { partitions, without } = request;
         let view = self.view()?;
         if partitions.end > view.partitions().get() {
@@ -75,7 +78,7 @@ impl Backups {
         source: NodeId,
         partitions: Vec<PartitionId>,
         without: Vec<String>,
-    ) -> Option<Vec<Option<Surveyed>>> {
+    ) -> Option<Vec<Option<PartitionSurvey>>> {
         if source == self.view().ok()?.this() {
             return self.own_survey(partitions, &without).await;
         }
@@ -93,11 +96,15 @@ impl Backups {
         &self,
         partitions: Vec<PartitionId>,
         without: &[String],
-    ) -> Option<Vec<Option<Surveyed>>> {
+    ) -> Option<Vec<Option<PartitionSurvey>>> {
         self.unless_disk_hangs(self.make_survey(partitions, without)).await?
     }
 
-    async fn make_survey(&self, partitions: Vec<PartitionId>, without: &[String]) -> Option<Vec<Option<Surveyed>>> {
+    async fn make_survey(
+        &self,
+        partitions: Vec<PartitionId>,
+        without: &[String],
+    ) -> Option<Vec<Option<PartitionSurvey>>> {
         let view = self.view().ok()?;
         // A survey counts against the limit on pages that are read at the same time.
         let _permit = self.pages.try_acquire().ok()?;
@@ -127,7 +134,7 @@ impl Backups {
 
         let results = partitions.iter().map(|partition| {
             let digest = roots.remove(partition)?;
-            Some(Surveyed { source, digest })
+            Some(PartitionSurvey { source, digest })
         });
         Some(results.collect())
     }

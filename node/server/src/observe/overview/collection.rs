@@ -5,14 +5,14 @@
 //! The same requests serve two further purposes: `survey` fetches fresh findings together with each member's report of
 //! its activity, and `was_replica_behind` looks only at the *backlogs*, the writes that replicas are known to lack.
 //!
-//! `Reporter` reports on this node, and `Overview` asks the other members. Its method `ask` sends a `Question` to
+//! `Reporter` reports on this node, and `Overview` asks the other members. Its method `ask` sends a `ReportRequest` to
 //! several members, and returns the responses that arrive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rondo_api::backup::decode;
-use rondo_api::reports::Question;
+use rondo_api::reports::ReportRequest;
 use rondo_ring::{ClusterVersion, Liveness, NodeId, View};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -40,10 +40,10 @@ async fn ask_for_findings(
 ) -> Option<OwnFindings> {
     // From the cluster version `PROBLEMS` on, members send their problems as values. Below it, they send sentences.
     if version >= ClusterVersion::PROBLEMS {
-        let response = peers.send::<OverviewMessage>(node, &Question::Problems).await?;
+        let response = peers.send::<OverviewMessage>(node, &ReportRequest::Problems).await?;
         Some(OwnFindings::from_report(decode(&response)?))
     } else {
-        let response = peers.send::<OverviewMessage>(node, &Question::Checks).await?;
+        let response = peers.send::<OverviewMessage>(node, &ReportRequest::Checks).await?;
         Some(OwnFindings::from_worded(name, decode(&response)?))
     }
 }
@@ -85,7 +85,7 @@ impl Overview<'_> {
 
     /// Whether a replica has been behind at some moment within this time, according to the members that respond.
     pub async fn was_replica_behind(&self, view: &View, within: Duration) -> bool {
-        let mut reports = self.ask::<BacklogReport>(view, others(view), &Question::Backlogs).await;
+        let mut reports = self.ask::<BacklogReport>(view, others(view), &ReportRequest::Backlogs).await;
         reports.insert(view.this(), self.reporter.parts.anti_entropy.backlog_report());
 
         let mut times_since_behind = reports.values().filter_map(|report| report.since_last);
@@ -96,7 +96,7 @@ impl Overview<'_> {
     /// miss that a member is about to stop.
     pub(crate) async fn survey(&self, view: &View) -> MemberReports {
         let (mut reports, mut findings) =
-            tokio::join!(biased; self.ask(view, others(view), &Question::Report), self.findings_of_others(view));
+            tokio::join!(biased; self.ask(view, others(view), &ReportRequest::Report), self.findings_of_others(view));
 
         // Releases below this cluster version have no checks, so their silence does not mean that they are in trouble.
         if view.cluster_version() < ClusterVersion::UPGRADES {
@@ -125,9 +125,9 @@ impl Overview<'_> {
         // reads still count.
         let (findings_of_sound, mut backlogs, mut lags, mut reaches, findings_of_doubtful) = tokio::join!(
             self.ask_each_for_findings(view, sound.clone()).join_all(),
-            self.ask::<BacklogReport>(view, sound, &Question::Backlogs),
-            self.ask(view, sound_in_regions.clone(), &Question::Lags),
-            self.ask(view, sound_in_regions, &Question::Reach),
+            self.ask::<BacklogReport>(view, sound, &ReportRequest::Backlogs),
+            self.ask(view, sound_in_regions.clone(), &ReportRequest::Lags),
+            self.ask(view, sound_in_regions, &ReportRequest::Reach),
             self.findings_of_doubtful(view, doubtful),
         );
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_api::reports::{BoundedCopy, KeyCopy, Question};
+use rondo_api::reports::{BoundedCopy, KeyCopy, ReportRequest};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::StoredKey;
@@ -73,10 +73,10 @@ impl Overview<'_> {
         let row = key.row().clone();
         // From this cluster version on, the member itself applies `bytes_max`. Below it, the whole copy is sent.
         if view.cluster_version() >= ClusterVersion::BOUNDED_COPIES {
-            return self.ask(view, others(view), &Question::BoundedCopy(row, bytes_max)).await;
+            return self.ask(view, others(view), &ReportRequest::BoundedCopy(row, bytes_max)).await;
         }
 
-        let copies = self.ask::<Option<KeyCopy>>(view, others(view), &Question::Copy(row)).await;
+        let copies = self.ask::<Option<KeyCopy>>(view, others(view), &ReportRequest::Copy(row)).await;
         copies.into_iter().map(|(node, copy)| (node, copy.map(|copy| copy.bounded(bytes_max)))).collect()
     }
 }

@@ -9,7 +9,7 @@
 //! The methods of [`Overview`] send the requests, and those of [`Reporter`] handle them.
 
 use rondo_api::backup::decode;
-use rondo_api::reports::{Drain, Question};
+use rondo_api::reports::{Drain, ReportRequest};
 use rondo_coordinator::Now;
 use rondo_ring::{NodeId, View};
 
@@ -61,7 +61,7 @@ impl Overview<'_> {
     /// Drains a member, or ends its drain. Returns false if the member has not confirmed the change.
     pub async fn set_drained(&self, view: &View, drain: Drain) -> bool {
         let node = NodeId(drain.node);
-        let request = Question::Drain(drain.clone());
+        let request = ReportRequest::Drain(drain.clone());
 
         if node != view.this() {
             let confirmations = self.ask::<bool>(view, [node].into_iter(), &request).await;
@@ -88,7 +88,7 @@ impl Overview<'_> {
             return Some(self.reporter.on_provisional_drain(drain.is_drained));
         }
 
-        let request = Question::ProvisionalDrain(drain.is_drained);
+        let request = ReportRequest::ProvisionalDrain(drain.is_drained);
         let mut asking = self.reporter.parts.peers.ask_each([node].into_iter(), |peers, node| {
             let request = request.clone();
             async move { peers.send::<OverviewMessage>(node, &request).await }

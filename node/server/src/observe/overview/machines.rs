@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_api::reports::Question;
+use rondo_api::reports::ReportRequest;
 use rondo_ring::{ClusterVersion, NodeId, Topology, View};
 
 use super::Overview;
@@ -106,7 +106,7 @@ impl Overview<'_> {
             }
         }
 
-        let responses = self.ask(view, unknown.into_iter(), &Question::Machine).await;
+        let responses = self.ask(view, unknown.into_iter(), &ReportRequest::Machine).await;
         let machines = responses.into_iter().map(|(node, machine)| ((node, incarnations[&node]), machine));
         known.lock().extend(machines);
     }

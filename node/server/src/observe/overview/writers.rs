@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use parking_lot::Mutex;
-use rondo_api::reports::Question;
+use rondo_api::reports::ReportRequest;
 use rondo_ring::View;
 use rondo_storage::store::{Store, instances_from};
 use rondo_storage::versions::ActorId;
@@ -111,7 +111,8 @@ impl Overview<'_> {
         wanted.retain(|instance| !names.contains_key(instance));
         wanted.truncate(ASKED_MAX);
         if !wanted.is_empty() {
-            let responses = self.ask::<BTreeMap<u64, String>>(view, others(view), &Question::Writers(wanted)).await;
+            let responses =
+                self.ask::<BTreeMap<u64, String>>(view, others(view), &ReportRequest::Writers(wanted)).await;
             names.extend(responses.into_values().flatten());
         }
 

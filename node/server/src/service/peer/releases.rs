@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_antientropy::transfer::Progress;
-use rondo_api::backup::{Page, Surveyed};
+use rondo_api::backup::{Page, PartitionSurvey};
 use rondo_api::reports::{self, KeyCopy, NodeReport};
 use rondo_peers::{Cause, Identity, fuzzing};
 use rondo_ring::{ClusterVersion, Token};
@@ -123,7 +123,7 @@ fn control_messages_keep_their_bytes() {
 /// Earlier releases report their problems as sentences, and a replica with a full disk must count for no write quorum.
 #[test]
 fn the_full_disk_of_a_member_of_release_0_5_0_is_recognised() {
-    let checks = framed(OverviewMessage::TAG, &encode(&reports::Question::Checks));
+    let checks = framed(OverviewMessage::TAG, &encode(&reports::ReportRequest::Checks));
     let answers = exchanges(RELEASE_0_5_0, "control").into_iter().filter(|(request, _)| *request == checks);
     let all_advice = answers.flat_map(|(_, answer)| recode::<reports::WordedFindings>(&answer[1..]).advice);
 
@@ -186,7 +186,7 @@ fn check_control(kind: u8, request: &[u8], answer: &[u8]) {
             backup::BackupRequest::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
             backup::BackupRequest::Last(_) => _ = recode::<Option<LegacyLastBackup>>(answer),
             backup::BackupRequest::Survey(_) | backup::BackupRequest::SurveyWithout(..) => {
-                _ = recode::<Vec<Option<Surveyed>>>(answer)
+                _ = recode::<Vec<Option<PartitionSurvey>>>(answer)
             }
             backup::BackupRequest::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
             backup::BackupRequest::Mark(_) => _ = recode::<Option<backup::marks::OwnMark>>(answer),
@@ -198,18 +198,18 @@ fn check_control(kind: u8, request: &[u8], answer: &[u8]) {
             }
         },
         OverviewMessage::TAG => match recode(request) {
-            reports::Question::Report => _ = recode::<NodeReport>(answer),
-            reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
-            reports::Question::Drain(_) => _ = recode::<bool>(answer),
-            reports::Question::Checks => _ = recode::<reports::WordedFindings>(answer),
-            reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
-            reports::Question::Machine => _ = recode::<Option<String>>(answer),
-            reports::Question::Hot => _ = recode::<reports::Hot>(answer),
-            reports::Question::Writers(_) => _ = recode::<std::collections::BTreeMap<u64, String>>(answer),
-            reports::Question::Lags => _ = recode::<reports::Lags>(answer),
-            reports::Question::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
-            reports::Question::Reach => _ = recode::<reports::Reach>(answer),
-            reports::Question::Vitals => _ = recode::<Vec<(u64, reports::Vitals)>>(answer),
+            reports::ReportRequest::Report => _ = recode::<NodeReport>(answer),
+            reports::ReportRequest::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
+            reports::ReportRequest::Drain(_) => _ = recode::<bool>(answer),
+            reports::ReportRequest::Checks => _ = recode::<reports::WordedFindings>(answer),
+            reports::ReportRequest::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
+            reports::ReportRequest::Machine => _ = recode::<Option<String>>(answer),
+            reports::ReportRequest::Hot => _ = recode::<reports::Hot>(answer),
+            reports::ReportRequest::Writers(_) => _ = recode::<std::collections::BTreeMap<u64, String>>(answer),
+            reports::ReportRequest::Lags => _ = recode::<reports::Lags>(answer),
+            reports::ReportRequest::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
+            reports::ReportRequest::Reach => _ = recode::<reports::Reach>(answer),
+            reports::ReportRequest::Vitals => _ = recode::<Vec<(u64, reports::Vitals)>>(answer),
             later => panic!("no release has asked {later:?}"),
         },
         _ => panic!("this release does not know messages of kind {kind}"),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::names::{USUAL_KEY_NAMES, is_typable};
 use crate::bulk::input::walker::{ValueStart, Walker};
-use crate::bulk::input::{Broken, pointer};
+use crate::bulk::input::{FatalReadError, pointer};
 use crate::bulk::load::record::RECORD_BYTES_MAX;
 use crate::bulk::load::sample::Sample;
 
@@ -181,7 +181,7 @@ fn ranked_lists<'a>(shapes: &'a Shapes, root: &Shape) -> Vec<(&'a String, &'a Sh
 }
 
 /// Walks through a sample, and records the shape of each array and object that is within the limits.
-fn measure(mut walker: Walker, shapes: &mut Shapes) -> Result<(), Broken> {
+fn measure(mut walker: Walker, shapes: &mut Shapes) -> Result<(), FatalReadError> {
     // The pointers of the arrays and objects around the current value, outermost first.
     let mut open: Vec<String> = Vec::new();
 

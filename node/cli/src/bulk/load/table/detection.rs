@@ -14,7 +14,7 @@ use rondo_text::{counted, is_word};
 use serde::de::IgnoredAny;
 
 use super::header::{Header, is_row_number};
-use crate::bulk::input::Broken;
+use crate::bulk::input::FatalReadError;
 use crate::bulk::input::fields::name_list;
 use crate::bulk::load::arguments::{Format, ReadOptions};
 use crate::bulk::load::record::NOT_UTF8;
@@ -50,7 +50,7 @@ pub(crate) fn guess_header(sample: &[u8], options: &ReadOptions) -> HeaderGuess 
 }
 
 /// Finds the header in the start of a file.
-pub(super) fn find_header(start: &[u8], options: &ReadOptions) -> Result<Header, Broken> {
+pub(super) fn find_header(start: &[u8], options: &ReadOptions) -> Result<Header, FatalReadError> {
     let delimiters: &[u8] = match options.delimiter {
         Some(delimiter) => &[delimiter],
         None if options.format == Some(Format::Tsv) => b"\t",
@@ -95,7 +95,7 @@ fn split_first_rows(start: &[u8], delimiters: &[u8], options: &ReadOptions) -> V
 }
 
 /// Makes a header from `--columns`. Its delimiter is the one that gives the first row a cell for each name.
-fn header_from_flag(names: &[String], candidates: &[Header]) -> Result<Header, Broken> {
+fn header_from_flag(names: &[String], candidates: &[Header]) -> Result<Header, FatalReadError> {
     let first_row_splits = candidates.iter().filter(|row| row.line == candidates[0].line);
     let fitting: Vec<_> = first_row_splits.filter(|row| row.names.len() == names.len()).collect();
 
@@ -104,7 +104,7 @@ fn header_from_flag(names: &[String], candidates: &[Header]) -> Result<Header, B
             "no single delimiter gives the first row {}; check --columns, or add --delimiter",
             counted(names.len(), "cell", "cells")
         );
-        return Err(Broken { line: 1, what });
+        return Err(FatalReadError { line: 1, what });
     };
 
     // Line 0 is above the first row, so every row is a record.
@@ -118,14 +118,14 @@ fn names_key(row: &Header, options: &ReadOptions) -> bool {
 }
 
 /// Returns the first candidate that names the key, unless another row or delimiter could be the right one.
-fn header_by_key(start: &[u8], candidates: &[Header], options: &ReadOptions) -> Result<Header, Broken> {
+fn header_by_key(start: &[u8], candidates: &[Header], options: &ReadOptions) -> Result<Header, FatalReadError> {
     let mut matching = candidates.iter().filter(|row| names_key(row, options));
     let Some(first) = matching.next() else {
         return Err(explain_missing_header(start, candidates, options));
     };
 
     let alternative = matching.find(|other| other.names != first.names);
-    let ambiguous = |what: String| Err(Broken { line: first.line, what });
+    let ambiguous = |what: String| Err(FatalReadError { line: first.line, what });
 
     if alternative.is_some_and(|other| other.line == first.line) {
         return ambiguous("the header has two delimiters; choose one with --delimiter".into());
@@ -259,26 +259,26 @@ fn drop_row_numbers(header: Header, candidates: &[Header], options: &ReadOptions
 }
 
 /// Returns the error for a file in which no row names the key. The file may not be a table at all.
-fn explain_missing_header(start: &[u8], candidates: &[Header], options: &ReadOptions) -> Broken {
+fn explain_missing_header(start: &[u8], candidates: &[Header], options: &ReadOptions) -> FatalReadError {
     if is_json(start) {
-        return Broken { line: 1, what: "the file is JSON, but neither a table nor a list of objects".into() };
+        return FatalReadError { line: 1, what: "the file is JSON, but neither a table nor a list of objects".into() };
     }
 
     if let Some(json) = candidates.iter().find(|row| row.line > 1 && row.names.as_slice().starts_with(['{', '['])) {
         let what = format!("not JSON: remove the text before line {}, where JSON seems to begin", json.line);
-        return Broken { line: 1, what };
+        return FatalReadError { line: 1, what };
     }
 
     let likely_header = header_by_width(candidates);
     let line = likely_header.as_ref().map_or(1, |row| row.line);
 
     if start.contains(&0) {
-        return Broken { line, what: "the file is binary; JSON, CSV and TSV can be loaded".into() };
+        return FatalReadError { line, what: "the file is binary; JSON, CSV and TSV can be loaded".into() };
     }
 
     // An error without a length only means that `start` ends in the middle of a character.
     if std::str::from_utf8(start).is_err_and(|error| error.error_len().is_some()) {
-        return Broken { line, what: NOT_UTF8.into() };
+        return FatalReadError { line, what: NOT_UTF8.into() };
     }
 
     let keys = options.key_names().join(",");
@@ -287,7 +287,7 @@ fn explain_missing_header(start: &[u8], candidates: &[Header], options: &ReadOpt
         "found no table header with the column {keys:?} and at least one other; this row has {cells}; use \
          --key to name the key column, or --columns if the table has no header"
     );
-    Broken { line, what }
+    FatalReadError { line, what }
 }
 
 /// Whether the start of a file is a sequence of JSON values.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_lines::Spelling;
+use rondo_lines::JsonSpelling;
 use rondo_server::panics::contained;
 use rondo_server::{WatchEvent, aside};
 use rondo_storage::Key;
@@ -86,7 +86,7 @@ pub(super) struct KeyReader {
     pub(super) options: RequestOptions,
     pub(super) request_id: String,
     /// Set if the events have values. It says whether they are written byte for byte, for easy reading, or both.
-    pub(super) values: Option<Spelling>,
+    pub(super) values: Option<JsonSpelling>,
     /// For each key whose state the client has got ahead of its events, the writes that this state includes.
     pub(super) sent_ahead: HashMap<String, CausalContext>,
     /// Whether the watch is limited to one group.
@@ -214,7 +214,13 @@ impl KeyReader {
     }
 
     /// Renders an event with large values on another thread.
-    async fn large_text(&self, event: &Arc<WatchEvent>, object: &Object, memory: &Permit, spelling: Spelling) -> Bytes {
+    async fn large_text(
+        &self,
+        event: &Arc<WatchEvent>,
+        object: &Object,
+        memory: &Permit,
+        spelling: JsonSpelling,
+    ) -> Bytes {
         let state = self.state.clone();
         let bucket = self.bucket.clone();
         let event = event.clone();

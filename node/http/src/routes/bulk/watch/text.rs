@@ -3,7 +3,7 @@
 //! An event has the lines `id`, `event` and `data`, and ends with a blank line. The data is JSON on a single line.
 
 use bytes::Bytes;
-use rondo_lines::{Spelling, push_siblings, push_version};
+use rondo_lines::{JsonSpelling, push_siblings, push_version};
 use rondo_server::WatchEvent;
 use rondo_storage::Key;
 use rondo_storage::versions::{Object, Sibling};
@@ -35,7 +35,7 @@ struct GapData {
 pub(super) enum ExtraFields<'a> {
     Nothing,
     /// The values, written byte for byte, for easy reading, or both.
-    Values(Spelling),
+    Values(JsonSpelling),
     /// Why the key could not be read.
     Error {
         problem: &'a Problem,
@@ -114,7 +114,7 @@ fn sealed_context(
 }
 
 /// Appends the values as the fields of a dump's line. These contain no newline, which would end the event's data.
-fn push_values(text: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
+fn push_values(text: &mut Vec<u8>, versions: &[&Sibling], spelling: JsonSpelling) {
     match versions {
         [] => {}
         [one] => {
