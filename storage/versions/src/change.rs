@@ -6,8 +6,7 @@
 //! One request can have several *attempts*, because a client or a forwarding node that gets no response tries again.
 //! [`Attempt`] has what a replica needs to apply the request only once.
 //!
-//! `ReadFindings` has what the coordinator has learnt by reading other replicas before the write. A *conversion* changes a
-//! bucket's mode or N, and writes its keys again. A client's *token* is its encoded context.
+//! `ReadFindings` has what the coordinator has learnt by reading other replicas before the write.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -54,15 +53,16 @@ pub struct Change {
     pub siblings_max: u16,
     /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
     pub edit: Option<Box<Edit>>,
-    /// Further versions that the write stores beside its own, as siblings, in the same step. Such a write replaces all
-    /// that the replica has, and all that its context covers. Of each further version, only the value, the metadata,
-    /// the TTL, the edit and the fingerprint are used. Only from cluster version 9 on.
+    /// Further versions that the write stores in the same step, as siblings of its own version. Such a write replaces
+    /// all versions that the replica has or that its context covers. Of each further version, only the value, the
+    /// metadata, the TTL, the edit and the fingerprint are used. Only from cluster version 9 on.
     pub further_versions: Option<Box<[Change]>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
     /// What tells this attempt from others of the same request.
     pub attempt: Attempt,
-    /// What the coordinator tells its own store. It is never sent to another node.
+    /// What the coordinator has read from other replicas. It is only for the local store, and is never sent to another
+    /// node.
     pub findings: ReadFindings,
 }
 
@@ -73,35 +73,39 @@ pub struct Attempt {
     pub is_retry: bool,
     /// Whether the client itself has marked the request as a retry, and not only a node that forwards it.
     pub is_client_retry: bool,
-    /// When the first attempt began at the earliest, in µs since 1970, by the slowest clock among the members.
+    /// The earliest time at which the first attempt can have begun, in µs since 1970, by the slowest clock among the
+    /// members.
     pub since_us: u64,
-    /// The series of the request. Only from cluster version 8 on.
+    /// The request's place in a series of writes that its client sends one at a time. Only from cluster version 8 on.
     pub series: Option<Series>,
     /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
     pub citations: Bytes,
-    /// In the write of a conversion: the key's latest requests with an `Idempotency-Key`, so that their retries are
-    /// still recognised afterwards.
+    /// Set when a key is rewritten because its bucket's mode or N changes: the key's latest requests with an
+    /// `Idempotency-Key`, so that their retries are still recognised afterwards.
     pub inherited: Bytes,
     /// A hash of the request's `Idempotency-Key` and content, which tells a retry from another request with the same
     /// id. Only from cluster version 9 on.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
     pub position: Option<LinePosition>,
-    /// Whether the request is one of very many that its batch has in progress. If it would have to hold a large value,
-    /// it is refused as busy, and the batch sends it again as an ordinary request. Only from cluster version 9 on.
+    /// Whether the request is a line of a batch that has very many lines in progress at once. If it would have to hold
+    /// a large value, it is refused as busy, and the batch sends it again as an ordinary request. Only from cluster
+    /// version 9 on.
     pub is_extra: bool,
-    /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high. Only from cluster
-    /// version 11 on.
+    /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high.
+    /// Only from cluster version 11 on.
     pub is_restore: bool,
     /// For a register: whether the write is refused if the present value has a TTL. Only from cluster version 11 on.
     pub guards_ttl: bool,
-    /// For a register: when the node that the client asked began the request, in µs since 1970, by the fastest clock in
-    /// the cluster. All attempts of that node have the same time, and none of them dates its receipt earlier. 0 if it
-    /// is not known, as before cluster version 9.
+    /// For a register: when the node that received the client's request began it, in µs since 1970, by the fastest
+    /// clock in the cluster. All attempts by that node carry the same time, and their receipts are never dated earlier.
+    /// So a retry can tell whether the row may have forgotten such a receipt. 0 if it is not known, as before cluster
+    /// version 9.
     pub asked_us: u64,
 }
 
-/// What the coordinator has found out before it asks its store to write. The default is that of a write that reads nothing.
+/// What the coordinator has found out before it asks its store to write. The default is that of a write that reads
+/// nothing.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFindings {
     /// What other replicas hold, as far as they have told the coordinator.
@@ -113,20 +117,21 @@ pub struct ReadFindings {
     /// Whether the store must decide with what was learnt. Otherwise it can refuse with the error `Behind`, which asks
     /// the coordinator to read more from the other replicas.
     pub is_final: bool,
-    /// If the write is made a second time, to replace versions that it had missed: the dot that it got the first time.
-    /// This round has nothing to do with a leader's.
+    /// The dot of the first write, if this is an overwrite that is written a second time to replace versions that it
+    /// had missed at another replica.
     pub first_round: Option<Dot>,
 }
 
 impl Change {
-    /// The id under which the write leaves a receipt.
+    /// The id under which the write leaves a receipt. `None` if the request has no id.
     pub fn request_id(&self) -> Option<u64> {
         let id = self.metadata.write_id;
         if id == 0 { None } else { Some(id) }
     }
 
-    /// Whether this attempt may be applied even if it has a receipt. That holds for a renewal that is not marked as a
-    /// retry: earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
+    /// Whether this attempt may be applied even if it has a receipt. That holds for a renewal that has an
+    /// `Idempotency-Key` and is not marked as a retry. Earlier releases ignored that header in a renewal, so a script
+    /// may send the same value with all its renewals.
     pub fn may_renew_again(&self) -> bool {
         let renews_document = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
         let is_renewal = renews_document || self.renews();
@@ -152,7 +157,7 @@ impl Change {
         all.filter_map(|change| change.value.as_ref()).map(Bytes::len).sum()
     }
 
-    /// The versions [beside](Self::further_versions) its own, each as a write of this attempt.
+    /// Converts each of the `further_versions` to a `Change` of its own, with this write's `attempt` and `findings`.
     pub(crate) fn writes_beside(&self) -> impl Iterator<Item = Self> {
         self.further_versions.iter().flatten().map(|version| Self {
             attempt: Attempt { fingerprint: version.attempt.fingerprint, ..self.attempt.clone() },
@@ -166,7 +171,8 @@ impl Change {
         if self.value.is_some() { self.ttl } else { None }
     }
 
-    /// Whether the store has all that a quorum of the replicas held when the attempt began.
+    /// Whether the store has all that a quorum of the replicas held when the attempt began. A majority of only one site
+    /// does not count.
     pub(crate) fn knows_quorum(&self) -> bool {
         self.has_read_replicas() && !self.findings.is_local
     }
@@ -197,16 +203,17 @@ pub struct Updated {
     pub expires_us: u64,
     /// The number of hints stored here for other replicas. They are as durable as the write itself.
     pub hinted: u8,
-    /// Whether the document [has counters](Object::has_counters).
+    /// Whether the object is a document that [has counters](Object::has_counters).
     pub has_counters: bool,
-    /// The receipts that the client's token must cite, so that its next write also replaces late retries of these
-    /// requests (V14).
+    /// The receipts that the context in the response must cite, so that the client's next write also replaces late
+    /// retries of these requests (V14).
     pub citations: Citations,
-    /// Whether this is the response of an earlier attempt. The store cannot tell whether the client or a forwarding
-    /// node has made that attempt.
+    /// Whether the request had been applied already, so that this repeats the response to that attempt. The store
+    /// cannot tell whether the client or a forwarding node has made that attempt.
     pub is_replayed: bool,
-    /// The digest of the row that the write has replaced, if the new one
-    /// [includes its receipts](crate::row::Applied::includes_old_receipts). The store sets it.
+    /// The digest of the row that the write has replaced, if the new row [includes its
+    /// receipts](crate::row::Applied::includes_old_receipts). A replica that holds that old row can then merge without
+    /// comparing receipts. The store sets this field.
     pub base: Option<u64>,
 }
 
@@ -225,8 +232,9 @@ impl Updated {
 pub enum MergeOutcome {
     /// The write is queued, and `done` will be called.
     Queued,
-    /// An earlier write that is still queued has everything. `done` will be called when that write is durable.
+    /// An earlier write that is still queued already includes this one. `done` will be called when that write is
+    /// durable.
     Pending,
-    /// Everything was already stored durably, and `done` was called.
+    /// The stored row already includes this write and is durable, and `done` was called.
     Unchanged,
 }

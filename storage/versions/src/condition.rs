@@ -4,8 +4,8 @@ use crate::document::FieldTest;
 use crate::{Conflict, ETag, Object};
 
 /// A condition of a write. It is evaluated under the key's lock, in one step with the write, against the versions that
-/// a reader would get. Deleted and expired values count as missing. It is atomic only among the writes of one
-/// coordinating replica.
+/// a reader would get. Deleted and expired values count as missing. The lock is local, so two replicas that coordinate
+/// concurrent writes can both find their conditions true.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// `If-None-Match: *`: the key has no value.

@@ -12,8 +12,9 @@ pub enum Conflict {
     /// Readers get all concurrent versions, until a write whose context covers them.
     #[default]
     Siblings,
-    /// Last writer wins: readers get the version with the highest counter (a time), then the highest actor. A write
-    /// replaces all versions that its coordinator holds. Of several concurrent, acknowledged writes only one remains.
+    /// Last writer wins: readers get the version with the highest counter in its dot, which is a timestamp. The dot's
+    /// actor breaks a tie. A write replaces all versions that its coordinator holds. Of several concurrent,
+    /// acknowledged writes only one remains.
     Lww,
     /// The values are [documents](super::document), and readers get the merge of concurrent writes.
     Merge,

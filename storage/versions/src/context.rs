@@ -1,7 +1,8 @@
 //! Causal contexts: the set of writes that a client or an object has seen, as a version vector with gaps.
 //!
-//! A write is identified by its dot: an actor and a counter. A context *covers* the dots that it contains, and stores
-//! them as ranges of each actor's counters.
+//! A write is identified by its dot: an actor (the storage instance that wrote it) and a counter, which is close to the
+//! time of the write in µs. A context *covers* the dots that it contains, and stores them as ranges of each actor's
+//! counters.
 //!
 //! The papers on dotted version vectors use a vector and single dots beyond it. Both are ranges too: an entry (a, c) of
 //! the vector is the range 1..=c, and a dot is the range of its own counter. But ranges can also express "everything
@@ -46,9 +47,9 @@ pub struct CausalContext {
 }
 
 impl CausalContext {
-    /// The maximum number of ranges that a decoder accepts. A context has one range per actor (an unclean stop makes a
-    /// new one), and one per sibling that a client had not seen when it wrote elsewhere. A row above the limit would be
-    /// unreadable, so the limit is out of reach: it takes one unclean stop a minute for two years.
+    /// The maximum number of ranges that a decoder accepts. A row above the limit would be unreadable, so the limit is
+    /// set out of reach. A context has one range per actor, plus one per gap for an unseen sibling. Each unclean stop
+    /// makes a new actor, so the limit allows one such stop a minute for two years.
     pub const RANGES_MAX: usize = 1 << 20;
 
     /// Returns true if the context covers this write. O(log n), without allocation.
@@ -192,7 +193,7 @@ impl CausalContext {
         self.ranges.retain(|range| range.after < range.upto);
     }
 
-    /// Removes the actors that `is_gone` names and whose writes `known` covers. Returns whether there were any.
+    /// Removes each range that `known` covers, if `is_gone` holds for its actor. Returns whether there were any.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(ActorId) -> bool, known: &Self) -> bool {
         let before = self.ranges.len();
         self.ranges.retain(|range| !(is_gone(range.actor) && known.covers_range(range)));
@@ -266,9 +267,9 @@ impl CausalContext {
 
     /// Keeps only the first range of each actor, and its latest ones.
     ///
-    /// A client that never reads gains a range whenever another client has written between two of its writes. The old
-    /// ranges matter only to a replica that has missed all the later ones, which then shows an extra sibling until it
-    /// is repaired.
+    /// A client that never reads gains a range whenever another client has written between two of its writes. Leaving
+    /// out the old ranges matters only at a replica that has missed all the later writes. That replica then shows an
+    /// extra sibling until it is repaired.
     pub(crate) fn thin_out(&mut self) {
         const LATEST_KEPT: usize = 64;
 

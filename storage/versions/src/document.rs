@@ -144,10 +144,11 @@ impl Document {
         self.entries.iter().map(|entry| entry.dot)
     }
 
-    /// Derives the one sibling that stands for the document, ignoring the `redundant` heads. `None` without entries.
+    /// Derives the one sibling that stands for the document from its last `life`, ignoring the `redundant` heads.
+    /// `None` without entries.
     ///
-    /// A head is *redundant* if it adds only a second attempt of a request that another head includes. It must not
-    /// change the ETag.
+    /// A head is *redundant* if it adds only a second attempt of a request that another head includes. Such a head is
+    /// left out so that a retry does not change the ETag.
     fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
         let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
         heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
@@ -165,7 +166,8 @@ impl Document {
 
         let value = self.placeholder_value(life);
         if value.is_some() {
-            // The user's metadata comes from the latest write of this life that has any. `rank` orders entries by time.
+            // The user's metadata comes from the latest write that has any, among those of the last life (`life.has`).
+            // `rank` orders entries by time.
             let at_root = self.entries.iter().take_while(|entry| entry.path.is_empty());
             let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
             metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
@@ -220,7 +222,8 @@ impl Document {
 }
 
 /// The dot of a document's sibling, from which its ETag is made. The heads determine the state of the document, so the
-/// dots of all other heads are hashed into the actor of the latest one.
+/// ETag must depend on all of them. The result is the `latest` dot, with the dots of all other heads hashed into its
+/// actor.
 fn combined_dot(latest: Dot, heads: &[&Head]) -> Dot {
     let mut hash = latest.actor.0;
     for head in heads.iter().filter(|head| head.dot != latest) {
@@ -272,7 +275,8 @@ impl Object {
     pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
         let Some(sibling) = self.document_sibling() else { return Vec::new() };
 
-        // The context of the last life is only needed if the client's context covers more than that.
+        // If `seen` also covers expired lives, the seen fields carry the context of the last life. The client's PUT
+        // then uses that context, and so leaves the expired fields alone.
         let last_life = self.context_of_last_life().filter(|last_life| !last_life.covers(seen));
         let budget = HashBudget::for_response(version, seen, &sibling.metadata);
         seen_fields::of_entries(&self.entries().to_vec(), last_life.as_ref(), budget)
@@ -332,7 +336,8 @@ impl Object {
         // The document is dead, so if it still has a value, it has expired.
         let has_expired = self.has_value();
 
-        // The head of a concurrent delete would make an expired document look deleted, so it goes too.
+        // Heads and TTL marks stay (`is_summarized`). The exception is the head of a concurrent delete, which would
+        // make an expired document look deleted.
         let stays = |entry: &Entry<'_>| entry.kind.is_summarized() && !(has_expired && entry.kind == Kind::Deletion);
         let entries: Entries = held.iter().filter(stays).collect();
 
@@ -343,7 +348,7 @@ impl Object {
         has_shrunk
     }
 
-    /// The context of a document without the writes of its expired predecessors. `None` if it has no predecessor.
+    /// The context of a document without the writes of its ended lives. `None` if it has no ended life.
     ///
     /// A reader has not seen those writes, and it may yet turn out that another replica has renewed them.
     pub(crate) fn context_of_last_life(&self) -> Option<CausalContext> {
@@ -355,9 +360,9 @@ impl Object {
 
         let mut context = life.writes_in(&self.context);
 
-        // The context must also cover the marks of objects that were removed in this life (`has_outlived` is true for
-        // the writes of earlier lives). If a mark were missing, a PUT with this context would conclude that the object
-        // was removed after its client's read.
+        // The context must also cover the heads, and the marks of objects that were removed in this life. Otherwise a
+        // PUT with this context would conclude that such an object was removed after its client's read. (`has_outlived`
+        // is true for the writes of ended lives.)
         let removals =
             entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.has_outlived(entry.dot));
         let head_dots = life.heads.iter().map(|head| head.dot);
@@ -395,7 +400,7 @@ impl Object {
     /// - Those that have expired with an earlier life. A write that shortens the TTL notes each tally's total in an
     ///   entry of `Kind::Ending`. Once that life has expired, this total is *taken* from the tally.
     /// - Those that the receipts show to be duplicates, because two instances have carried out the same request. The
-    ///   increment is then *void* in one of the tallies. These entries get `dot`.
+    ///   increment is then *void* in one of the tallies. The derived void entries get the argument `dot`.
     fn entries_with_derived(&self, dot: Dot) -> Cow<'_, Entries> {
         let stored = &self.as_document().entries;
         let may_imply_more = |entry: Entry<'_>| match entry.kind {

@@ -1,13 +1,12 @@
-//! The circumstances of a write to a document, which the caller gathers and passes in with the edit.
+//! Describes who carries out a write to a document. The coordinating replica passes this to `Object::edit_on`, together
+//! with the client's edit.
 //!
 //! The [`Author`] is the storage instance that carries out the write: its dots, its clock and its client's context. The
 //! [`ReplicaAssumptions`] is what the author may assume about the other replicas.
 //!
-//! Each write takes two dots. The first is for its fields. The second is for its *head*, the entry that stands for the
-//! write as a whole and holds the document's TTL.
-//!
-//! A document is stored as *entries*, each a small part of one write, such as the value of one field. From cluster
-//! version 8 on, writes are *exact*: one whose context is too vague to merge it correctly is refused.
+//! A document is stored as *entries*, each a small part of one write, such as the value of one field. Each write takes
+//! two dots. The second is for its *head*, the entry that stands for the write as a whole and holds the document's TTL.
+//! The first is for all its other entries.
 
 use super::entries::Entry;
 use crate::{ActorId, CausalContext, Dot, Metadata};
@@ -20,8 +19,8 @@ pub struct Author<'a> {
     /// A later dot, for the head. A client that has not seen all fields does not get this dot in its context, so it
     /// cannot remove the head of those fields.
     pub head: Dot,
-    /// The row has every write of this instance with a higher counter. It is 0 on a replica, which keeps all that it
-    /// wrote. A fallback removes its writes once it has delivered them.
+    /// The dot counter above which the row has every write of this instance. It is 0 on a replica, which keeps all that
+    /// it wrote. It can be higher on a fallback, which removes its writes once it has delivered them.
     pub knows_after: u64,
     /// The time in µs since 1970.
     pub now_us: u64,
@@ -70,10 +69,11 @@ impl<'a> Author<'a> {
 /// What an [`Author`] can rely on in the other replicas. The default is nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicaAssumptions {
-    /// Whether the cluster has version 8, in which an ambiguous write is refused instead of guessed. The author's head
-    /// must then directly follow its dot, and receipts are kept in the row instead of among the entries.
+    /// True from cluster version 8 on. A write whose context is too vague for a correct merge is then refused, instead
+    /// of applied by a best guess. `Author::head` must also directly follow `Author::dot`, and receipts are kept in the
+    /// row instead of among the entries.
     pub is_exact: bool,
-    /// Whether the object has everything that a quorum of the replicas held.
+    /// Whether the author's copy of the document has everything that a quorum of the replicas held.
     pub has_quorum: bool,
     /// All replicas have seen every TTL that was set before this time, in µs since 1970.
     pub agreed_us: u64,

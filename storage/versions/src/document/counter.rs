@@ -2,14 +2,15 @@
 //!
 //! Every increment counts once, until a write that has seen it sets or removes the counter (D2). The number at a path
 //! is its plain value, if it has one, plus what is left of its tallies. This file computes that number from the
-//! entries, and `counter/updates.rs` changes them.
+//! document's stored *entries*, each of which has a path, a `Kind`, a dot and a few numbers. `counter/updates.rs`
+//! changes the entries.
 //!
 //! - A **tally** is the sum of a **run** of increments by one storage instance. Each increment replaces the tally of
 //!   its own instance, never that of another.
-//! - A write that removes a tally notes how much it has **taken**. The instance may have added more in the meantime,
-//!   and then only the rest counts.
+//! - A write that removes a tally leaves a **note** of how much it has **taken** (`Kind::Taken`). The instance may have
+//!   added more in the meantime, and then only the rest counts.
 //! - An increment that two instances have carried out is **void** in one of the tallies (`voids.rs`).
-//! - The tallies of runs that have ended are folded into a **carry** (`fold.rs`).
+//! - The tallies of runs that have ended are replaced by one entry with their sum, the **carry** (`fold.rs`).
 //!
 //! For example:
 //!
@@ -19,13 +20,6 @@
 //! 4. After the merge, readers get 0 + (11 - 10) = 1.
 //!
 //! A field called `counter`, `origin` or `upto` holds the counter of a dot, which tells when an increment was made.
-//!
-//! A document is stored as *entries*, each with a path, a `Kind`, a dot and a few numbers. A *note* is an entry of
-//! `Kind::Taken`. An entry is *stable* once every replica has seen it, and the *author* is the storage instance that
-//! carries out a write. Signed numbers are stored in zigzag encoding.
-//!
-//! Before cluster version 8, the receipts of increments are entries too. One of them can record a *takeover*, in which
-//! a node of release 0.2 moved another instance's tally into its own.
 
 mod endings;
 mod fold;
@@ -44,7 +38,7 @@ use fold::Carry;
 use voids::Increment;
 pub(super) use voids::voids;
 
-/// Whether a note of what was taken is all that is left of some run.
+/// Whether some run has a note of what was taken, but no tally.
 pub(super) fn has_removed_runs(entries: &[Entry<'_>]) -> bool {
     let mut notes = entries.iter().filter(|entry| entry.kind == Kind::Taken);
     notes.any(|note| {
@@ -61,10 +55,12 @@ impl Object {
         entries.iter().any(|entry| matches!(entry.kind, Kind::Tally | Kind::Taken)) && self.has_lineage()
     }
 
-    /// Whether the receipt of an increment that came after `seen` may be gone, or may go before the next write is done.
+    /// Whether the receipt of an increment that came after the context `seen` may be gone, or may go before the next
+    /// write is done. A retry of such an increment is refused, because it could count twice.
     pub fn may_forget_increments_after(&self, seen: &CausalContext) -> bool {
         let receipts = self.receipts();
         let latest_seen = seen.actors().map(|(_, counter)| counter).max().unwrap_or(0);
+        // This id has the top bit set, so it stands for any request with an `Idempotency-Key`.
         let any_key = u64::MAX;
         if receipts.may_lack_after(any_key, latest_seen) {
             return true;
@@ -92,8 +88,8 @@ pub(super) struct RunId {
 }
 
 impl RunId {
-    /// The run's name in a client's seen fields, and in the receipt of a takeover (`legacy.rs`). Its top bit is clear,
-    /// so it is never the id of a client's request.
+    /// A hash that identifies the run in a client's context, and in the old receipts of `legacy.rs`. Its top bit is
+    /// clear, so it never equals the id of a request with an `Idempotency-Key`.
     pub(super) fn id(self) -> u64 {
         xxh3_64_with_seed(&self.origin.to_le_bytes(), self.actor.0) >> 1
     }
@@ -214,24 +210,28 @@ impl<'a> Counter<'a> {
         self.tallies.iter().filter(|tally| counts(&tally.entry)).map(|tally| self.left_of(tally)).sum()
     }
 
-    /// Whether a note of what was taken can go, because no tally that needs it is here or can still arrive.
+    /// Whether a note of what was taken can go, because no tally that needs it is here or can still arrive. `author` is
+    /// the storage instance that is writing.
     fn is_needless(&self, taken: &Taken<'_>, author: &Author<'_>) -> bool {
-        // Until all replicas have the note, the instance may go on adding to the old tally. Without the note, its next
-        // increment would bring back all that a client has reset.
+        // Until all replicas have the note (`is_stable`), the run's instance may go on adding to the old tally. Without
+        // the note, its next increment would bring back all that a client has reset.
         let has_run_ended = author.is_stable(&taken.entry) || self.is_followed(taken.run);
         if !has_run_ended {
             return false;
         }
 
+        // Release 0.2 could *take over* a run: it moved the tally into that of another instance. The note shows that
+        // such a takeover is void, so it has to stay.
         let is_still_subtracted = self.has_run(taken.run) || self.has_void_takeover(taken.run);
         !is_still_subtracted
     }
 
-    /// Whether the entry is a void increment or a carry that no longer affects the counter.
+    /// Whether the entry can go: it is a void increment or a carry, and has no effect on the counter any more.
     fn is_spent(&self, entry: &Entry<'_>) -> bool {
         match entry.kind {
             Kind::Void => {
                 let void = Increment::of_void(*entry);
+                // The increment is still in a tally, so it must still be subtracted.
                 if self.has(&void) {
                     return false;
                 }

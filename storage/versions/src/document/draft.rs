@@ -16,9 +16,8 @@
 //! JSON: an object, a value, or a *tally*, which is the sum of one storage instance's increments. Every write also adds
 //! a *head*, the entry that stands for the whole write and holds the TTL.
 //!
-//! From cluster version 8 on, writes are *exact*: one whose context has too little information for a correct merge is
-//! refused. A removal must also not *tear* an object, which is to leave only the members that a concurrent PUT has
-//! changed (D5). The write *spares* such an object instead.
+//! From cluster version 8 on, writes are *exact* (`footing.is_exact`): one whose context has too little information for
+//! a correct merge is refused.
 
 mod lives;
 mod marks;
@@ -60,7 +59,8 @@ pub(super) struct Draft<'a> {
     is_alive: bool,
     /// Whether the client has seen writes that have not arrived here.
     pub(super) is_behind: bool,
-    /// The paths of the objects in which the write removes nothing, because it would leave only a fragment (D5).
+    /// The paths of the objects that the write leaves alone, although its client has removed them. Removing what the
+    /// client has seen would *tear* them: only the members that a concurrent PUT has changed would be left (D5).
     spared: Vec<&'a [u8]>,
     /// Like `spared`, but it protects only the entries of expired lives.
     spared_expired: Vec<&'a [u8]>,
@@ -91,7 +91,8 @@ impl<'a> Draft<'a> {
         author: &'a Author<'a>,
         footing: ReplicaAssumptions,
     ) -> Self {
-        // Every replica has seen the stable writes, so only the rest of the client's context can be missing here.
+        // Every replica has seen the writes in `stable`, so only the rest of the client's context can be missing here.
+        // `settle` leaves that rest.
         let mut unsettled = author.seen.cloned().unwrap_or_default();
         unsettled.settle(author.stable);
         let is_behind = !object.context.covers(&unsettled);
@@ -137,7 +138,8 @@ impl<'a> Draft<'a> {
 
         self.apply_action()?;
 
-        // Record which objects the write has removed, and drop the marks about concurrent values that are gone.
+        // Record which objects the write has removed. Then drop each `Kind::Overruled` mark, which hides a conflicting
+        // value, if that value is gone.
         if self.footing.is_exact {
             self.mark_removed_objects();
             self.forget_overruled();
@@ -154,6 +156,7 @@ impl<'a> Draft<'a> {
         all.dedup();
 
         if self.footing.is_exact {
+            // Record whether the write has removed a field, and drop the marks of PUTs of which no field is left.
             self.mark_removed_field(&mut all);
             marks::drop_spent_partial_put_marks(&mut all);
         }
@@ -275,7 +278,8 @@ impl<'a> Draft<'a> {
 
     /// Adds an entry with the dot of this write.
     fn add(&mut self, path: &[u8], mut kind: Kind, data: &[u8]) {
-        // The values of a conditional restore lose against a write that races it (V17).
+        // A conditional restore from a backup must lose against a write that races it (V17). A `Doubtful` value loses
+        // against any concurrent `Value`.
         if kind == Kind::Value && self.author.metadata.is_restored {
             kind = Kind::Doubtful;
         }
@@ -321,14 +325,14 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // A tally also includes the earlier increments of its instance. If Ann has not seen those, her reset must not
-        // remove them.
+        // A tally also includes the earlier increments of its instance. It counts as seen only if the client has seen
+        // those too, because a reset must not remove unseen increments.
         let is_seen = |head_dot| self.author.has_seen(fields_dot(head_dot));
         let mut heads_of_instance = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
         heads_of_instance.any(|head| head.are_earlier_requests_known(&self.receipts, is_seen))
     }
 
-    /// Removes the entries that the action aims at, as far as the client has seen them.
+    /// Removes the entries at and below the paths that a patch or a delete writes, if the client has seen them.
     fn replace_targets(&mut self) -> Result<(), DocumentError> {
         for index in self.edit.action.targets(self.held).into_iter().flatten() {
             self.replace_if_seen(index)?;
@@ -360,8 +364,8 @@ impl<'a> Draft<'a> {
     /// Whether the entry is part of an object that must stay whole (D5).
     fn is_spared(&self, entry: &Entry<'_>) -> bool {
         let is_part_of = |object: &&[u8]| {
-            // A value at the object's own path is concurrent with the object, and not a part of it. If it were spared,
-            // the client that has removed it would still find it as a conflict.
+            // A value or a counter (`kind > Kind::Object`) at the object's own path is concurrent with the object, and
+            // not a part of it. If it were spared, the client that has removed it would still find it as a conflict.
             let is_concurrent_value = entry.path == *object && entry.kind > Kind::Object;
             entry.path.starts_with(object) && !is_concurrent_value
         };

@@ -8,16 +8,12 @@
 //! 2. Bob reads her value at n1, and replaces it there.
 //! 3. When the copies merge, n1 has not seen the attempt at n2, so Ann's value would come back beside Bob's.
 //!
-//! [`drop_replaced`] prevents that during a merge. [`of_seen`] does the same for a write, and
-//! [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
+//! [`drop_replaced`] prevents that during a merge, where a `MergeSide` is one of the two copies. [`of_seen`] does the
+//! same for a write, and [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
 //!
 //! An *entry* is a part of one write, such as one value. Each attempt takes two consecutive dots. The second is in its
 //! receipt and in its *head*, the entry that stands for the whole write; `fields_dot` converts it to the first, which
 //! its other entries have. An entry's *counterpart* is the entry that another attempt has written at the same path.
-//!
-//! A *TTL mark* is the entry that keeps a write's TTL in force. A *tally* is the sum of one storage instance's
-//! increments, and a *void* entry subtracts a duplicate increment from it. A `MergeSide` is one of the two copies in a
-//! merge, with its entries and its context.
 
 use rondo_simulation::{mutant, reached};
 
@@ -35,8 +31,10 @@ use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 /// wrote must not be mistaken for one that was replaced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AttemptExtent {
-    /// The number of values. For an increment, it is instead the distance from the first dot counter of its tally.
+    /// The number of values written. An increment instead stores the distance from the first dot counter of its
+    /// *tally*, the entry that sums one storage instance's increments.
     pub(super) extent: u64,
+    /// Whether the attempt has set a TTL, and so has written the entry that keeps it in force (`Kind::TtlMark`).
     pub(super) has_ttl_mark: bool,
 }
 
@@ -80,7 +78,8 @@ pub(super) fn drop_replaced(
     drop_attempts(merged, &their_attempts, &own_attempts, own, receipts);
 }
 
-/// Drops what `other` has replaced of one side's `attempts`. `other_attempts` are those that only `other` has seen.
+/// Drops the entries of one side's `attempts` whose counterparts `other` has replaced. `other_attempts` are the
+/// attempts that only `other` has seen.
 fn drop_attempts(
     merged: &mut Vec<Entry<'_>>,
     attempts: &[UnseenAttempt<'_>],
@@ -103,6 +102,7 @@ fn drop_attempts(
 fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Receipts) -> Vec<UnseenAttempt<'a>> {
     let mut unseen = Vec::new();
     for attempts in receipts.duplicates() {
+        // A superseded attempt is gone although no client has replaced it, so its missing entries prove nothing.
         let counts_there = |attempt: &Receipt| other.context.contains(attempt.dot) && !attempt.is_superseded;
         let duplicates: Vec<_> = attempts.iter().copied().filter(counts_there).collect();
         if duplicates.is_empty() {
@@ -123,6 +123,8 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
 
 /// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side no longer has it.
 fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
+    // A receipt only counts the values of its attempt. The duplicate is taken to have written this value if it wrote at
+    // least as many.
     let was_written = match entry.kind {
         Kind::TtlMark => AttemptExtent::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
@@ -216,7 +218,9 @@ impl UnseenAttempt<'_> {
     }
 }
 
-/// The sum of the tallies at one path, with each request counted once. `dot` is for the derived void entries.
+/// The sum of the tallies at one path, with each request counted once.
+///
+/// `voids` derives an entry that subtracts each duplicate increment, and gives it `dot`.
 fn sum_without_duplicates(at_path: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> i128 {
     let voids = counter::voids(at_path, receipts, dot);
     let with_voids = Vec::from_iter(at_path.iter().copied().chain(voids.iter()));
@@ -233,8 +237,8 @@ pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContex
 impl Object {
     /// The dots of the heads that add nothing to the other heads but a further attempt of a request.
     ///
-    /// The ETag is made from the heads, and leaves these out. Otherwise a client that has the response to its write
-    /// would get a 412 with that ETag once the other attempt arrives.
+    /// The ETag is made from the heads, and leaves these out. Otherwise the ETag would change when the other attempt
+    /// arrives, and a client that sends the ETag of its own write in `If-Match` would get a 412.
     pub(super) fn redundant_heads(&self, document: &Document, life: &Life) -> Vec<Dot> {
         let mut redundant = Vec::new();
         if life.heads.len() < 2 || document.summarized.is_some() {
@@ -262,7 +266,8 @@ impl Object {
 
 /// Whether the entry is a change that `head` includes and that none of the `others` does, not even by a duplicate.
 fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &Receipts) -> bool {
-    // The range is the TTL mark, the marks of a partial PUT and of a removed field, and the user's metadata.
+    // Besides fields, the kinds from `TtlMark` to `Meta` are changes. They record a new TTL, a PUT of only some values,
+    // the removal of a field, and the user's metadata.
     let is_change = entry.kind.is_field() || (Kind::TtlMark..=Kind::Meta).contains(&entry.kind);
     if !is_change {
         return false;

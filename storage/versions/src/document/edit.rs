@@ -2,12 +2,11 @@
 //!
 //! An [`Edit`] is made from the request, and travels with the write to the replica that carries it out. `write.rs`
 //! applies it to the stored entries. This file answers the questions that come up before and after that, such as
-//! whether the edit needs the copies of other replicas, and which entries it aims at. It can also apply an edit to
+//! whether the edit needs the copies of other replicas, and which entries it replaces. It can also apply an edit to
 //! plain JSON text.
 //!
 //! A document is stored as a sorted list of *entries*, each with a path, a `Kind` and a dot. A *field* is an entry that
-//! contributes to the JSON. A *head* stands for a whole write and holds the TTL, and a *mark* records what a write has
-//! done. `Fields` is the body of a request in the same form. A *refresh* is what the glossary calls a renewal.
+//! contributes to the JSON. `Fields` is the body of a request in the same form.
 
 use std::ops::Range;
 
@@ -35,7 +34,7 @@ pub enum Action {
     JsonPatch(JsonPatch),
     /// Adds to the whole number at a path. A missing field counts as 0.
     Add(Path, i64),
-    /// Changes only the TTL.
+    /// Changes only the TTL: a renewal.
     Refresh,
     /// Removes the document.
     Delete,
@@ -51,7 +50,7 @@ pub struct Edit {
     /// The most bytes to which the document may grow.
     pub bytes_max: u32,
     /// The [seen fields](Object::seen_fields) that came with the client's context: hashes of the values that it has
-    /// read, or the expiry that it was told of. Empty if there were none.
+    /// read, or, after a 404, the time at which the document expired. Empty if there were none.
     pub seen_fields: Bytes,
 }
 
@@ -62,7 +61,7 @@ impl Edit {
         Self { action, keeps_ttl, bytes_max: u32::MAX, seen_fields: Bytes::new() }
     }
 
-    /// Whether it takes something away and puts nothing in its place.
+    /// Whether the edit is a delete, or a merge patch that removes a member.
     pub fn removes(&self) -> bool {
         match &self.action {
             Action::Delete => true,
@@ -71,7 +70,8 @@ impl Edit {
         }
     }
 
-    /// Whether the edit could do harm, or be refused wrongly, if the other replicas have more than `held`.
+    /// Whether the edit could do harm, or be refused wrongly, if the other replicas have writes that the local copy
+    /// `held` lacks.
     pub(crate) fn needs_other_replicas(&self, held: &Object, now_us: u64) -> bool {
         // A document that has expired here may have been renewed there.
         let is_alive = held.live(now_us).next().is_some();
@@ -114,7 +114,8 @@ impl Edit {
             return false;
         }
 
-        // A node with a faster clock may have set a TTL before this write began. It would win against this write's TTL.
+        // A node with a faster clock may have set a TTL before this write began. The TTL that was set last wins, so
+        // that TTL would win against this write's.
         let own_set_at = written.entries().iter().find_map(|entry| ttl_set_at(&entry));
         entries.iter().any(|entry| ttl_set_at(entry) > own_set_at && is_unseen(entry))
     }
@@ -165,7 +166,8 @@ impl Edit {
     }
 }
 
-/// When the TTL in a head was set. `None` for any other entry, including the head of a delete.
+/// When the TTL in a *head* was set. A head is the entry that stands for a whole write. `None` for any other entry, and
+/// for the head of a delete.
 fn ttl_set_at(entry: &Entry<'_>) -> Option<u64> {
     if entry.kind != Kind::Head {
         return None;
@@ -212,8 +214,8 @@ fn patch_targets(field: Entry<'_>, entries: &[Entry<'_>]) -> Range<usize> {
         return at_path.start + skipped..at_path.end;
     }
 
-    // A value or a `null` replaces everything at its path and below, except for the heads, marks and metadata at the
-    // root.
+    // A value or a `null` replaces everything at its path and below, except for the bookkeeping and metadata at the
+    // root. Those are the kinds up to `Meta`, which sort first.
     let within = entries::range_within(entries, field.path);
     let skipped = entries[within.clone()].iter().take_while(|entry| entry.kind <= Kind::Meta).count();
     within.start + skipped..within.end

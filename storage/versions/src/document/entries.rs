@@ -8,8 +8,7 @@
 //! the free functions in this file.
 //!
 //! A path is encoded with a zero byte after each name, so everything below a path begins with that path. The *root*,
-//! which is the whole document, has the empty path. A *head* is the entry that stands for a whole write, a *mark* only
-//! records what a write has done, and a *summary* is a document without its fields, for listings and watches.
+//! which is the whole document, has the empty path.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -24,7 +23,7 @@ use crate::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 /// What an entry says. The entries of one path are sorted in this order, and several methods compare kinds by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// Stands for a write that no later write has seen, and holds the TTL ([`head`](super::head)).
+    /// Stands for a whole write that no later write has seen, and holds the TTL ([`head`](super::head)).
     Head,
     /// The head of a write that has left no field.
     Deletion,
@@ -57,7 +56,8 @@ pub(super) enum Kind {
     Ending,
     /// Marks the removal of a whole object.
     ObjectRemoved,
-    /// Names a concurrent value that a PUT has decided against. That value is no longer reported as a conflict.
+    /// Names a value that is concurrent with one that a PUT has sent back unchanged. The named value is not reported as
+    /// a conflict.
     Overruled,
     /// A `null` in a patch. It is never stored.
     Removal,
@@ -89,7 +89,9 @@ impl Kind {
         matches!(self, Self::Head | Self::Deletion)
     }
 
-    /// Whether a summary keeps entries of this kind: heads and TTL marks. They sort before all other entries.
+    /// Whether a summary (a document without its fields, for listings and watches) keeps entries of this kind.
+    ///
+    /// It keeps heads and TTL marks, which sort before all other entries.
     pub(super) fn is_summarized(self) -> bool {
         self <= Self::TtlMark
     }
@@ -104,13 +106,13 @@ impl Kind {
     }
 }
 
-/// A part of a write. It never changes.
+/// One part of a write, such as the value of one field. Once stored, it can be removed but never changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Entry<'a> {
     pub(super) path: &'a [u8],
     pub(super) kind: Kind,
     pub(super) dot: Dot,
-    /// JSON text in a value. Most other kinds have a fixed number of varints.
+    /// The JSON text, if the entry is a value. Most other kinds have a fixed number of varints.
     pub(super) data: &'a [u8],
 }
 

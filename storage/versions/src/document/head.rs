@@ -1,4 +1,5 @@
-//! Heads: the entries that stand for whole writes, and that carry a document's TTL.
+//! Defines and encodes *heads*. A document is stored as entries, such as the value of one field. A head is the entry
+//! that stands for a whole write, and carries the document's TTL.
 //!
 //! Every write leaves one head. It replaces the heads that its coordinator held of the current document, so a document
 //! has several heads only after concurrent writes, or while it keeps an expired predecessor.
@@ -7,12 +8,11 @@
 //! says when its life began and when it expires (the [`LifeSpan`]), and which writes belong to it (the [`Lineage`]).
 //! `life.rs` combines the heads into the life that readers get.
 //!
-//! A head repeats the TTL and says when that TTL was set, so a patch does not undo a concurrent refresh. A refresh
-//! writes no field, so it does not undo a concurrent delete.
+//! A write that sets a TTL also leaves a *TTL mark*, an entry that keeps this TTL in force until another write removes
+//! it. A write that leaves the TTL alone repeats it in its head, with the time when it was set. So a patch does not
+//! undo a concurrent renewal, which was set later. A head that repeats a TTL whose mark is gone is an *orphan*.
 //!
-//! A *refresh* sets only a new TTL. A write that sets a TTL also leaves a *TTL mark*, an entry that keeps this TTL in
-//! force until another write removes it. A head that repeats a TTL whose mark is gone is an *orphan*. A *counter* here
-//! is the number in a dot, which is close to the time of the write in µs.
+//! A *counter* here is the number in a dot, which is close to the time of the write in µs.
 
 use std::cmp::Reverse;
 
@@ -29,8 +29,9 @@ pub(super) struct LifeSpan {
     pub(super) born_us: u64,
     /// The counter of the write that has created the document.
     pub(super) since: u64,
-    /// When the expiry was set. If the expiry only came with the creation of the document, this is the time of the
-    /// previous setting instead, because the coordinator may not have known that the document exists.
+    /// When the expiry was set. A patch or an increment that creates the document repeats the time of the previous
+    /// setting instead. Its coordinator may not have known that the document exists, and its TTL must then lose against
+    /// the existing one.
     pub(super) set_at: u64,
     /// 0 means never.
     pub(super) expires_us: u64,
@@ -67,9 +68,11 @@ pub(super) struct Lineage {
     /// The counter of the previous write by the same storage instance in `writes`, or 0. Writes that another replica
     /// has carried out too are skipped.
     pub(super) previous: u64,
-    /// The expiry that it would have set if it had created the document.
+    /// The expiry that the write would have set if it had created the document. It applies if the head becomes an
+    /// orphan.
     pub(super) own_expires_us: u64,
-    /// All replicas had seen every TTL that was set before this time ([`agreed_us`](super::ReplicaAssumptions::agreed_us)).
+    /// All replicas had seen every TTL that was set before this time
+    /// ([`agreed_us`](super::ReplicaAssumptions::agreed_us)).
     pub(super) agreed_us: u64,
 }
 
@@ -153,8 +156,10 @@ impl Head {
         !own.writes.shared_with(&other.writes).is_empty()
     }
 
-    /// Whether all earlier requests that the head's instance has carried out are known. A request is known if
-    /// `is_known` holds for the head dot of any of its attempts.
+    /// Whether `is_known` holds for all earlier requests that the head's storage instance has carried out in this life.
+    ///
+    /// `is_known` gets the dot of a head, and typically tests whether a client has seen it. If a request was carried
+    /// out more than once, any of its attempts counts.
     pub(super) fn are_earlier_requests_known(&self, receipts: &Receipts, is_known: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
         if *previous != 0 && !is_known(Dot { counter: *previous, ..self.dot }) {

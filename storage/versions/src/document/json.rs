@@ -40,7 +40,7 @@ impl Fields {
         Self::read(text, Kind::Removal)
     }
 
-    /// The size of all names and values.
+    /// The size of all paths and values, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.bytes()
     }
@@ -154,7 +154,7 @@ fn put_array(json: &mut Cursor<'_>, depth: usize, out: &mut Vec<u8>) -> Result<(
     Ok(())
 }
 
-/// Writes the members as they come, and then moves them into their order. Of members with the same name, the last one
+/// Writes an object's members as they come, and then sorts them by name. Of members with the same name, the last one
 /// counts.
 fn put_object(json: &mut Cursor<'_>, depth: usize, out: &mut Vec<u8>) -> Result<()> {
     out.push(b'{');

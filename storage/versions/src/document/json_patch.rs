@@ -8,8 +8,7 @@
 //! stays text.
 //!
 //! While the patch runs, the value is a `Tree`. Only the objects and arrays on the patch's paths are parsed, and
-//! everything else stays text (`TreeNode::Text`). The tree also limits the bytes that a patch copies or compares: `charge`
-//! counts a text against that limit. *Canonical* JSON has no white space, sorted members and the fewest escapes.
+//! everything else stays text (`TreeNode::Text`).
 
 mod arithmetic;
 mod decimal;
@@ -146,6 +145,7 @@ impl Operation {
                 if mutant("passes every test") {
                     return Ok(());
                 }
+                // `is_same` ignores differences in how equal values are written.
                 let is_same = spelling::is_same(Some(&found[..]), Some(&expected[..]));
                 return if is_same { Ok(()) } else { Err(failed(Mismatch::Test)) };
             }
@@ -162,7 +162,7 @@ impl Operation {
             Verb::Move(from) => {
                 let node = tree.remove(from)?.ok_or(failed(Mismatch::From))?;
                 // A node that moves deeper becomes text, which adds no level to the tree. Otherwise a series of moves
-                // could nest nodes until the stack overflows.
+                // could nest nodes until the stack overflows. `charge` counts the text against `copied_bytes_max`.
                 if path.len() > from.len() { TreeNode::Text(tree.charge(node.text())?) } else { node }
             }
             Verb::Number(arithmetic) => self.calculate(arithmetic, index, tree)?,
@@ -212,7 +212,7 @@ impl<'a> RawOperation<'a> {
         let Some(name) = name.filter(|name| KNOWN_MEMBERS.contains(name)) else { return Ok(()) };
         let is_repeated = self.known.insert(name.to_owned(), value).is_some();
 
-        // To the operations of RFC 6902, the bounds are unknown members, which may be repeated. The extensions detect a
+        // The operations of RFC 6902 ignore `min` and `max`, so a repeat is no error here. The extensions detect a
         // repeated bound in `refuse_all_but`.
         let is_bound = matches!(name, "min" | "max");
         if is_repeated && !is_bound {
@@ -312,7 +312,8 @@ impl<'a> RawOperation<'a> {
     }
 }
 
-/// The stored value as canonical JSON. A syntax error in it is not an error in the client's body.
+/// The stored value as *canonical* JSON: without white space, with sorted members and the fewest escapes. A syntax
+/// error in it is not an error in the client's body.
 fn canonical_stored(text: &[u8]) -> Result<Bytes> {
     Cursor::checked(text).and_then(canonical).map_err(|error| match error {
         DocumentError::BadJson(_) => DocumentError::StoredNotJson,

@@ -53,13 +53,14 @@ impl Life {
         let mut unassigned = read_heads(entries);
         let has_no_lineage = unassigned.iter().all(|head| head.lineage.is_none());
 
-        // The head of a write that has left no field is a deletion. These stay with the last life, and the latest gives
-        // `deleted_us`.
+        // The head of a write that has left no field is a deletion. Deletions stay with the last life. The `born_us` of
+        // a deletion is the last expiry that its writer knew of, so `deleted_us` is the latest such expiry.
         let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
         let mut life = Self { heads: deletions, ..Self::default() };
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
 
-        // If no head has a lineage, nodes of release 0.2 may hold the document too, and must show the same fields.
+        // Compatibility: if no head has a lineage, nodes of release 0.2 may hold the document too. This branch follows
+        // their rule, so that all nodes show the same fields.
         if has_no_lineage {
             // A head that had expired by the last write then stays in this life, but its writes are not added to it. If
             // that leaves no head, the life has all writes.
@@ -80,7 +81,7 @@ impl Life {
     }
 
     /// Moves the heads of expired lives from `heads` to `self.ended`, oldest first. Then sets the span of the last
-    /// life, if any heads are left. `deleted_us` is the time of the latest delete, or 0.
+    /// life, if any heads are left. `deleted_us` is the latest expiry that a delete is known to have followed, or 0.
     fn split_off_ended_lives(&mut self, heads: &mut Vec<Head>, deleted_us: u64) {
         heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
 
@@ -98,13 +99,15 @@ impl Life {
                 return;
             }
 
+            // The heads written before the expiry make up the ended life. The loop goes on with the later heads.
             let ended: Vec<_> = heads.extract_if(.., |head| !is_after_expiry(head)).collect();
             assert!(!ended.is_empty(), "the deciding head belongs to its own life, so the loop ends");
             self.ended.push(EndedLife { expired_us: span.expires_us, heads: ended });
         }
     }
 
-    /// Counts the writes that a head claims as part of this life.
+    /// Adds the writes of a head's lineage to this life. A head without a lineage *claims* all writes from its
+    /// `span.since` on.
     fn add_writes_of(&mut self, head: &Head) {
         let Some(lineage) = &head.lineage else {
             let since = self.since.unwrap_or(u64::MAX);
@@ -112,7 +115,7 @@ impl Life {
             return;
         };
 
-        // An orphan is a head whose TTL a concurrent write has replaced. It must not claim expired writes (D4):
+        // An orphan must not bring expired writes into this life (D4):
         // 1. Ann shortens the TTL, and the document expires.
         // 2. Bob patches the document at a replica that has missed that, so his lineage lists the old writes.
         // 3. If those counted as part of his life, readers would get the expired fields back.
@@ -152,8 +155,8 @@ impl Life {
         self.since.is_some_and(|since| entry.dot.counter >= since) || self.writes.contains(entry.dot)
     }
 
-    /// Whether the write with this dot belongs to an earlier life. A head without a lineage cannot tell, because it
-    /// claims all later writes too.
+    /// Whether the write with this dot belongs to an earlier life. Heads without a lineage are ignored, because they
+    /// claim the writes of all later lives too.
     pub(super) fn has_outlived(&self, dot: Dot) -> bool {
         if self.writes.contains(dot) {
             return false;
@@ -179,7 +182,7 @@ impl Life {
 
 /// Decodes the heads, and finds the orphans among them: those whose TTL mark a concurrent write has removed.
 fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
-    // Heads and TTL marks are the kinds that a summary keeps. They sort before all other entries.
+    // `is_summarized` is true for heads and TTL marks. They sort before all other entries.
     let heads_and_marks = entries.take_while(|entry| entry.kind.is_summarized());
     let mut heads: Vec<_> = heads_and_marks.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
 
@@ -188,7 +191,8 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
     let agreed_us = lineages.map(|lineage| lineage.agreed_us).max().unwrap_or(0);
 
     for head in &mut heads {
-        // After an expiry that all replicas agree on, a TTL mark may be missing only because one of them has reaped it.
+        // Skip a head that names no mark. Also skip one whose expiry all replicas agree on, because its mark may be
+        // missing only because a replica has reaped it.
         if head.span.ttl_mark == 0 || head.span.has_ended(agreed_us) {
             continue;
         }

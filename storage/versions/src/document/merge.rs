@@ -20,11 +20,6 @@
 //!
 //! The JSON object is then *torn*, and Ann's entry is a *fragment*. An object must be whole or gone (D5), so the merge
 //! drops the fragment.
-//!
-//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and `Life::of`
-//! works out the last one, which readers get. The entries of *ended* lives stay for a while, because another replica
-//! may have renewed the TTL in time. So fragments are dropped there too. Each ended life has *heads*: the entries that
-//! stand for its latest writes, and tell which dots belong to it.
 
 use std::cell::LazyCell;
 
@@ -44,7 +39,8 @@ pub(super) struct MergeSide<'a> {
 }
 
 impl Object {
-    /// [`merge`](Self::merge) within one generation, if one of the two is a document. `receipts` are those of both.
+    /// The part of [`merge`](Self::merge) for two objects of the same bucket generation, of which at least one is a
+    /// document. `receipts` has the receipts of both.
     pub(crate) fn merge_document(&mut self, other: &Self, mut receipts: Receipts) {
         let own = self.as_document();
         let theirs = other.as_document();
@@ -77,7 +73,8 @@ impl Object {
         self.set_document(merged);
     }
 
-    /// Whether `other`, which has seen all that `known` covers, has replaced an entry of this document.
+    /// Whether `other` has replaced an entry of this document. The caller knows that `other` has seen all writes in
+    /// `known`.
     pub(crate) fn has_replaced_entries(&self, known: &CausalContext, other: &Self) -> bool {
         self.as_document().replaced(known, other.as_document()).next().is_some()
     }
@@ -146,7 +143,7 @@ impl Document {
 }
 
 impl<'a> MergeSide<'a> {
-    /// What partial PUTs on this side have written in objects that the other side has removed, sorted.
+    /// The entries that partial PUTs on this side have written in objects that the other side has removed, sorted.
     /// `merged` has the entries that remain after the basic rule and the removal of duplicates.
     fn fragments(self, other: MergeSide<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
         let partial = entries_of_partial_puts(self.entries, |mark| !other.has_seen_request(mark.dot, receipts));
@@ -172,19 +169,24 @@ impl<'a> MergeSide<'a> {
         attempts.any(|attempt| self.context.contains(attempt.dot))
     }
 
-    /// The fragments in ended lives. A renewal from another replica may yet make such a life current again, and no
+    /// The fragments among the expired entries.
+    ///
+    /// A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and readers
+    /// get only the last one. But a renewal from another replica may yet make an *ended* life current again, and no
     /// later merge could tell that it is torn.
     fn hidden_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let life = Life::of(self.entries.iter().copied());
         let mut fragments = Vec::new();
 
         for ended in &life.ended {
+            // `life.has` is true for an entry of the last life. An ended life's `heads` tell which dots belong to it.
             let belongs = |entry: &Entry<'_>| !life.has(entry) && ended.heads.iter().any(|head| head.claims(entry.dot));
             let is_lost_field = |entry: &Entry<'_>| {
                 entry.kind.is_field() && belongs(entry) && !entries::has_field(merged, entry.path, belongs)
             };
             let partial = partial.iter().copied().filter(belongs);
 
+            // An object around a partial PUT's entry is torn if it was removed, and has lost a field in the merge.
             let mut torn = path::enclosing(partial.clone().map(|entry| entry.path));
             torn.retain(|object| {
                 self.is_removed(object, other, merged, belongs)

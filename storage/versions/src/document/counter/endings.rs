@@ -9,9 +9,8 @@
 //! So the write that shortens a TTL notes the total of each tally in an entry of [`Kind::Ending`]. Once the document
 //! has expired, that note counts as [`Kind::Taken`]: its total is subtracted from the tally.
 //!
-//! The increments in one tally are a *run*. A *life* is the writes from the creation of a document to its expiry, and
-//! `life.has` tells whether an entry belongs to the present one. A `Draft` is a document while a write changes it:
-//! `held` has the entries before the write, and `author` is the storage instance that writes.
+//! The writes from a document's creation to its expiry are a *life*. `life.has` is false for an entry of an expired
+//! one.
 
 use std::cell::LazyCell;
 
@@ -21,14 +20,15 @@ use crate::document::entries::{self, Entry, Kind};
 use crate::document::life::Life;
 use crate::wire::zigzag;
 
-/// Derives an entry of [`Kind::Taken`] from each note of an expired document whose tally has continued in the present
-/// one.
+/// Derives an entry of [`Kind::Taken`] from each note of an expired life, if the note's tally has continued in the
+/// present life.
 pub(in crate::document) fn taken_by_expiry<'a>(entries: &[Entry<'a>]) -> Vec<Entry<'a>> {
     let life = LazyCell::new(|| Life::of(entries.iter().copied()));
     let mut taken = Vec::new();
 
     for note in entries.iter().filter(|entry| entry.kind == Kind::Ending && !life.has(entry)) {
-        // A note has the same numbers as an entry of `Kind::Taken`, so it is decoded as one.
+        // A note has the same numbers as an entry of `Kind::Taken`, so it is decoded as one. Its `run` identifies the
+        // tally.
         let run = Taken::of(*note).run;
         let counter = Counter::of(entries::at(entries, note.path));
 
@@ -41,9 +41,10 @@ pub(in crate::document) fn taken_by_expiry<'a>(entries: &[Entry<'a>]) -> Vec<Ent
 }
 
 impl Draft<'_> {
-    /// Removes the notes that are no longer needed. If the write shortens the TTL, notes the tallies of other
-    /// instances.
+    /// Updates the notes during a write. Removes those that are not needed any more, and notes the tallies of other
+    /// instances if the write shortens the TTL.
     pub(in crate::document) fn update_endings(&mut self, shortens_ttl: bool) {
+        // `held` has the entries from before the write.
         for entry in self.held {
             if entry.kind == Kind::Ending {
                 self.tidy_ending(entry, shortens_ttl);
@@ -53,6 +54,7 @@ impl Draft<'_> {
         }
     }
 
+    /// Removes a note if it has served its purpose, or if its tally is gone.
     fn tidy_ending(&mut self, note: &Entry<'_>, shortens_ttl: bool) {
         // The entry that `taken_by_expiry` derives is never stored, because a renewal may still arrive and show that
         // the document did not expire.
@@ -66,7 +68,7 @@ impl Draft<'_> {
     }
 
     fn note_ending(&mut self, tally: &Tally<'_>) {
-        // The author's own tally needs no note, because the author knows the shorter TTL.
+        // The writing instance (`author`) knows the shorter TTL, so its own tally needs no note.
         if self.author.continues(tally) {
             return;
         }

@@ -7,12 +7,9 @@
 //! Only tallies that all replicas hold in their final state are folded. The oldest one stays, and an entry called a
 //! **carry** adds the sum of the others to it. So a concurrent write that removes the counter also ends the carry.
 //!
-//! Two replicas can fold at the same time. Each goes by a stable context, and one of those contexts includes the other.
-//! So the carry with the most runs includes everything that the other carries have, and only that one counts.
-//!
-//! An entry is *stable* once every replica has seen it. What is *left* of a tally is its total without the part that
-//! resets of the counter have *taken*, and without duplicate increments. A run's `origin` is the dot counter of its
-//! first increment. A `Draft` is a document while a write changes it, and its `author` is the instance that writes.
+//! Two replicas can fold at the same time. Each folds the tallies in its *stable* context: the writes that it knows
+//! every replica to have seen. One of the two contexts includes the other. So the carry with the most runs includes
+//! everything that the other carries have, and only that carry counts.
 
 use rondo_simulation::reached;
 
@@ -22,15 +19,16 @@ use crate::document::entries::{Entry, Kind};
 use crate::wire::{from_zigzag, zigzag};
 use crate::{ActorId, Dot};
 
-/// How many tallies of ended runs a counter keeps. A context from before a fold cannot set the counter, so folds are
-/// rare.
+/// How many tallies of ended runs a counter keeps before it folds them. Folds should be rare, because a client whose
+/// context is from before a fold cannot set the counter.
 const ENDED_MAX: usize = 6;
 
 /// A decoded entry of [`Kind::Carry`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Carry<'a> {
     pub(super) entry: Entry<'a>,
-    /// The run of the oldest tally, to which the carry adds.
+    /// The run of the oldest tally, to which the carry adds. A run is named by its instance (`actor`) and the dot
+    /// counter of its first increment (`origin`).
     pub(super) run: RunId,
     /// How many runs were folded into it.
     runs: u64,
@@ -77,8 +75,8 @@ impl<'a> Draft<'a> {
         if !self.author.is_stable(&tally.entry) {
             return false;
         }
-        // `gone` lists the instances that will never write again. Any other instance must have begun a later run, and
-        // all replicas must have seen that.
+        // `author` is the instance that is writing, and its `gone` lists the instances that will never write again. Any
+        // other instance must have begun a later run, and all replicas must have seen that.
         if self.author.gone.contains(&tally.run.actor) {
             return true;
         }
@@ -92,7 +90,8 @@ impl<'a> Draft<'a> {
         let ended = self.due_for_fold(counter);
         let Some((oldest, others)) = ended.split_first() else { return };
 
-        // What is left of a tally depends on what was taken, so all replicas must agree on that too.
+        // The carry sums what is left of each tally (`left_of`): its total, minus duplicate increments and the part
+        // that resets have removed. `taken` records those resets, so all replicas must have seen it too.
         let is_agreed = counter.taken.iter().all(|taken| self.author.is_stable(&taken.entry));
         if !is_agreed {
             return;

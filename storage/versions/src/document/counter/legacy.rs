@@ -1,4 +1,5 @@
-//! Receipts that are stored among the entries of a document, as they are before cluster version 8.
+//! Compatibility code: recognises retried increments by receipts that are stored among a document's entries, as they
+//! are before cluster version 8.
 //!
 //! From that version on, receipts are kept in the row instead, but the old ones count until they are forgotten.
 //!
@@ -9,11 +10,6 @@
 //!
 //! Release 0.2 also left a receipt for a *takeover*, in which an instance moved the total of another instance's tally
 //! into its own. The id of such a receipt is the id of the run that was taken over.
-//!
-//! A write that resets a counter records how much of each run it has *taken*: the increments up to the dot counter
-//! `upto`, and their total. A `Draft` is a document while a write changes it. Its `author` is the instance that writes,
-//! and `held` has the entries before the write. A dot's counter is close to the time in µs, so it also gives the age of
-//! a receipt.
 
 use rondo_simulation::mutant;
 
@@ -33,8 +29,8 @@ pub(super) const RECEIPTS_MAX: usize = 256;
 const RECEIPTS_NEEDED_MAX: usize = 4_096;
 /// A client retries a request within this time in µs, after two attempts that got no response.
 const RECENT_US: u64 = 15_000_000;
-/// How many receipts one increment removes early. That is only one more than it adds, because after a network partition
-/// the receipts of both sides must have time to meet.
+/// How many receipts one increment removes early. That is only one more than it adds: after a network partition,
+/// duplicates are found only if the receipts of both sides still exist when the copies merge.
 const SHED_AT_ONCE_MAX: usize = 2;
 
 /// A decoded entry of [`Kind::Receipt`].
@@ -43,11 +39,12 @@ pub(super) struct Receipt<'a> {
     entry: Entry<'a>,
     id: u64,
     amount: i64,
-    /// The run in whose tally the amount still is.
+    /// The run whose tally still includes the amount. `None` if a write has removed the increment.
     counted_in: Option<RunId>,
     /// Whether the amount must not count, because the request counts elsewhere or was removed.
     is_void: bool,
-    /// Whether any receipt with this id is void. All receipts with the id stay until the void amount is taken.
+    /// Whether any receipt with this id is void. All receipts with the id stay until `shed_receipts` has recorded the
+    /// void amount as removed.
     is_disputed: bool,
 }
 
@@ -58,6 +55,7 @@ impl<'a> Counter<'a> {
         let mut receipts: Vec<_> = entries.map(|entry| self.decode_receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
 
+        // `taken` has a record for each run of which a reset of the counter has removed increments.
         let removed_runs: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
         for attempts in receipts.chunk_by_mut(|one, other| one.id == other.id) {
             // The first attempt is the valid one. But no takeover is valid if a write has removed the run that it took.
@@ -81,6 +79,7 @@ impl<'a> Counter<'a> {
         let includes_amount = |tally: &&Tally<'_>| {
             let counters = tally.run.origin..=tally.entry.dot.counter;
             let is_in_run = tally.run.actor == dot.actor && counters.contains(&dot.counter);
+            // Resets have removed the run's increments up to the dot counter `upto`.
             is_in_run && dot.counter > self.taken_of(tally.run).upto
         };
         let counted_in = self.tallies.iter().find(includes_amount).map(|tally| tally.run);
@@ -105,10 +104,13 @@ impl<'a> Counter<'a> {
 }
 
 impl Author<'_> {
+    /// Whether the author, which is the instance that writes, may remove this receipt: it is old, and every replica has
+    /// seen it.
     fn may_forget(&self, receipt: &Receipt<'_>) -> bool {
         if mutant("forgets receipts at once") {
             return true;
         }
+        // A dot's counter is close to the time of its write in µs.
         let is_old = receipt.entry.dot.counter.saturating_add(RECEIPT_US) < self.now_us;
         is_old && self.is_stable(&receipt.entry)
     }
@@ -125,6 +127,7 @@ impl<'a> Draft<'a> {
     /// Whether the increment with this id was carried out before. It is an error if its `Idempotency-Key` was only used
     /// for a different increment.
     pub(in crate::document) fn has_receipt(&self, id: u64) -> Result<bool, DocumentError> {
+        // `held` has the document's entries from before this write.
         let mut is_key_used = false;
         for entry in self.held.iter().filter(|entry| entry.kind == Kind::Receipt) {
             let [stored_id] = entry.numbers();
@@ -149,7 +152,8 @@ impl<'a> Draft<'a> {
         let mut candidates: Vec<_> = counter.receipts.iter().filter(is_own).collect();
         let count_with_new = candidates.len() + 1;
 
-        // A disputed receipt can only go if it is the void one, and its amount can be taken from the author's run.
+        // Of the receipts of a duplicated request, only a void one can go, and only if it is in the author's `run`. Its
+        // amount is then subtracted from that run below.
         candidates.retain(|receipt| !receipt.is_disputed || (receipt.is_void && receipt.counted_in == run));
         // The receipt of a takeover stands for a whole tally, so it never goes early.
         candidates.retain(|receipt| Metadata::is_chosen_by_client(receipt.id) || author.may_forget(receipt));
@@ -169,7 +173,8 @@ impl<'a> Draft<'a> {
             self.discard(&receipt.entry);
         }
 
-        // The amounts of the void receipts must still be subtracted, so they count as taken from now on.
+        // The amounts of the removed void receipts must still be subtracted, so they are added to the total that resets
+        // have taken from the run.
         if let Some(run) = run
             && void_amount != 0
         {

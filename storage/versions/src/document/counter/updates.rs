@@ -5,15 +5,10 @@
 //! a note of how much it took, because the instance may have added more to the same tally in the meantime.
 //! [`counter`](super) has an example.
 //!
-//! A `Draft` is a document while a write changes it. `held` has the entries before the write, and `author` is the
-//! instance that writes. `life.has` is false for an entry that has expired, and `is_behind` means that the client has
-//! seen writes that have not arrived here. The *seen fields* come with the client's context; `seen_fields.note` returns
-//! the total that the client has read of a run, if they include it.
-//!
-//! An increment is *void* if another instance has carried out the same request. A *fold* replaces the tallies of ended
-//! runs with a *carry*, which holds their sum. From cluster version 8 on, writes are *exact* (`footing.is_exact`):
-//! `refuse_if_exact` then refuses a write that cannot be merged correctly. Before that version, it lets the write go on
-//! with a best guess.
+//! These are methods of `Draft`, a document while a write changes it. `held` has its entries from before the write, and
+//! `author` is the instance that writes. `seen_fields` comes with the client's context: `note(id)` returns the total
+//! that the client has read of a run, and `runs()` lists the runs that have such a total. Space is limited, so
+//! `has_all_runs()` says whether that list is complete.
 
 use rondo_simulation::mutant;
 
@@ -24,7 +19,8 @@ use crate::document::entries::{self, Entry, Kind};
 use crate::document::{Author, DocumentError};
 use crate::wire::zigzag;
 
-/// A run ends once it has this many void increments, so that a fold can remove their entries.
+/// A run ends once it has this many *void* increments, which do not count because another instance has carried out the
+/// same request. Each needs an entry, and those entries can go only after the run has ended.
 const VOIDS_MAX: usize = 8;
 /// How many notes a document keeps about counters that have no tally left.
 const TAKEN_MAX: usize = 1_024;
@@ -76,9 +72,12 @@ impl<'a> Draft<'a> {
             self.discard(&own.entry);
         }
         self.add_numbers(path, Kind::Tally, [age, zigzag(total)]);
-        // The trace goes into the request's receipt, from which the run of this increment can then be found.
+        // `trace` goes into the request's receipt. If the increment turns out to be a duplicate, `age` identifies its
+        // run.
         self.trace.extent = age;
 
+        // From cluster version 8 on (`is_exact`), an increment *folds* the tallies of ended runs into one sum, the
+        // *carry*. Before that version, it stores its receipt among the entries.
         if self.footing.is_exact {
             self.fold(&counter);
         } else if let Some(id) = id {
@@ -100,6 +99,7 @@ impl<'a> Draft<'a> {
             return false;
         }
 
+        // `is_followed` means that the instance has begun a later run.
         let has_run_ended = counter.is_followed(tally.run) || counter.void_amounts(tally.run).count() >= VOIDS_MAX;
         !has_run_ended
     }
@@ -113,6 +113,7 @@ impl<'a> Draft<'a> {
         let run = Tally::of(*entry).run;
         let taken = self.counter_at(entry.path).taken_of(run);
 
+        // If the client has read exactly the total that was taken, all increments that it has seen are gone already.
         let may_have_seen_untaken = match self.seen_fields.note(run.id()) {
             Some(seen_total) => seen_total != taken.total,
             None => !self.seen_fields.has_all_runs(),
@@ -121,14 +122,17 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // A write takes two dots, so the next increment is at least two counters after the last one that was taken. The
-        // context from the response to an increment may cover that increment alone, in the middle of its run.
+        // The client's context must cover some increment that is not yet taken. That need not be the first one, because
+        // the response to an increment may cover that increment alone. A write uses two dots, so the next increment is
+        // at least two counters after `taken.upto`.
         let first_untaken = run.origin.max(taken.upto.saturating_add(2));
         self.author.seen.is_none_or(|seen| seen.has_any(first_untaken, entry.dot))
     }
 
     /// Whether the client may have seen a run that has not arrived here. Nothing tells at which path that run is.
     pub(in crate::document) fn may_lack_seen_increments(&self) -> bool {
+        // `is_behind`: the client has seen writes that have not arrived here. `has_further_runs`: its context may cover
+        // increments beyond the totals that came with it.
         self.is_behind && (self.has_seen_absent_run() || self.seen_fields.has_further_runs())
     }
 
@@ -154,6 +158,8 @@ impl<'a> Draft<'a> {
             SeenPart::Nothing
         };
 
+        // If an unexpired tally cannot be reset correctly, the write is refused. Before cluster version 8, it goes on
+        // with a best guess.
         if self.life.has(&entry) && !self.can_take_exactly(tally, part, seen) {
             self.refuse_if_exact()?;
         }
@@ -163,8 +169,8 @@ impl<'a> Draft<'a> {
             self.discard(&entry);
         }
 
-        // The total that the client has read counts if it can differ from the stored one. If this node is behind, the
-        // client may even have seen more of the run than the tally has.
+        // Take the total that the client has read if it can differ from the stored total: either the tally has grown
+        // since, or this node is behind and the client has seen more of the run than the tally has.
         let may_have_seen_more = self.footing.is_exact && self.is_behind && seen.contains(entry.dot);
         if (!has_seen_all || may_have_seen_more)
             && let Some(seen_total) = self.seen_fields.note(tally.run.id())
@@ -191,8 +197,9 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // Folded tallies can only be removed together, and another replica may be folding those that are due. If Ann
-        // has seen only some of them, her reset would take too much or too little. So she must have seen all, or none.
+        // Tallies that were folded into a carry can only be removed together. The same holds for those that are due for
+        // a fold, because another replica may be folding them. If Ann has seen only some of them, her reset would take
+        // too much or too little. So she must have seen all, or none.
         let has_seen_whole_fold = self.due_for_fold(&counter).iter().all(|due| self.has_seen(&due.entry))
             && counter.carries.iter().all(|carry| self.has_seen(&carry.entry));
         if has_seen_whole_fold {
@@ -202,6 +209,7 @@ impl<'a> Draft<'a> {
             return false;
         }
 
+        // She has seen nothing of this tally, but a run that she has seen and that is absent here may be in the carry.
         let may_have_seen_folded =
             if self.seen_fields.has_all_runs() { self.has_seen_absent_run() } else { !seen.is_empty() };
         !may_have_seen_folded

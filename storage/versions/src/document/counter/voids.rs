@@ -4,15 +4,14 @@
 //! 2. She retries at n2, which has not heard of her request, and adds it to its own tally.
 //! 3. After the merge, both tallies include the increment, and the row has two receipts for the same request.
 //!
-//! All attempts but the last are then **void**: their amounts are subtracted from their tallies. If a write has removed
-//! any of the attempts from the counter, the last one is void too.
+//! All attempts but the last are then **void**: their amounts are subtracted from their tallies. If a reset of the
+//! counter has removed any of the attempts, the last one is void too. Otherwise the increment would survive that reset.
 //!
 //! Readers derive the void increments from the receipts. The next write stores them as entries, before it forgets any
 //! receipt.
 //!
-//! A *tally* is the sum of one storage instance's increments at a path, and those increments are a *run*. A write that
-//! resets the counter has *taken* the increments that it removed. Old tallies can be *folded* into one sum, the
-//! *carry*.
+//! A *tally* is the sum of one storage instance's increments at a path. A `Counter` has the decoded tallies and related
+//! entries of one path.
 
 use rondo_simulation::mutant;
 
@@ -69,8 +68,8 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
         let counter = Counter::of(at_path);
         let duplicated = receipts.duplicates().flat_map(|attempts| counter.void_attempts(attempts));
 
-        // These requests also have a receipt among the entries. Another replica has carried them out too, before it
-        // knew that the upgrade to cluster version 8 was finished.
+        // These requests have a receipt both in the row and among the entries, where receipts are kept before cluster
+        // version 8. So a replica that had not yet heard of the upgrade has carried them out too.
         let across_upgrade = receipts.iter().filter(|receipt| counter.has_receipt(receipt.id));
 
         for void in duplicated.chain(across_upgrade.filter_map(Increment::of_receipt)) {
@@ -84,7 +83,7 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
 }
 
 impl Counter<'_> {
-    /// Of the attempts of one request, the increments that must not count.
+    /// The increments that must not count, among the attempts of one request.
     fn void_attempts<'r>(&self, attempts: &'r [Receipt]) -> impl Iterator<Item = Increment> + use<'r> {
         let increments = attempts.iter().filter_map(Increment::of_receipt);
         let is_removed = attempts.iter().any(|attempt| self.has_removed(attempt));
@@ -92,7 +91,8 @@ impl Counter<'_> {
         increments.filter(move |increment| Some(*increment) != valid)
     }
 
-    /// Whether the increment is in a tally here, and no write has taken it.
+    /// Whether the increment is in a tally here, and no reset has removed it. Resets have removed a run's increments up
+    /// to the dot counter `taken_of(run).upto`.
     pub(super) fn has(&self, increment: &Increment) -> bool {
         self.has_run(increment.run) && increment.counter > self.taken_of(increment.run).upto
     }
@@ -100,7 +100,8 @@ impl Counter<'_> {
     /// Whether a write has removed the increment of this attempt.
     pub(in crate::document) fn has_removed(&self, attempt: &Receipt) -> bool {
         let Some(increment) = Increment::of_receipt(attempt) else { return false };
-        // An increment that was folded is in no tally either, but it still counts.
+        // Old tallies can be folded into one sum, the *carry*. An increment in the carry is in no tally either, but it
+        // still counts.
         !self.has(&increment) && !self.may_carry(increment.counter)
     }
 }

@@ -8,10 +8,9 @@
 //! *span*), and which writes belong to the life (its *lineage*). A write that sets the TTL also leaves a *TTL mark*.
 //! Later heads repeat that TTL, which stays in force only as long as the mark exists.
 //!
-//! In a `Draft`, `held` has the entries before the write, `author` is the storage instance that writes, and `life` is
-//! the present life, which also lists the `ended` ones. A head *claims* the writes that belong to its life. A *field*
-//! is an entry that contributes to the JSON, and `is_alive` says whether the present life has any. `footing.is_exact`
-//! is true from cluster version 8 on, which introduces lineages and TTL marks.
+//! These are methods of `Draft`, a document while a write changes it. `held` has its entries from before the write, and
+//! `author` is the storage instance that writes. `life` is the present life, and also lists the `ended` ones.
+//! `footing.is_exact` is true from cluster version 8 on, which introduces lineages and TTL marks.
 
 use rondo_simulation::mutant;
 
@@ -25,7 +24,8 @@ use crate::{CausalContext, Dot};
 /// How many ended lives a node keeps if it cannot read a quorum. It keeps the oldest ones, because only those can be
 /// known to other replicas.
 const ENDED_WITHOUT_QUORUM_MAX: usize = 16;
-/// How many ended lives a node keeps otherwise, in case an absent replica has renewed them. It keeps the latest ones.
+/// How many ended lives a node keeps if it has read a quorum, in case an absent replica has renewed them. It keeps the
+/// latest ones.
 const ENDED_MAX: usize = 2;
 
 impl<'a> Draft<'a> {
@@ -58,18 +58,19 @@ impl<'a> Draft<'a> {
 
         if life.has(entry) {
             // A delete can leave the metadata of a concurrent write behind, without any field. The next document must
-            // not inherit it (D4).
+            // not inherit it (D4). `is_alive` says whether the present life has any field.
             let describes_document = matches!(entry.kind, Kind::Meta | Kind::FieldRemoved);
             return self.is_alive || !describes_document;
         }
 
-        // The other marks, and the bookkeeping of counters, are removed by rules of their own.
+        // Only fields and metadata (`is_replaceable`), and the `FieldRemoved` mark, expire with their life. All other
+        // bookkeeping is removed by rules of its own.
         if !entry.is_replaceable() && entry.kind != Kind::FieldRemoved {
             return true;
         }
 
-        // The entry belongs to an ended life. If an absent replica has renewed that life, readers must get it back
-        // (D4).
+        // A head *claims* the writes of its life. An entry of an ended life stays if that life stays: readers must get
+        // it back if an absent replica has renewed the TTL (D4).
         if life.all_heads().any(|head| head.claims(entry.dot)) {
             return kept_heads().any(|head| head.claims(entry.dot));
         }
@@ -124,9 +125,11 @@ impl<'a> Draft<'a> {
         entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
-    /// The expired objects that the write would tear: it would remove all of their members except those that a PUT has
-    /// changed which the client has not seen. An absent replica may have renewed these objects, so they must stay whole
-    /// like any other (D5).
+    /// The expired objects that the write must leave alone, because it would *tear* them.
+    ///
+    /// A PUT writes only the members that it changes. If the client has not seen such a PUT, removing the object would
+    /// leave just those members. An absent replica may have renewed the object, so it must stay whole like any other
+    /// (D5).
     pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
         let is_kept_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
         let would_be_removed = |entry: &Entry<'_>| is_kept_expired(entry) && self.has_seen(entry);
@@ -154,7 +157,7 @@ impl<'a> Draft<'a> {
         let shortens_ttl = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && shortens_ttl);
 
-        // A span that only repeats the present TTL also repeats its mark.
+        // `ttl_mark` is 0 unless the write only repeats the present TTL.
         let sets_ttl = span.ttl_mark == 0;
         if sets_ttl && is_exact {
             self.discard_ttl_mark();
@@ -203,12 +206,13 @@ impl<'a> Draft<'a> {
         let author = self.author;
         let mut previous = writes.highest(author.dot.actor);
 
-        // The new dots extend the instance's range in this life, but only over counters whose writes the row has.
+        // The new dots extend the instance's range of counters in this life. The range must not reach below
+        // `knows_after`, because a fallback may have removed its earlier writes from the row.
         let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
         writes.insert_range(after, author.head);
 
-        // A client may know the previous write only by its duplicate. So the lineage names the last write that has no
-        // duplicate.
+        // If another replica has carried out the previous request too, a client may have seen only that duplicate. So
+        // `previous` names the last write that has no duplicate.
         let previous_dot = Dot { counter: previous, ..author.dot };
         let duplicated =
             self.life.heads.iter().find(|head| head.dot == previous_dot && head.has_duplicate(&self.receipts));
@@ -238,7 +242,8 @@ impl<'a> Draft<'a> {
             }
         };
 
-        // The clock of the node that created the document may have been far ahead.
+        // The life must not begin after this write, even if the clock of the node that created the document was far
+        // ahead.
         span.since = span.since.min(author.dot.counter);
         if self.edit.keeps_ttl {
             return span;

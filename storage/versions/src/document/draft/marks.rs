@@ -6,7 +6,8 @@
 //! - [`Kind::ObjectRemoved`]: a write has removed the whole object at this path.
 //! - [`Kind::FieldRemoved`]: the last write that has removed any field.
 //! - [`Kind::PartialPut`]: a PUT has written only the values that its client had changed. `save.rs` adds it.
-//! - [`Kind::Overruled`]: a PUT has decided against a concurrent value. `save.rs` adds this one too.
+//! - [`Kind::Overruled`]: a PUT has kept the value that its client read, so a concurrent value at that path is not
+//!   reported as a conflict any more. `save.rs` adds this one too.
 //!
 //! In a `Draft`, `held` has the entries before the write, and `kept` says which of them stay. A *field* is an entry
 //! that contributes to the JSON. Paths are encoded so that everything inside an object begins with the object's path;
@@ -27,7 +28,7 @@ impl<'a> Draft<'a> {
     /// Removes the marks of overruled values that are gone.
     pub(super) fn forget_overruled(&mut self) {
         for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
-            // An overruled value stays stored, but is no longer reported as a conflict. Its mark names it by its dot.
+            // The mark names its value by the value's dot. `current_at` returns the unexpired entries that stay.
             let has_value = self.current_at(mark.path).any(|value| value.kind.is_value() && mark.overrules(&value));
             if !has_value {
                 self.discard(mark);
@@ -43,6 +44,8 @@ impl<'a> Draft<'a> {
         } else {
             path::enclosing(self.removed_fields().map(|entry| entry.path))
         };
+        // Of the objects around the removed fields, keep those that the edit removes as a whole, and only the
+        // outermost.
         objects.retain(|object| self.edit.action.removes_object(object));
         objects.dedup_by(|inner, outer| inner.starts_with(outer));
         objects.truncate(REMOVAL_MARKS_MAX);
@@ -75,7 +78,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether the write is a delete whose context covers writes that have yet to arrive.
+    /// Whether the write deletes the whole document, and its context covers writes that have yet to arrive
+    /// (`is_behind`). A delete that has had to leave some object in place (`has_spared`) does not count.
     ///
     /// It removes those writes too, so it marks the whole document as removed even if nothing is stored here. Otherwise
     /// the one member that a concurrent PUT has changed would be shown alone (D5).

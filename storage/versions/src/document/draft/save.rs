@@ -8,17 +8,13 @@
 //! readers must not get that member alone. The save then *restores* the object: it writes the unchanged members too
 //! (D5).
 //!
-//! Where the context does not tell what the client has done, the save is refused. Before cluster version 8 it cannot
-//! be, so each call of `refuse_if_exact` is followed by the best guess.
+//! Where the context does not tell what the client has done, the save is refused. That needs cluster version 8
+//! (`footing.is_exact`). Before it, `refuse_if_exact` returns `Ok`, and the code after it makes a best guess.
 //!
-//! In a `Draft`, `held` has the stored entries, `life.shows` picks the unexpired fields among them, and `is_alive` says
-//! whether there are any. The node is *behind* if the client has seen writes that have not arrived here.
-//! `footing.is_exact` is true from cluster version 8 on.
-//!
-//! A `ShownNode` is what readers get at one path. Everything inside an object begins with the object's path, and the whole
-//! document has the empty path. A *tally* is the sum of one storage instance's increments. A `Kind::Doubtful` value
-//! loses against any concurrent ordinary one. A *mark* is an entry that only records what a write has done, such as the
-//! removal of an object.
+//! These are methods of `Draft`, a document while a write changes it. `held` has the stored entries, `life.shows` picks
+//! the unexpired fields among them, and `is_alive` says whether there are any. The node is *behind* if the client has
+//! seen writes that have not arrived here. Everything inside an object begins with the object's path, and the whole
+//! document has the empty path.
 
 use rondo_simulation::{mutant, reached};
 
@@ -29,7 +25,8 @@ use crate::document::seen_fields::ValueChange;
 use crate::document::shown::{self, ShownNode};
 use crate::document::{DocumentError, Fields, merge, path, spelling};
 
-/// The leaves of a PUT's body, which are its values and empty objects, divided by whether they are written.
+/// The leaves of a PUT's body, which are its values and empty objects, divided by whether they are written. A
+/// `ShownNode` is the JSON at one path.
 struct DividedLeaves<'n> {
     /// Each with the kind of entry that it becomes.
     written: Vec<(&'n ShownNode<'n>, Kind)>,
@@ -47,6 +44,7 @@ enum EntryFate {
 }
 
 impl<'a> Draft<'a> {
+    /// Writes the values of the body that the client has changed, and removes the fields that it has taken out.
     pub(super) fn save(&mut self, fields: &Fields) -> Result<(), DocumentError> {
         let sent = fields.0.to_vec();
         let nodes = shown::nodes(&sent);
@@ -59,7 +57,8 @@ impl<'a> Draft<'a> {
         }
 
         // A document that has expired here may have been renewed elsewhere, and Bob may have patched it there. A value
-        // that Ann only sends back must not win against his.
+        // that Ann only sends back must not win against his, so it is `Doubtful`, which loses against any concurrent
+        // `Value`.
         let restored_kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         let removed = self.objects_to_restore(&changed, &unchanged)?;
         for leaf in unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)) {
@@ -111,8 +110,8 @@ impl<'a> Draft<'a> {
         let changes = self.seen_fields.compare(sent, &intact);
         assert_eq!(changes.len(), sent.len(), "a value that is not compared would be lost");
 
-        // With nothing to compare it with, a value in doubt counts as changed. That is so if the document is dead, or
-        // if the client has seen nothing of it, as after a 404.
+        // If the document is deleted or expired, or the client has seen nothing of it (as after a 404), a value counts
+        // as changed unless the seen fields show otherwise.
         let starts_anew = !self.is_alive || (self.seen_fields.is_empty() && !self.has_seen_any(&[]));
         let has_unseen_removal =
             self.current_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
@@ -146,8 +145,9 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // Suppose that Ann has read 15, from a plain 5 and a tally of 10, and the tally has since grown to 11. The
-        // plain 5 is still there, but it is not what she has read.
+        // Suppose that Ann has read 15, from a plain 5 and a tally of 10 (the sum of one storage instance's
+        // increments), and the tally has since grown to 11. The plain 5 is still there, but it is not what she has
+        // read.
         let has_grown = self.current_at(entry.path).any(|other| self.has_seen_part_of(&other));
         !has_grown
     }
@@ -169,8 +169,8 @@ impl<'a> Draft<'a> {
             return Ok(Some(Kind::Value));
         };
 
-        // Changed or not, the document already shows what the client sends.
-        // `is_same` ignores differences in how equal JSON values are written.
+        // Changed or not, the document already shows what the client sends. `is_same` ignores differences in how equal
+        // JSON values are written.
         if spelling::is_same(stored.value.as_deref(), leaf.value.as_deref()) {
             return Ok(None);
         }
@@ -178,6 +178,7 @@ impl<'a> Draft<'a> {
         // Bob has set `jam` to 2, and Ann sends 1. If she has left the field alone, writing it undoes Bob's change. If
         // she has set it, not writing it loses hers.
         self.refuse_if_exact()?;
+        // The best guess leaves a counter alone, and writes any other value so that it loses against Bob's.
         if self.is_counter(leaf.path) { Ok(None) } else { Ok(Some(Kind::Doubtful)) }
     }
 
@@ -208,6 +209,7 @@ impl<'a> Draft<'a> {
             return Ok(Vec::new());
         }
 
+        // Without a record of the removal, it can be unclear whether the whole object was removed, or only its members.
         let is_in_doubt =
             |object: &&[u8]| !self.has_unseen_removal_mark(object) && self.may_have_been_emptied(object, unchanged);
         if objects.iter().any(is_in_doubt) {
@@ -226,9 +228,11 @@ impl<'a> Draft<'a> {
         self.has_unseen_removal_mark(object) || self.has_lost_object(object) || !self.has_seen_any(object)
     }
 
-    /// Whether the object, or one around it, has a removal mark from after the client's read.
+    /// Whether the object, or one around it, was removed after the client's read. Such a removal leaves a *mark*, an
+    /// entry that only records it.
     fn has_unseen_removal_mark(&self, object: &[u8]) -> bool {
         let is_after_read = |dot: Dot| {
+            // The client has seen the removal, or another attempt of the same request.
             if self.author.has_seen(dot) || self.duplicates.contains(dot) {
                 return false;
             }
@@ -248,7 +252,7 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // Ann has only taken members out. That is a change like any other, so the rest is written whole.
+        // If Ann sends fewer values than she has read, she has taken members out. That is a change like any other.
         unchanged.len() < self.seen_fields.values()
     }
 
@@ -262,6 +266,7 @@ impl<'a> Draft<'a> {
             return false;
         }
 
+        // The client has sent back unchanged at least as many values as it has read.
         let has_only_added = unchanged.len() >= self.seen_fields.values();
         if has_only_added {
             return false;
@@ -281,6 +286,7 @@ impl<'a> Draft<'a> {
             return false;
         }
 
+        // Compare the seen entries that are left with the number that the client has read.
         let left = self.current_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
         left.count() < self.seen_fields.object_entries(path)
     }
@@ -359,7 +365,8 @@ impl<'a> Draft<'a> {
         if is_unchanged { self.fate_beside_unchanged(entry, field) } else { EntryFate::Replaced }
     }
 
-    /// Decides on a stored entry at the path of a field that the client has left unchanged.
+    /// Decides on a stored entry at the path of a field that the client has left unchanged. The entry is either the
+    /// value that the client has read, or a concurrent one.
     fn fate_beside_unchanged(&self, entry: &Entry<'_>, field: &Entry<'_>) -> EntryFate {
         if field.kind != Kind::Object {
             // All entries of a counter together make the number that the client has read.

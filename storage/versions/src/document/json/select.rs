@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::{Cursor, DEPTH_MAX, DocumentError, Result};
 
-/// For each pointer, the part that it leads to, if there is one. An error concerns only that pointer: an object on its
+/// For each pointer, the part that it leads to, if there is one. A pointer has an error of its own if an object on its
 /// way has a name that is not valid Unicode.
 pub type Selected<'a> = SmallVec<Result<Option<&'a [u8]>>, 4>;
 
