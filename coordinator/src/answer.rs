@@ -4,8 +4,7 @@
 //! the receipts of recent requests on the key. They come back with the client's next write, so that replicas which
 //! missed those requests still recognise their retries (docs/internals/retries.md).
 //!
-//! A *vote* is a reply that counts towards R. The client's *token* is the value of `Rondo-Context`, not an access
-//! token.
+//! A *vote* is a reply that counts towards R. The client's *token* is its `Rondo-Context`, not an access token.
 
 use std::time::Duration;
 
@@ -44,7 +43,8 @@ pub struct WriteAnswer {
     /// The total after an increment.
     pub sum: Option<i64>,
     /// True if an earlier request with the same `Idempotency-Key` was carried out, and this is its answer. It is false
-    /// if the earlier attempt may have been a node's own attempt at the current request. From cluster version 10 on.
+    /// if the earlier attempt may come from a node that has forwarded the current request twice. From cluster version
+    /// 10 on.
     pub is_replayed: bool,
 }
 
@@ -93,7 +93,7 @@ impl ReadAnswer {
     /// `seen` is the context that came with the request, and stays covered. After this call the object may only be
     /// shown to the client, and must not be stored or merged.
     pub fn withhold_expired(&mut self, now_us: u64, seen: Option<&CausalContext>) {
-        // The object of a linearizable key is left as it is too.
+        // A majority has seen every acknowledged renewal, and so has the leader of a register (a linearizable key).
         if self.has_majority() || self.object.register().is_some() {
             return;
         }

@@ -109,7 +109,8 @@ pub struct Bucket {
     pub keep_changes: Option<Ttl>,
     /// The indexes of JSON fields.
     pub indexes: Indexes,
-    /// Whether likely mistakes in requests are refused. `None` if neither the bucket nor the defaults set it.
+    /// Whether likely mistakes in requests get a 400 instead of a warning. Unrelated to strict quorums. `None` if
+    /// neither the bucket nor the defaults set it.
     pub strict: Option<bool>,
     /// Internal state, which only nodes set. Clients do not see it.
     #[serde(skip)]
@@ -149,9 +150,11 @@ pub struct BucketState {
     /// Where the bucket's change feed begins.
     #[serde(rename = "kept_since", skip_serializing_if = "Option::is_none")]
     pub feed_start: Option<FeedStart>,
-    /// The last [loss](rondo_ring::Topology::last_loss) that does not close the bucket: an operator has accepted it, or
-    /// the bucket became linearizable after it. A loss is a recovery that has given up a majority of the replicas of
-    /// some keys. Losses are numbered in order.
+    /// The number of the last [loss](rondo_ring::Topology::last_loss) that does not block the bucket.
+    ///
+    /// A *loss* is a disaster recovery that has given up a majority of the replicas of some keys. Losses are numbered
+    /// in order. A linearizable bucket refuses requests after one, until an operator accepts it. Losses from before the
+    /// bucket became linearizable do not count.
     #[serde(skip_serializing_if = "is_zero")]
     pub accepted_loss: u16,
     /// The conversion that is under way.
@@ -160,7 +163,8 @@ pub struct BucketState {
     /// When the last conversion ended, in µs since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub converted_us: Option<u64>,
-    /// When the last conversion to a higher N closed the bucket, in µs since 1970.
+    /// When the last conversion to a higher N closed the bucket, in µs since 1970. The added replicas have no receipts
+    /// from before then, so they cannot recognise older retries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub widened_us: Option<u64>,
     /// The most keys that were lost when an operator cancelled the last conversion.
@@ -313,8 +317,8 @@ impl Bucket {
         }
     }
 
-    /// The N with which the bucket began. Requests carry it, and [`Topology::replication`](rondo_ring::Topology::replication)
-    /// returns the N in force.
+    /// The N with which the bucket began. The topology records the resizes since then, so requests carry this N, and
+    /// [`Topology::replication`](rondo_ring::Topology::replication) derives the current N from it.
     pub fn first_n(&self) -> FirstN {
         match self.state.first_default {
             Some(n) => FirstN::Default(n),
@@ -327,8 +331,8 @@ impl Bucket {
         self.mode == Mode::Linearizable
     }
 
-    /// Whether the bucket refuses requests, because a recovery has given up most copies of some registers. Their counters
-    /// could go back, and their locks could seem to be free.
+    /// Whether the bucket refuses requests, because a recovery has given up most copies of some registers. A counter
+    /// that is stored in such a register could go back, and a lock that is held could seem to be free.
     pub fn is_lost(&self, topology: &Topology) -> bool {
         self.is_linearizable() && topology.last_loss(self.n) > self.state.accepted_loss
     }

@@ -96,7 +96,7 @@ impl ConsistencyLevel {
     /// Raises this R to at least a majority, for a read that must see the writes made with `w`.
     #[must_use]
     pub fn at_least_quorum(self, n: ReplicationFactor, w: Self) -> Self {
-        // A regional level has no count, and `None` compares as less than any number.
+        // A regional level (`local-quorum` or `each-quorum`) has no count, and `None` compares as less than any number.
         match self.count(n).cmp(&Self::Quorum.count(n)) {
             Ordering::Greater => self,
             // A majority of the client's site is enough to overlap regional writes.
@@ -105,7 +105,8 @@ impl ConsistencyLevel {
         }
     }
 
-    /// Returns the level to use while a bucket is resized to `n`, when its sets of replicas differ in size.
+    /// Returns the level to use while a bucket is resized to `n`, when a key's old and new sets of replicas differ in
+    /// size.
     ///
     /// A fixed number is turned into `quorum` or `all`, which adapt to each set. If R + W > `n`, the resulting read and
     /// write quorums overlap in a set of any size. For example, with `n` = 3, R=2 and W=2 both become `quorum`. R=1
@@ -128,7 +129,8 @@ impl ConsistencyLevel {
             return Self::Quorum;
         }
 
-        // This level overlaps only levels above a majority, and those become `all`.
+        // A count below half can stay. To reach R + W > `n`, the other level must exceed a majority, so it becomes
+        // `all`.
         self
     }
 

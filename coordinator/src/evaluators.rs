@@ -4,8 +4,9 @@
 //! All nodes send a conditional write to the same replica, the key's *evaluator*. When that role moves, they learn of
 //! it at different times:
 //!
-//! 1. A steps down. It still has Ann's write, and has read from a majority that the key is absent.
-//! 2. B gets Bob's write, and reads the same.
+//! 1. Node A gives up the role. It is still working on Ann's write, and has read from a majority that the key is
+//!    absent.
+//! 2. Node B takes over, gets Bob's write, and reads the same.
 //! 3. Both create the key.
 //!
 //! So each replica remembers which nodes have recently read a key for a condition, and tells the next such reader. Any
@@ -65,13 +66,14 @@ impl Evaluator {
 pub struct Evaluation {
     /// This node.
     pub this: NodeId,
-    /// The token of the key. Keys with the same token count as one key here, which at worst makes a write wait.
+    /// The hash of the key on the ring. Keys with the same token count as one key here, which at worst makes a write
+    /// wait.
     pub token: Token,
     /// Nodes that may be evaluators although no read has named them: the other replicas of a partition that has just
     /// moved.
     pub also_ask: NodeList,
-    /// The nodes that have given permission, or were left out, since the write last requested it. The write has read
-    /// the key again after that.
+    /// The nodes that the write has asked since its last call of `permission_for`. Each has given permission or has
+    /// failed to reply, and the write has then read the key again.
     pub asked: NodeList,
     /// Whether the write can still be left to another replica.
     pub can_hand_over: bool,
@@ -131,8 +133,8 @@ impl Evaluators {
     pub fn take_ticket(&mut self, token: Token) -> Ticket {
         self.highest_ticket = Ticket(self.highest_ticket.0.saturating_add(1));
 
-        // The write is registered before it requests permission. Otherwise another node's write with a later ticket
-        // could get this node's permission, and then give permission to this write too.
+        // Register the write at once, so that `permits` refuses later tickets. Otherwise this node could permit another
+        // node's write with a later ticket, that node would permit this earlier write, and both would go ahead.
         self.own_writes.insert((token, self.highest_ticket), OwnWrite::default());
         self.highest_ticket
     }
@@ -167,8 +169,8 @@ impl Evaluators {
     /// Answers another evaluator, `asker`, which asks whether its write with this ticket may go ahead. Returns false
     /// while a write of this node on the same key has permission, or has an earlier ticket. The asker then asks again.
     pub fn permits(&mut self, this: NodeId, token: Token, (ticket, asker): (Ticket, NodeId), now: Now) -> bool {
-        // From now on, each write of this node that the asker does not wait for has to ask in turn. New writes get a
-        // later ticket than the asker's.
+        // Record the asker as an evaluator, so that this node's further writes on the key ask it for permission. Raise
+        // `highest_ticket`, so that new writes are ordered after the asker's.
         self.recent.note(token, Evaluator::reading_now(asker), now);
         self.highest_ticket = self.highest_ticket.max(ticket);
 

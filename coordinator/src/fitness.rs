@@ -12,7 +12,7 @@
 
 use rondo_ring::{Liveness, NodeId, View};
 
-/// How soon a node can vote on a write, from best to worst.
+/// How soon a node can vote on (acknowledge) a write, from best to worst. A lower value is fitter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum VoterFitness {
     /// It keeps up with the others.

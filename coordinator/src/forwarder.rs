@@ -1,13 +1,14 @@
-//! Hands a request to one candidate node after another, and decides how long each of them has.
+//! Forwards a request to one candidate node after another, and decides how long to wait for each.
 //!
 //! Two state machines use a [`Forwarder`]: a write that goes to a replica which coordinates it, and a request on a
 //! register that goes to its leader. They send the messages and interpret the replies themselves.
 //!
-//! A node must begin a forwarded request within the time that it is given, or refuse it. So only the node that was
-//! asked last can still begin, and only until it replies or that time is over. The time for which a node has the
-//! request, until the next node is asked, is its *turn*. Three rules change the length of a turn:
+//! Only one node at a time may begin the request. So each node gets a time limit, within which it must begin or refuse,
+//! and the next node is asked only after a reply or after that limit. The time until the next node is asked is a node's
+//! *turn*. Three rules change the length of a turn:
 //!
-//! - A late node keeps its turn for as long as the next node would need its vote anyway (C22).
+//! - A late node keeps its turn for as long as the next node would need its *vote* (its acknowledgement towards the
+//!   quorum) anyway (C22).
 //! - All nodes must choose the same leader for a key, and the same evaluator for its conditions. Such a *common node*
 //!   also keeps its turn for as long as the other replicas are slow enough to explain its delay (see
 //!   [`pace`](crate::pace)). If its time to begin was too short, it is asked again.
@@ -15,14 +16,13 @@
 //!   next one can therefore be asked early (C20). A node that is merely late refuses the brief attempt, and is asked
 //!   again with the full time.
 //!
-//! A node has *stalled* if it does not respond while other nodes do. It is *silent* if it does not even answer reads.
-//! The *failover delay* is how long a request waits for a stalled node, and comes from measured response times. A
-//! node's *pace* is the time that it currently takes to respond or to sync its disk, and a *probe* is a request that
-//! measures it.
+//! A node has *stalled* if it does not respond while other nodes do. The *failover delay* is how long a request waits
+//! for a stalled node, and comes from measured response times. A node's *pace* is the time that it currently takes to
+//! respond or to sync its disk.
 //!
-//! The owner calls `begin` with the candidates, `ask` for each request that it sends, and `take_reply` for each reply.
-//! At a wake-up, `compare` may extend the turn, `pass_over_stalled` may end it early, and `advance` tells whether it is
-//! over.
+//! The state machine calls `begin` with the candidates, `ask` for each request that it sends, and `take_reply` for each
+//! reply. At a wake-up, `compare` may extend the turn, `pass_over_stalled` may end it early, and `advance` tells
+//! whether it is over.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
@@ -55,7 +55,7 @@ pub(crate) struct Forwarder {
     may_begin: Option<NodeId>,
     /// When the next node would be asked if the current turn were not extended.
     due_at: Now,
-    /// Whether all nodes must choose the same candidate.
+    /// Whether the candidate is a common node: a leader or an evaluator, which all nodes must choose alike.
     pub(crate) seeks_common_node: bool,
     /// The votes that a candidate needs to carry out the request: a majority, W replicas, or any W nodes.
     pub(crate) votes: VotesToLead,
@@ -104,7 +104,9 @@ pub(crate) enum ForwardingFailure {
 /// The time limits that a forwarded request carries. Both count from when it is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
+    /// The time until the client's deadline.
     pub(crate) remaining_ms: u32,
+    /// The time within which the node must begin the request, or else refuse it.
     pub(crate) start_within_ms: u32,
 }
 
@@ -137,8 +139,8 @@ impl Forwarder {
         let brief_time = if is_brief { timers.failover_delay(view) } else { None };
         self.brief = brief_time.map(|time| BriefAttempt { node: to, begin_until: now + time, check_at: now + time });
 
-        // A node whose turn was extended gets more time when it is asked again. It does not get that time at first,
-        // because if it hangs, no other node can be asked until the time is over.
+        // `patience` is the node's time to begin. It includes an extension only when the node is asked again in the
+        // same turn. A long limit at first would block all other candidates for that long if the node hangs.
         let turn = self.begin_or_continue_turn(to, &timers, now);
         // `CLIENT_PATIENCE_MIN` (2 s) is the least that a client is assumed to wait, and no write may begin after its
         // client has given up.
@@ -258,10 +260,13 @@ impl Forwarder {
     }
 
     /// Extends the turn of a late node if the next node would be no quicker. Call it before [`advance`](Self::advance).
+    ///
+    /// `plan` has the key's replicas and its quorum. `measure` has the newest view, and the paces of the replicas.
     pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: ReplicaTimings<'_>, now: Now) {
         let Some(turn) = self.awaited_turn() else { return };
 
-        // Probes cost messages and syncs, which the early wake-ups of a brief attempt must not cause.
+        // A probe measures the peers' pace. It costs messages and syncs, so it is skipped in the early wake-ups that
+        // only check whether the node of a brief attempt has stalled.
         let is_early = self.brief.is_some() && now < turn.compare_at.min(self.next_ask_at);
         if !is_early {
             let peers = self.peers_to_compare(turn.node, plan, measure.view);
@@ -294,8 +299,8 @@ impl Forwarder {
         let is_needed = plan.needs(node, self.votes, view);
         let is_silent = view.is_silent(node);
 
-        // The node may have paused. But if only the link from this node is broken, another replica can still get its
-        // vote, so the wait is short.
+        // The node's vote is needed, but it does not even answer reads. It may have paused, so wait. But wait only
+        // briefly: if just the link from this node is broken, another replica can still get its vote.
         if is_needed && is_silent {
             return CLIENT_PATIENCE_MIN;
         }

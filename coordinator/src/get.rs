@@ -68,10 +68,11 @@ pub struct ReadRequest {
     pub r: ConsistencyLevel,
     /// The nodes that count towards R.
     pub quorum: QuorumKind,
-    /// A context that the answer must cover, because the client has already seen it.
+    /// A context that the answer must cover, because the client has already seen it. R votes are then not always
+    /// enough.
     pub at_least: Option<CausalContext>,
-    /// The part of `at_least` that not every replica is known to have seen. Any replica's reply accounts for the rest,
-    /// even if its row has been reaped.
+    /// The part of `at_least` that not every replica is known to have seen. Only this part must be found in the
+    /// replies. Any replica's reply covers the rest, even if its row has been reaped.
     pub unsettled: Option<Box<CausalContext>>,
     /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None` means that there is no
     /// limit.
@@ -193,8 +194,8 @@ impl Read {
         for replica in &mut self.replicas {
             replica.read_p95 = read_p95(replica.node);
         }
-        // Slow replicas are asked last. A few reads, the probe reads, keep the normal order, so that a replica that has
-        // recovered is noticed.
+        // A read before a write asks the fastest replicas first. Other reads only move slow replicas to the end, except
+        // for a few *probe reads*, which keep the normal order so that a replica that has recovered is noticed.
         if self.before_write.is_some() {
             self.put_fastest_first();
         } else if !slow::is_probe_read(now) {
@@ -215,6 +216,7 @@ impl Read {
 
         match event {
             Event::Wake => self.on_wake(now, &mut actions),
+            // The driver's reply to a request for permission to hedge: true if the budget allows it.
             Event::MayHedge(true) if !self.is_answered => {
                 mode = FetchMode::Hedge;
                 self.ask_one_more(now, &mut actions);
@@ -369,6 +371,7 @@ impl Read {
 
         // The read before a write repairs nothing, because the write carries the merged object to all replicas.
         if self.is_answered && self.before_write.is_none() {
+            // The copies that were set aside as untrusted were no part of the answer, but take part in the repair.
             self.merged.merge_untrusted();
             self.fetch(now, FetchMode::Wait, actions);
             self.repair(now, actions);
@@ -380,6 +383,7 @@ impl Read {
     fn answer_or_ask(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         match self.plan.quorum.decision() {
             Decision::Satisfied if !self.covers_client_context() => self.ask_all(now, actions),
+            // Only fallbacks without a hint have voted, which says nothing about what the replicas hold.
             Decision::Satisfied if self.has_only_empty_fallbacks() => self.answer_unavailable(actions),
             Decision::Satisfied => {
                 let answer = self.read_answer();

@@ -78,7 +78,7 @@ impl Bucket {
         lost.map(Property::name).collect()
     }
 
-    /// Returns an error for each of the fields that only other kinds of bucket have.
+    /// Returns an error for each of the fields that only other kinds of bucket have. `self` already has their values.
     pub(super) fn refuse_other_kinds(&self, fields: &Map<String, Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let foreign_properties = Property::ALL.iter().filter(|property| !property.applies_to(self.kind()));

@@ -47,8 +47,8 @@ impl Bucket {
 
         let is_met_by_majority = match level.count(self.n) {
             Some(count) => count <= self.n.get() / 2 + 1,
-            // A majority gives every site the consistency that `local-quorum` promises within one. It does not satisfy
-            // `each-quorum`, because the whole majority can be in one site and be lost with it.
+            // A majority gives every site (a region or zone) the consistency that `local-quorum` promises within one.
+            // It does not satisfy `each-quorum`, because the whole majority can be in one site and be lost with it.
             None => level == ConsistencyLevel::LocalQuorum,
         };
 

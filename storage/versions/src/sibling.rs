@@ -135,7 +135,8 @@ impl Sibling {
         }
     }
 
-    /// The note that follows the length in a [summary](super::Object::summary_with). Empty if there is none.
+    /// The extra bytes that the maker of a [summary](super::Object::summary_with) has put after the length. Empty if
+    /// there is none.
     pub fn summarized_note(&self) -> &[u8] {
         self.value.as_ref().and_then(|value| value.get(size_of::<u32>()..)).unwrap_or_default()
     }
@@ -181,7 +182,8 @@ impl Sibling {
             return own.is_overwrite || self.is_tombstone();
         }
 
-        // A client that writes with a context, or without a majority, expects to get its value back as a sibling.
+        // Otherwise both must be plain overwrites. A client that writes with a context, or without a majority, expects
+        // to get its value back as a sibling.
         let mut may_be_hidden = theirs.is_overwrite;
         if mutant("hides any write") {
             may_be_hidden = true;
@@ -221,19 +223,21 @@ impl Sibling {
         self.metadata.write_id != 0 && self.metadata.write_id == other.metadata.write_id
     }
 
-    /// The order of versions by time: first by counter, which is a time, then by actor. Readers get the highest of
-    /// several duplicates.
+    /// The order of versions by time: first by the dot's counter, which is roughly the write's time in µs, then by
+    /// actor. Readers get the highest of several duplicates.
     pub(crate) fn rank(&self) -> (u64, ActorId) {
         (self.dot.counter, self.dot.actor)
     }
 
     /// Readers of a last-writer-wins bucket get the version with the highest timestamp (V7).
     ///
-    /// A second round keeps the timestamp of the first. It covers every earlier write, so it need not outrank any. With its later
-    /// dot, it would win over the write of a client that has read the first round and replaced it.
+    /// A second round keeps the timestamp of the first. With its later dot, it would win over the write of a client
+    /// that has read the first round and replaced it. It does not need that dot to beat earlier writes, because it
+    /// replaces them.
     ///
-    /// A restored version counts as older than every write that can have raced it (V17). It must still win against much older ones:
-    /// one replica may hold a tombstone that the others had reaped before the restore read the key.
+    /// A restored version is backdated by `RACE_US_MAX`, so that it loses to every write that can have raced it (V17).
+    /// It must still win against much older writes: one replica may hold a tombstone that the others had reaped before
+    /// the restore read the key.
     pub(crate) fn timestamp(&self) -> (u64, ActorId, u64) {
         let counter = if self.is_second_round() { self.metadata.first_counter } else { self.dot.counter };
         let handicap = if self.metadata.is_restored { RACE_US_MAX } else { 0 };

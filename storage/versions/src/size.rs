@@ -1,8 +1,8 @@
 //! Limits on the size of a row's siblings.
 //!
 //! A merge cannot refuse versions that were acknowledged elsewhere, so the merge of all replicas must still fit into a
-//! row. Clients may therefore write far less than a row can hold, and least of all on a node that does not know what
-//! the other replicas have. `row/value.rs` enforces these limits on each write.
+//! row. The limits on writes are therefore far below what a row can hold. They are lowest on a node that has not read
+//! the other replicas. `row/value.rs` enforces these limits on each write.
 
 use rondo_storage_engine::VALUE_BYTES_MAX;
 
@@ -22,8 +22,7 @@ pub fn counted_siblings_bytes(envelope: &[u8]) -> Option<usize> {
 /// The size of a key's values up to which clients can add siblings, in a bucket that allows `siblings_max` siblings.
 ///
 /// A restore raises `siblings_max` to its maximum and gets a higher size limit too, because it must also write the
-/// large rows that merges have produced. A node with little memory has [a lower
-/// limit](crate::row::Node::siblings_bytes_max).
+/// large rows that merges have produced. A node with little memory has a lower limit, `LazyFacts::siblings_bytes_max`.
 pub fn siblings_bytes_max(siblings_max: u16) -> usize {
     const SIBLINGS_MAX: u16 = 1_000;
     const METADATA_BYTES: usize = 1 << 20;

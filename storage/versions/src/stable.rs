@@ -41,8 +41,9 @@ impl StableContext {
         context.settle(&self.seen);
     }
 
-    /// Removes the versions of an incoming object that this replica has seen, but that its row `held` no longer has.
-    /// They were replaced. Also [forgets actors](Self::forget_actors). Returns whether the object has changed.
+    /// Removes the versions of an incoming object that the stable context covers, but that this replica's row `held`
+    /// lacks. The replica once had them, so they were replaced. Also [forgets actors](Self::forget_actors). Returns
+    /// whether the object has changed.
     pub(crate) fn drop_replaced(&self, incoming: &mut Object, held: &Object) -> bool {
         let has_dropped_versions = incoming.drop_replaced(&self.seen, held);
         let has_forgotten_actors = self.forget_actors(incoming, held);
@@ -56,8 +57,8 @@ impl StableContext {
             return false;
         }
 
-        // Every replica must have seen all that the object has. A replica that lacks a write may still hold what that
-        // write has replaced.
+        // Wait until every replica has seen all that the object has. A replica that lacks a write may still hold the
+        // version that it has replaced, and a merge needs the full context to remove that version.
         if !self.seen.covers(&object.context) {
             return false;
         }

@@ -1,22 +1,23 @@
 //! Builds the response to a write that adds no version: a retry, or a renewal of a TTL.
 //!
-//! The row is still stored and sent to the other replicas, because the client needs their acknowledgements, and they
-//! may lack the first attempt.
+//! The rules for a client's write call it with the request, a `Change`, and return the resulting `Updated` to the
+//! store. The response includes the encoded row, which is still stored and replicated: the client needs W
+//! acknowledgements, and the other replicas may lack the first attempt.
 //!
-//! The request is a `Change`, and the response an `Updated`. A change with `further_versions` stores further versions as siblings
-//! of its own, each under its own write id. The context in a response covers the write and what its client had seen,
-//! but no concurrent version that the client has not seen. `Object::answer_context` computes it for plain values, and
-//! `Object::context_of_retry` for documents.
+//! The context in a response covers the write and what its client had seen, but no concurrent version that the client
+//! has not seen. `Object::answer_context` computes it for plain values, and `Object::context_of_retry` for documents.
 
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
 
-/// The response to a request that has this receipt. A later write may have replaced its version.
+/// The response to a retry. `earlier` is the receipt that the attempt which was applied has left in the row.
 pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_us: u64) -> Updated {
-    // If the row no longer has the version, the response describes this stand-in, which is rebuilt from the receipt.
+    // A later write may have replaced that attempt's version. The response then describes this stand-in, which is
+    // rebuilt from the receipt.
     let expires_us = change.expiration().map_or(0, |expiration| expiration.after(earlier.at_us));
     let metadata = Metadata { modified_us: earlier.at_us, expires_us, ..Metadata::default() };
     let stand_in = Sibling { dot: earlier.dot, value: None, metadata };
 
+    // The request has stored several siblings in one step, each under its own write id.
     if change.further_versions.is_some() {
         let context = context_of_all(row, change, earlier);
         return Updated { context, ..of_version(row, change, &stand_in, now_us) };
@@ -29,7 +30,8 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
         return Updated { context, expires_us, ..of_version(row, change, &stand_in, now_us) };
     }
 
-    // A renewal has no version of its own. It has changed one that was written before it.
+    // A renewal has no version of its own. It has changed the version that readers get (`shown`), provided that this
+    // version is no newer than the receipt (`follows`).
     let version = if change.renews() {
         row.shown(now_us, change.conflict).find(|version| earlier.follows(version))
     } else {
@@ -47,6 +49,7 @@ fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalCon
     let other_ids = change.further_versions.iter().flatten().map(|version| version.metadata.write_id);
 
     if !row.is_document() {
+        // Find each version by its write id, and take its dot and the dots of its duplicates.
         let other_versions = other_ids.filter_map(|id| row.written_as(id));
         let other_dots = other_versions.flat_map(|version| row.attempts_of(version.dot)).collect();
         return row.answer_context(&other_dots, earlier.dot);
@@ -71,7 +74,7 @@ pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_u
         siblings: row.shown(now_us, change.conflict).count(),
         modified_us: version.metadata.modified_us,
         expires_us: version.metadata.expires_us,
-        // `hinted` and `base` are for the store to fill in, and the caller marks a replay.
+        // The store fills in `hinted` and `base`, and the caller sets `is_replayed`.
         hinted: 0,
         has_counters: row.has_counters(),
         citations: row.citations(),

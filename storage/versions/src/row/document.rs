@@ -5,9 +5,8 @@
 //! builds the response.
 //!
 //! An edit stores *entries*, small parts of the write such as one field's value, and a *head*, the entry that stands
-//! for the whole write. Two less common cases are here too. `write_all` handles a write that brings several versions
-//! (`Change::further_versions`). `may_have_duplicate` keeps the receipt of an increment for longer while a replica is
-//! unreachable.
+//! for the whole write. The client's request is a `Change`, and `WriteFacts` is what this node knows at the time of the
+//! write.
 
 use super::{Refusal, RequestHistory, WriteFacts};
 use crate::document::{Action, Author, Edit, ReplicaAssumptions};
@@ -46,7 +45,7 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts
     Ok(())
 }
 
-/// Applies an edit to the document.
+/// Applies an edit to the document. `history` has the row's decoded receipts, or is `None` if the row keeps none.
 pub(super) fn write(
     row: &mut Object,
     change: &Change,
@@ -59,7 +58,8 @@ pub(super) fn write(
     // An edit takes two consecutive dots: `dot` for the entries that it writes, and `head` for the document's head.
     let first = facts.fresh_dot(row, change.context.as_ref().unwrap_or(&CausalContext::default()))?;
     let head = facts.fresh_dot(row, &[first].into_iter().collect())?;
-    // Writes of other keys may have taken counters between `first` and `head`. Those are still new for this key.
+    // All keys share the node's counter, so `first` and `head` may be 10 and 14. The edit then uses 13 and 14. Another
+    // key may have used 13, but a dot need only be unique within its key.
     let dot = Dot { counter: head.counter - 1, ..head };
     assert!(dot.counter >= first.counter, "invariant: both dots of an edit are new");
 
@@ -76,8 +76,8 @@ pub(super) fn write(
         // The request has an `Idempotency-Key`, and a hint on this node shows that a replica is missing writes.
         is_apart: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
     };
-    // What the edit can rely on: cluster version 8, that the row has all that a quorum held, and the time before which
-    // all replicas have seen every TTL.
+    // What the edit can rely on. `is_exact`: the cluster has reached version 8. `has_quorum`: the row has all that a
+    // quorum held. `agreed_us`: all replicas have seen every TTL that was set before this time.
     let footing = ReplicaAssumptions {
         is_exact: facts.keeps_receipts(row),
         has_quorum: change.knows_quorum(),
@@ -107,7 +107,8 @@ pub(super) fn write(
     })
 }
 
-/// Replaces the document with the merge of all versions of the write, as if they were concurrent.
+/// Applies a write that brings several versions: its own, and its `further_versions` (`writes_beside`). The document
+/// becomes their merge, as if they were concurrent.
 pub(super) fn write_all(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Updated, Refusal> {
     let own_version = Change { further_versions: None, ..change.clone() };
 
@@ -131,8 +132,9 @@ pub(super) fn write_all(row: &mut Object, change: &Change, facts: &WriteFacts<'_
     Ok(written.expect("invariant: the write itself has an edit"))
 }
 
-/// Whether a node that cannot reach some replica keeps this receipt as it would keep the receipt of a retry: until all
-/// replicas have seen it.
+/// Whether an unreachable replica may apply this increment too, unnoticed.
+///
+/// If so, the receipt is marked `is_retried`, which keeps it until all replicas have seen it. Otherwise:
 ///
 /// 1. Ann sends an increment to one side of a network partition, and her response is lost.
 /// 2. She retries on the other side, which applies the increment too.
@@ -149,7 +151,7 @@ fn may_have_duplicate(receipt: &Receipt, change: &Change, receipts: &Receipts) -
         return false;
     }
 
-    // In a series, the client's next request tells whether the receipt is needed.
+    // A client that sends its writes one at a time (a series) shows with its next write whether the receipt is needed.
     if change.attempt.series.is_some() {
         return false;
     }

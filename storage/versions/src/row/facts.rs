@@ -7,9 +7,11 @@
 use super::Refusal;
 use crate::{ActorId, CausalContext, Dot, Expiration, Object, StableContext};
 
-/// A new counter is placed above the counters of other storage instances, unless those are more than this many µs ahead
-/// of the local clock. So if clocks agree to a minute, a write that follows another has the higher counter, and a
-/// clock that is further off does not spread its error.
+/// How far, in µs, the counters of other storage instances can push a new counter ahead of the local clock.
+///
+/// A dot's counter is roughly the time of its write in µs, raised above the counters that the key already has. So if
+/// clocks agree to a minute, a write that follows another has the higher counter. The limit keeps a clock that is
+/// further off from spreading its error.
 const DRIFT_US_MAX: u64 = 60_000_000;
 
 /// What the node that carries out a write knows at that moment.
@@ -24,7 +26,7 @@ pub struct WriteFacts<'a> {
     pub knows_after: u64,
     /// What every replica of the key has seen.
     pub stable: &'a StableContext,
-    /// The stable context that will hold once the node has copied the key's partition, if it is copying that.
+    /// Set while the node copies the key's partition from another replica: the value of `stable` after the copy.
     pub expected: Option<&'a StableContext>,
     /// Whether the cluster has reached version 8 (`EXACT_WRITES`). From then on a write leaves a receipt in its row, by
     /// which a retry is recognised.
@@ -59,11 +61,10 @@ pub trait LazyFacts {
     /// request that began before the returned time may therefore have been applied although the key has no receipt for
     /// it.
     ///
-    /// `reapable_us` is the caller's own bound: receipts from then on are too recent to have been reaped. The store may
-    /// know that the reaped ones were older still.
+    /// The caller knows that no receipt from `reapable_us` or later was reaped. The store may know an earlier bound.
     fn removed_until_us(&self, reapable_us: u64) -> u64;
 
-    /// Whether the key is known to have had this request in an earlier generation, before its bucket changed its mode.
+    /// Whether the request with this id is known to have been applied to the key before its bucket changed its mode.
     fn has_ended_request(&self, id: u64) -> bool;
 
     /// The size of a key's values up to which the node has the memory for further siblings.
@@ -94,7 +95,7 @@ impl WriteFacts<'_> {
         let above = own.max(highest_of_all.min(drift_limit));
         let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
 
-        // Every replica would take a write under a used dot for one that it has seen, and drop it.
+        // If a dot were reused, every replica would assume that it had already seen the write, and drop it.
         assert!(counter > own, "invariant: a dot is never used twice");
         Ok(Dot { actor: self.actor, counter })
     }

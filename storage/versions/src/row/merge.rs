@@ -8,8 +8,8 @@
 //! - It reports whether one side already had everything, so that the store can skip the write or the encoding.
 //!
 //! While a node copies a partition, it does not yet have the rows that the stable context refers to. So it refuses an
-//! old object that may have been replaced, and leaves it to the copy. The file also has `learn`, which merges what a
-//! coordinator has read into the row before a client's write.
+//! old object that may have been replaced. If that object is still current, the copy will bring it. The file also has
+//! `learn`, which merges what a coordinator has read into the row before a client's write.
 //!
 //! One object *dominates* another if merging the other into it would change nothing.
 
@@ -45,7 +45,7 @@ pub enum MergeSender {
         /// The round that it leads.
         round: Round,
     },
-    /// A node that knows that a majority has this version of a register.
+    /// A node that knows that a majority has this version of a register (a linearizable key).
     Witness,
 }
 
@@ -54,7 +54,8 @@ pub enum MergeSender {
 pub enum BaseRow {
     /// Nothing is known about that row.
     Unknown,
-    /// It is the row that this replica holds, and the object [includes its receipts](super::Applied::includes_old_receipts).
+    /// It equals the row that this replica holds, and the object [includes its
+    /// receipts](super::Applied::includes_old_receipts). The merge can then skip the costly comparison of receipts.
     HeldRow,
 }
 
@@ -96,6 +97,7 @@ pub fn merge(
     stable: &StableContext,
     expected: Option<&StableContext>,
 ) -> Result<MergedRow, Refusal> {
+    // The source of a partition copy and a register's leader send current rows. Other senders may have an old one.
     let may_be_late = matches!(sender, MergeSender::Any | MergeSender::Witness);
     if may_be_late && may_be_replaced(&incoming, row.object(), expected) {
         return Err(Refusal::Late);
@@ -188,9 +190,10 @@ fn drop_settled(row: &mut Row, incoming: &mut Object, sender: MergeSender, stabl
 
     // Whether a version must have been replaced if the stable context covers it and the row lacks it.
     let absent_means_replaced = match (&*row, sender) {
-        // This node has lost writes, or has yet to get them. It would drop acknowledged ones.
+        // The row lacks the version because it is damaged, or has not been copied yet. Dropping the version could lose
+        // an acknowledged write.
         (Row::Unreadable, _) | (_, MergeSender::Source) => false,
-        // Of two versions of a register, the merge keeps the greater one by itself.
+        // Not if the row already holds a register: `Object::merge` keeps the later of two register versions anyway.
         (Row::Found(held), MergeSender::Leader { .. } | MergeSender::Witness) => held.register().is_none(),
         (Row::Found(_), MergeSender::Any) | (Row::Missing, _) => true,
     };

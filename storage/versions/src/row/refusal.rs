@@ -12,9 +12,9 @@ pub enum Refusal {
         count: usize,
         /// The bucket's limit.
         max: u16,
-        /// The context with which a write resolves them.
+        /// The context with which the client's next write replaces them all.
         context: CausalContext,
-        /// The receipts that the token of that context cites (V14).
+        /// The receipts that the client gets along with that context, and brings back in its next write (V14).
         citations: Citations,
     },
     /// The write's condition does not hold.
@@ -23,7 +23,7 @@ pub enum Refusal {
         etag: Option<ETag>,
         /// Their context.
         context: CausalContext,
-        /// The receipts that the token of that context cites (V14).
+        /// The receipts that the client gets along with that context, and brings back in its next write (V14).
         citations: Citations,
     },
     /// The edit of a document is not possible.

@@ -6,14 +6,14 @@
 //! 2. For a next version, the store chooses a dot, and [`NextVersion::write`] puts the version into the register.
 //!
 //! A leader sometimes writes the present value again under a new dot, for example to have a majority accept it in its
-//! own round. Clients must not notice, so a version keeps its first dot as its *name*.
+//! own round. Clients must not see a new ETag or context for that, so they know a version by its first dot, its *name*.
 //!
 //! A request can have several *attempts*, because a client or a node that gets no response sends it again. An attempt
 //! that is applied leaves a receipt, and `RequestHistory` holds the row's decoded receipts. A later attempt that finds
 //! the receipt gets the first outcome again. One that finds none is refused if the row may have forgotten it.
 //!
-//! A write is described by a `Change`. Its `attempt.is_retry` marks a retry, and `attempt.asked_us` is the
-//! *request's time*: when the node that the client asked began it, or 0 if that is not known.
+//! The register is an `Object`, and `register()` returns its one version. A write is a `Change`. Its `attempt.asked_us`
+//! is the *request's time*: when the first node began the client's request, or 0 if unknown.
 //!
 //! `register/operation.rs` has the requests, `register/new_version.rs` computes the value that a write stores, and
 //! `register/intents.rs` handles the requests of transactions.
@@ -68,7 +68,7 @@ pub enum RegisterOutcome {
     Overtaken,
     /// The key has the intent of a transaction, which must be resolved first. Nothing was written.
     Locked(Box<Lock>),
-    /// What has become of an intent.
+    /// The result of a transaction's request to store or resolve an intent.
     Intent(IntentAnswer),
 }
 
@@ -109,7 +109,7 @@ enum Origin<'a> {
     Renewal(&'a Change, RegisterOutcome),
     /// It is the present version, in another round or with other receipts. It keeps its name.
     Present(RegisterOutcome),
-    /// It gets an intent, or comes from one.
+    /// It is the present version with a transaction's new intent, or the result of applying an intent.
     Intent(Box<intents::Completion>),
 }
 
@@ -176,8 +176,8 @@ impl NextVersion<'_> {
 
 /// Decides what an operation does to the register `current`.
 ///
-/// `attempted_after` is set if a node has sent the request before. It is a counter that the key had reached by then, so
-/// any earlier attempt has a higher one.
+/// `attempted_after` is set if a node has sent the request before. It is a dot counter that the key had reached before
+/// the first send, so any attempt that was applied has a higher counter.
 pub fn evaluate<'a>(
     current: &Object,
     operation: &'a Operation,
@@ -194,8 +194,9 @@ pub fn evaluate<'a>(
 
     let history = RequestHistory::of(current, facts);
     let earlier = match find_earlier_attempt(&history, current, change, attempted_after, facts) {
-        // This refusal becomes an outcome, so that a majority confirms it. The later line of the batch may be on this
-        // leader's disk alone, while the other replicas have applied this line.
+        // A later line of the same batch has taken effect here. But that line may be on this leader's disk alone, while
+        // the other replicas have applied this one. So the refusal is returned as an outcome, which a majority must
+        // confirm, and not as an error.
         Err(Refusal::Overtaken) => {
             return Ok(RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Overtaken, history: None }));
         }
@@ -219,7 +220,8 @@ pub fn evaluate<'a>(
     Ok(evaluate_anew(current, operation, change, history, facts))
 }
 
-/// `None` before cluster version 8, when a row has no receipts and the version itself lists the past writes.
+/// The receipts to store with the next version. `None` before cluster version 8, when a row has no receipts and the
+/// version itself lists the past writes.
 fn history_to_store(history: RequestHistory, current: &Object, facts: &WriteFacts<'_>) -> Option<RequestHistory> {
     if facts.keeps_receipts(current) { Some(history) } else { None }
 }
@@ -233,8 +235,8 @@ fn replay(
     mut history: RequestHistory,
     facts: &WriteFacts<'_>,
 ) -> RegisterVerdict<'static> {
-    // A renewal has kept the name of the version that it renewed. That is the present one, if it is no later than the
-    // receipt.
+    // A renewal responds with the name of the version that it renewed. That is the present version, unless the present
+    // version is newer than the receipt.
     let dot = match current.register() {
         Some(version) if change.renews() && earlier.follows(version) => version.name(),
         _ => earlier.dot,
@@ -245,8 +247,8 @@ fn replay(
         RegisterOutcome::Written { dot, sum: earlier.sum }
     };
 
-    // A majority must learn that the request was retried, so that its receipt outlasts a further attempt. For that, the
-    // present version is written again with the updated receipts.
+    // Another attempt may still be under way, and must find the receipt. So the receipt is marked as retried, which
+    // keeps it for longer, and the present version is written again to carry that mark to a majority.
     if change.attempt.is_retry
         && let Some(version) = current.register()
     {
@@ -316,8 +318,8 @@ fn find_earlier_attempt(
     let id = change.metadata.write_id;
 
     if let Some(earlier) = history.check_attempt(change, facts)? {
-        // A client may use one `Idempotency-Key` for several renewals. But what a node sends again is always the same
-        // request.
+        // A client may use one `Idempotency-Key` for several renewals, so a renewal can be new in spite of a receipt.
+        // It is never new if a node has resent it (`attempted_after`).
         let is_new_renewal = attempted_after.is_none() && retry::renews_again(change, current, &earlier);
         let overlooks_renewals = mutant("recalls no renewal");
         let is_overlooked = overlooks_renewals && change.renews();
@@ -351,16 +353,17 @@ fn find_earlier_attempt(
     Ok(None)
 }
 
-/// Whether an earlier request of the client has left this receipt, and not the present one at another leader or in another round.
+/// Whether the client has sent this write before, and that earlier request has left the receipt. False if the receipt
+/// may come from the present request, which a node has also sent to another leader or in another round.
 fn is_of_earlier_request(earlier: &Receipt, change: &Change, attempted_after: Option<u64>) -> bool {
     let is_first_attempt = attempted_after.is_none();
-    // No attempt leaves a receipt below the time of its request.
+    // A receipt is never dated before its request's time, so an older receipt belongs to an earlier request.
     let is_older = earlier.at_us < change.attempt.asked_us;
     Metadata::is_chosen_by_client(earlier.id) && (is_first_attempt || is_older)
 }
 
-/// Whether the register still has the version of this receipt, and its content differs from this write's. Two different
-/// requests then have the same id, which holds only a short hash of the content.
+/// Whether this write is a different request that merely has the id of the receipt `earlier`. An id holds only a short
+/// hash of the content, so the content is compared if the register still has the receipt's version.
 fn has_only_id_of(current: &Object, operation: &Operation, earlier: &Receipt) -> bool {
     // An addition stores its sum, which does not tell what was sent.
     let Operation::Write(change) = operation else { return false };

@@ -22,7 +22,7 @@
 //!
 //! - `is_retry` marks a retry by a client or a node, and `is_client_retry` one by the client itself.
 //! - `since_us` is the earliest time at which the first attempt can have begun.
-//! - `asked_us`, for a register, is when the node that the client asked began the request, or 0.
+//! - `asked_us`, for a register, is when the first node began the client's request, or 0 if unknown.
 //! - `position` is the place of a line in its batch. The lines on one key must take effect in their order, so a line is
 //!   refused as `Overtaken` once a later one has been applied.
 //! - `fingerprint` is a longer hash of the request than its id.
@@ -95,13 +95,14 @@ impl RequestHistory {
         receipts.forget(now_us, settled_us);
         let has_forgotten_old = receipts.iter().count() < count_before;
 
-        // A request is answered once its client has sent a later one of the same series. Few of those receipts need to
-        // stay, unless a replica is absent: only there can another attempt stay hidden for long.
+        // A client sends the requests of a series one at a time, so a request counts as *answered* once a later one has
+        // arrived. Only a few receipts of answered requests stay. More stay while this node keeps hints, because the
+        // absent replica may hold another attempt.
         let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
         let has_forgotten_answered = receipts.forget_answered(answered_kept);
 
-        // A receipt that was just forgotten may have been the only one to show that another request is answered. That
-        // request's receipt then stays here, but a merge with the old row would drop it.
+        // Suppose that the receipt of request 8 was just forgotten, and was the only sign that request 7 is answered.
+        // The receipt of request 7 then stays here, but a merge with the old row would drop it.
         let may_keep_answered = has_forgotten_old && has_forgotten_answered;
         let includes_old_receipts = row.has_receipts() && is_new_request && !may_keep_answered;
 
@@ -175,9 +176,9 @@ impl RequestHistory {
         let may_count_twice =
             earlier.is_none() && !is_next_line && self.may_have_forgotten(id, change.attempt.since_us, facts);
 
-        // The receipt of a retried request must stay until every replica has seen it, or an attempt on an absent
-        // replica could come back after its value was replaced. Only so many can wait, but a receipt that is already
-        // marked as retried needs no further room.
+        // The receipt of a retried request must stay until every replica has seen it. Otherwise an attempt on an absent
+        // replica could bring back a value that has been replaced. A row has limited room for such receipts, but a
+        // receipt that is already marked as retried needs no further room.
         let is_already_retried = earlier.is_some_and(|earlier| earlier.is_retried);
         let has_room = is_already_retried || !self.receipts.is_full();
 
@@ -238,8 +239,8 @@ impl RequestHistory {
         since_us < removed_until_us
     }
 
-    /// Whether a retry may have been applied before this earlier attempt, and been forgotten since. This can happen in
-    /// a register:
+    /// Whether a retry may have overtaken this delayed first attempt, and been applied and forgotten since. This can
+    /// happen in a register:
     ///
     /// 1. Ann's first attempt waits, because a transaction has locked the key.
     /// 2. She gives up, and retries through another node. The retry is applied.
@@ -303,13 +304,17 @@ impl RequestHistory {
             self.receipts.inherit(&attempt.inherited, receipt.dot, self.now_us);
         }
 
-        // This attempt takes the place of any earlier ones, so a merge must not take them for replaced by a client.
+        // Record that this attempt has replaced the request's earlier ones. Otherwise a merge would assume that a
+        // client has replaced them, and would remove this attempt too, as their duplicate.
         self.receipts.supersede(id, receipt.dot);
         self.receipts.add(receipt);
     }
 
-    /// Computes [`Receipt::knows_after`] for the attempt with this dot: the counter above which it knows all earlier
-    /// attempts of its request at this storage instance. It is 0, for all of them, except at a fallback.
+    /// Computes [`Receipt::knows_after`] for the attempt with this dot.
+    ///
+    /// The attempt is known to replace an earlier attempt at this storage instance only if that one has a counter above
+    /// the result. At a replica the result is 0. A fallback forgets its writes once it has delivered them, so it gets a
+    /// higher one.
     fn knows_attempts_after(&self, change: &Change, dot: Dot) -> u64 {
         let mut knows_after = self.knows_after;
         if knows_after == 0 {

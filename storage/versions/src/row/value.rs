@@ -5,12 +5,14 @@
 //! no replica can have renewed. The rest limits the number and the size of siblings.
 //!
 //! A write that cannot be decided from this replica's row alone is refused with [`Refusal::Behind`]. The coordinator
-//! then reads the other replicas and tries again. Its `findings` say how that went: `is_final` that the write must now
-//! be decided, and `is_weak` that no majority was read. `knows_quorum` holds if the row has all that a quorum held.
+//! then reads the other replicas and tries again. The write's `findings` say how that went: `is_final` means that the
+//! write must now be decided, and `is_weak` that no majority was read. `knows_quorum` holds if the row has all that a
+//! quorum held.
 //!
 //! The write is a `Change`. Three less common kinds of write have their own rules here:
 //!
-//! - A write with `further_versions` stores further versions as siblings of its own, in the same step.
+//! - A write with `further_versions` stores several siblings in one step. The code says that they are *beside* its own
+//!   version.
 //! - A plain overwrite that has missed a version at another replica is written again, to replace that version. This is
 //!   its *second round*, and `findings.first_round` has its first dot.
 //! - A retry must not undo later writes. So a write leaves a receipt in `history`, the row's decoded receipts, and also
@@ -39,7 +41,7 @@ pub(super) fn write(
 ) -> Result<Updated, Refusal> {
     let now_us = facts.now_us;
 
-    // Decide which versions the write replaces.
+    // The write replaces the versions that its client counts as having seen (`seen`), and some expired ones.
     let mut seen = seen_by(change, row);
     if let Some(history) = &mut history {
         keep_cited(history, row, change, &mut seen, facts);
@@ -59,8 +61,8 @@ pub(super) fn write(
     let size_before = SizeBeforeWrite::measure(row, change, facts);
 
     // This storage instance has not written the key between its previous dot and the new one. So the client's context
-    // can cover all the counters in between, and needs no gap there. A fallback may have forgotten its writes up to the
-    // counter `knows_after`, so the range begins no lower.
+    // can cover all the counters in between: after dots 10 and 25, it covers 11 to 25, and needs no gap. A fallback may
+    // have forgotten its writes up to the counter `knows_after`, so the range begins no lower.
     let previous_counter = row.context.highest(dot.actor).max(facts.knows_after);
     seen.insert_range(previous_counter, dot);
 
@@ -180,7 +182,8 @@ fn may_miss_first_attempt(change: &Change) -> bool {
 /// 1. In a last-writer-wins bucket, Ann PUTs `a` at n1, and her response is lost.
 /// 2. Bob reads `a`, and replaces it with `b` at n2, which cannot reach n1.
 /// 3. Ann retries at n2.
-/// 4. n1 and n2 meet. Both attempts go, because one was replaced. If the retry had replaced `b`, that would be lost with them.
+/// 4. n1 and n2 meet. Bob has replaced one attempt of Ann's request, so the merge removes both. If her retry had
+///    replaced `b`, no value would be left.
 fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change) {
     for version in &row.siblings {
         let is_later = version.metadata.modified_us > change.attempt.since_us;
@@ -210,7 +213,8 @@ fn keep_cited(
     }
 
     for mut cited in Receipt::cited(&change.attempt.citations, facts.now_us) {
-        // The receipt of an attempt that has arrived came with it. If it is missing now, it was forgotten for a reason.
+        // Skip an attempt that this write does not replace. Also skip one that has reached this replica: its receipt
+        // came with it, and must not come back if the row has since forgotten it.
         let has_arrived = row.context.contains(cited.dot) || facts.stable.seen.contains(cited.dot);
         if has_arrived || !seen.contains(cited.dot) {
             continue;
@@ -222,8 +226,8 @@ fn keep_cited(
         }
 
         // A citation does not say whether a fallback made the attempt, and a fallback may have forgotten its earlier
-        // attempts. With this `knows_after`, the receipt displaces none of theirs. Receipts store the field from
-        // cluster version 11 on.
+        // attempts. A `knows_after` just below its own counter says that this attempt has replaced no earlier one, so
+        // their receipts stay. Receipts store the field from cluster version 11 on.
         if facts.has_fallback_receipts {
             cited.knows_after = cited.dot.counter.saturating_sub(1);
         }
@@ -272,9 +276,10 @@ fn with_expired(
 
 /// Gives the version that readers get a new TTL (V9), and returns it.
 fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &WriteFacts<'_>) -> Sibling {
-    // Of two TTLs of a version, a merge keeps the one with the higher `renewed_us`. With 0 here, that number simply
-    // counts the renewals. A renewal has read a quorum, so counting orders it after all that were acknowledged. By the
-    // clock, which is used before cluster version 8, an attempt that failed could win over a later renewal.
+    // Of two TTLs of a version, a merge keeps the one with the higher `renewed_us`. From cluster version 8 on, that
+    // number just counts the renewals, so its minimum is 0. A renewal has read a quorum, so its count exceeds that of
+    // every acknowledged renewal. Before version 8 it is the time, by which a failed attempt could win over a later
+    // renewal.
     let renewed_us_min = if facts.keeps_receipts(row) { 0 } else { facts.now_us };
 
     let shown = row.shown(facts.now_us, change.conflict).next().map(|version| version.dot);
@@ -291,7 +296,8 @@ fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &W
 ///    dot.
 fn first_counter(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> u64 {
     match change.findings.first_round {
-        // After a failed commit, the node writes the second round under another storage instance.
+        // Only the counter is stored, so both dots must have the same actor. They differ if the node has picked a new
+        // storage instance in between, after a failed commit.
         Some(first) if first.actor == facts.actor && facts.keeps_receipts(row) => first.counter,
         _ => 0,
     }
@@ -309,8 +315,9 @@ fn values_bytes_max(change: &Change, facts: &WriteFacts<'_>) -> usize {
     let of_bucket = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
     let of_node = facts.node.siblings_bytes_max();
 
-    // Concurrent writes may have taken a saved key beyond the limit, so a restore gets more. It writes the versions one at a time,
-    // which needs less memory. A much larger key would still get the replicas killed, and is better refused.
+    // A key in a backup may exceed the node's limit, because of concurrent writes, so a restore gets a higher limit. It
+    // writes the versions one at a time, which needs less memory. A much larger key would still get the replicas
+    // killed, and is better refused.
     if change.attempt.is_restore {
         return of_bucket.min(of_node.saturating_mul(RESTORE_SIZE_FACTOR));
     }

@@ -1,4 +1,4 @@
-//! What the requests of a transaction do to one register.
+//! Applies the requests of a multi-key transaction to one register, at that key's leader.
 //!
 //! A transaction first *prepares* each of its lines: the key's leader evaluates the line as usual, but stores ("lays")
 //! the result as an [intent](crate::intent) beside the present value. The intent locks the key. The intent on the
@@ -13,8 +13,9 @@
 //! because they know a version by its *name*: its first dot, which is stored in its last `past_writes` entry. An intent
 //! is identified by its `IntentSerial`, which has the counter of the version that laid it.
 //!
-//! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. So a prepare first
-//! looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The `PreparePurpose` says what to do:
+//! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. It must not commit
+//! twice, so a prepare first looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The
+//! prepare's `PreparePurpose` says what to do next:
 //!
 //! - `Lay` lays the intent, and reports any doubt. `LayOrRefuse` is its form at cluster version 9.
 //! - `Trial` evaluates the line, but lays no intent.
@@ -42,10 +43,12 @@ pub(super) enum Completion {
     /// The present version gets this intent, and keeps its name. The function builds the response from the intent's
     /// serial, which is not known before the dot.
     Lay(Intent, fn(IntentSerial) -> IntentAnswer),
-    /// The version comes from an intent that is applied, and gets its name only now. If it were named after the
-    /// intent's counter, it would match the context of a client that has read the old value while the intent was there.
+    /// The version comes from an intent that is applied, and gets its name only now. A client that has read the old
+    /// value while the intent was there has the intent's counter in its context. If the version were named after that
+    /// counter, the client would seem to have seen it.
     Write(Receipt),
-    /// The version keeps its name, and the transaction only leaves its receipt.
+    /// The intent of a check or a renewal is applied. The version keeps its name, and the transaction leaves its
+    /// receipt.
     Note(Receipt),
 }
 
@@ -179,7 +182,8 @@ fn earlier_attempts(
             may_have_forgotten = !history.would_remember(change, facts);
             receipt
         }
-        // At cluster version 9, the primary decides alone, and refuses the transaction if it is in doubt.
+        // At cluster version 9, the primary decides alone, and refuses the transaction if it is in doubt. A prepare
+        // that names no `primary` is for the primary itself.
         PreparePurpose::LayOrRefuse if prepare.primary.is_none() => {
             let receipt = history.check_attempt(change, facts)?;
             if receipt.is_none() && history.may_lack_retry(change, facts) {
@@ -220,7 +224,8 @@ fn replay(
         return answer(IntentAnswer::Repeated);
     }
 
-    // A majority must learn that the transaction was retried, so that its receipt outlasts a further attempt.
+    // Another attempt may still be under way, and must find the receipt. So the receipt is marked as retried, which
+    // keeps it for longer, and the present version is written again to carry that mark to a majority.
     history.record_retry(earlier);
     let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Repeated));
     RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: Some(history) })
@@ -254,6 +259,7 @@ fn evaluate_line<'a>(
         return answer(IntentAnswer::Laid(IntentSerial { generation: current.generation, counter: 0 }));
     }
 
+    // A secondary points to its primary. The primary itself begins as `Undecided`.
     let role = match &prepare.primary {
         Some(primary) => Role::Secondary(primary.clone()),
         None => Role::Undecided,
@@ -291,6 +297,9 @@ fn receipt_of(change: &Change, now_us: u64) -> Receipt {
 
 /// Commits, aborts, applies or removes an intent. `was_attempted` says that another leader may have carried out the
 /// same step.
+///
+/// `Commit` and `Abort` go to the primary, and `Apply` to a secondary. `Remove` discards a secondary, or a committed
+/// primary. `Recall` only asks what the transaction has written here. `step.request` is the transaction's write id.
 pub(super) fn resolve(
     current: &Object,
     step: &IntentStep,
@@ -382,7 +391,8 @@ fn remove(present: &Sibling) -> RegisterVerdict<'static> {
 fn result_from_receipt(current: &Object, request: u64) -> RegisterVerdict<'static> {
     let Some(earlier) = current.receipts().of(request) else { return answer(IntentAnswer::Gone) };
 
-    // A renewal has kept the name of its version.
+    // If the present version is no newer than the receipt, the response has its name. After a renewal, that name
+    // differs from the receipt's dot.
     let dot: Dot = match current.register() {
         Some(version) if earlier.follows(version) => version.name(),
         _ => earlier.dot,

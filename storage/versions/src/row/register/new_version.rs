@@ -1,8 +1,7 @@
 //! Computes the value and the metadata that a write gives a register, once the write's conditions are known to hold.
 //!
 //! The write is a `Change`. It brings a whole value, or an `edit` of the JSON that the register holds, or belongs to an
-//! addition. Each version lists the request that wrote it as a `PastWrite`, whose counter is the one by which clients
-//! know the version.
+//! addition. The key's leader calls `new_value`, and then `new_version`. `current` is the register before the write.
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
@@ -60,13 +59,16 @@ pub(super) fn new_value(
     Ok(new)
 }
 
-/// Builds the version with this value. Its dot, and the counter of its own past write, are filled in when it is
-/// written.
+/// Builds the version with this value.
+///
+/// The version records the request that wrote it as its last `PastWrite`. That entry's counter and the version's dot
+/// are filled in later, when the store has chosen the dot.
 pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, facts: &WriteFacts<'_>) -> Sibling {
     let NewValue { value, sum } = new;
     let now_us = facts.now_us;
 
-    // Before cluster version 8, a row has no receipts, and each version lists the earlier writes too.
+    // Before cluster version 8, a row has no receipts, so each version lists the earlier writes too, in order to
+    // recognise their retries.
     let earlier_writes = match current.register() {
         Some(version) if !facts.keeps_receipts(current) => &version.metadata.past_writes[..],
         _ => &[],
@@ -90,7 +92,8 @@ pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, fact
         }
     }
 
-    // A sum is text. But a number that was JSON stays so, or listings and watches would suddenly show it as a string.
+    // An addition stores its sum as text. If the old number had a JSON content type, the sum keeps that type. Otherwise
+    // listings and watches would suddenly show the number as a string.
     if sum.is_some()
         && let Some(before) = current.live(now_us).find(|version| is_json(version))
     {

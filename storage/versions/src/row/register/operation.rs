@@ -18,8 +18,8 @@ pub enum Operation {
     Settle,
     /// A write or a delete. Its context, if it has one, must cover the present version.
     Write(Box<Change>),
-    /// Add to the number that the register holds, if the sum is within the bounds. The change has the metadata; its
-    /// value is not used. If it has an edit, that makes the addition.
+    /// Add to the number that the register holds, if the sum is within the bounds. The change supplies the metadata,
+    /// and its value is not used. If the change has an `edit`, the edit adds to a JSON field instead.
     Add(i64, Bounds, Box<Change>),
     /// A line of a transaction that only has the condition and the context of this change.
     Check(Box<Change>),

@@ -5,8 +5,8 @@
 //! the retry rules also compare the value and the metadata.
 //!
 //! The request is a `Change`. An id that comes from an `Idempotency-Key` has its first bit set, followed by 47 bits of
-//! a hash of that key, and 16 of a hash of the content. `Metadata::is_same_request` compares two ids without the
-//! content.
+//! a hash of that key, and 16 of a hash of the content. `Metadata::is_same_request` compares two ids without those last
+//! 16 bits.
 
 use std::borrow::Cow;
 
@@ -18,8 +18,8 @@ const CHOSEN_BY_CLIENT: u64 = 1 << 63;
 /// Returns the write, with its id changed if the row has its first attempt under an older form of that id.
 ///
 /// 1. A client writes, and loses the response.
-/// 2. The data directory is migrated. Migrated versions have the whole hash of their `Idempotency-Key` as their id, without the
-///    first bit and the content.
+/// 2. The data directory is migrated from an older format. Migrated versions have the whole hash of their
+///    `Idempotency-Key` as their id, without the first bit and the content.
 /// 3. The client retries. Under its own id, the retry would become a sibling.
 pub(in crate::row) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> Cow<'a, Change> {
     let own_id = change.metadata.write_id;
@@ -38,7 +38,8 @@ pub(in crate::row) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> C
     Cow::Owned(change)
 }
 
-/// Whether a version that was written under the id of this request belongs to another request.
+/// Whether a version has the id of this request but different content, and so belongs to another request. Without this
+/// check:
 ///
 /// 1. Ann PUTs `a` with an `Idempotency-Key`.
 /// 2. She PUTs `b` with the same key. The short hashes of `a` and `b` happen to be equal, so the ids are too.

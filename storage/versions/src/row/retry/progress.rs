@@ -1,6 +1,6 @@
-//! The few requests to an eventual bucket that are applied again although the row has their receipt.
+//! Decides whether a write to an eventual bucket is applied again although the row has its receipt.
 //!
-//! A receipt normally means that the request is done. There are two exceptions:
+//! `retry.rs` asks when it has found a receipt. That normally means that the request is done. There are two exceptions:
 //!
 //! - **An overwrite can take two rounds.** A blind PUT must replace all earlier writes, but its coordinator may lack
 //!   some. The other replicas report such versions when they acknowledge the write. The coordinator may then write the
@@ -39,7 +39,7 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::Done;
     }
 
-    // Edits, conditional writes and writes of several siblings have read the replicas as well.
+    // Edits, conditional writes and writes of several siblings also read the replicas first, and need no second round.
     let stores_siblings = change.further_versions.is_some() && change.conflict != Conflict::Lww;
     if change.edit.is_some() || change.condition.is_some() || stores_siblings {
         return RequestProgress::Done;
@@ -50,7 +50,7 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::SecondRound;
     }
 
-    // 1. A retry has finished the write, and the client gets a context with its dot.
+    // 1. A retry has already finished the write (`is_retried`), and the client gets a context with its dot.
     // 2. A further attempt arrives late. If it were applied, the value would get another dot.
     // 3. The client's next write would not cover that dot, and it would get its own old value as a sibling.
     if earlier.is_retried {
@@ -62,7 +62,8 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::Done;
     }
 
-    // The write is unfinished if the row still has a version that the write should replace.
+    // The write is unfinished if the row still has a version that the write should replace. `seen` covers all such
+    // versions.
     let seen = value::seen_by(change, row);
     let mut others = row.siblings.iter().filter(|version| version.metadata.write_id != earlier.id);
     let has_missed_version = others.any(|version| seen.contains(version.dot));
@@ -83,8 +84,8 @@ pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Rece
     // 2. She sets another TTL.
     // 3. The frozen node wakes. Its attempt is not marked as a retry, and would undo the later TTL.
     //
-    // Such an attempt has the same number in its series as the receipt. Without a series, the only sign is that the
-    // receipt was left by a client's retry.
+    // If the client numbers its requests (`series`), such an attempt has the same number as the receipt. Otherwise the
+    // only sign is that the receipt was left by a client's retry (`is_resent`).
     let is_overtaken = match (earlier.series, change.attempt.series) {
         (Some(stored), Some(sent)) => stored == sent,
         _ => earlier.is_resent,
@@ -93,6 +94,6 @@ pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Rece
         return false;
     }
 
-    // Another client may have written the key since. The renewal was not meant for that version.
+    // No version may be newer than the receipt: the renewal was not meant for a value that was written since.
     row.siblings.iter().all(|version| earlier.follows(version))
 }
