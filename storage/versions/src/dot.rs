@@ -1,4 +1,4 @@
-//! Dots: the unique names of client writes.
+//! Defines the dot, the unique id of a client's write, and the id of the storage instance that issues it.
 
 use std::fmt;
 

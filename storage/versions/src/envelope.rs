@@ -1,11 +1,12 @@
-//! The envelope: the encoded form of an object, on disk and between nodes.
+//! Encodes an object as an *envelope*, its form on disk and between nodes, and decodes it.
 //!
 //! An envelope has these parts, in this order. `docs/internals/formats.md` has the byte table.
 //!
 //! 1. The receipts, if the object has any, behind a format byte of their own.
 //! 2. A format byte, and in most formats the bucket's generation.
 //! 3. The context.
-//! 4. The versions, each with its dot, its metadata and its value. A document has its entries here instead.
+//! 4. The versions, each with its dot, its metadata and its value. A document has its entries (the parts of its writes)
+//!    here instead.
 //! 5. A checksum, which is also the object's digest.
 //!
 //! Replicas compare digests, so each state must have exactly one encoding (V5). The decoder rejects all others, such as
@@ -37,7 +38,8 @@ pub enum EnvelopeError {
     Content(&'static str),
 }
 
-/// The format of objects of the first generation. In these constants, `VERSION` means a format, not a sibling.
+/// The format of objects in a bucket that has never changed its mode. In these constants, `VERSION` means a format, not
+/// a sibling.
 const VERSION: u8 = 1;
 /// The format of objects of later generations. The generation follows the format byte.
 const VERSION_WITH_GENERATION: u8 = 2;
@@ -64,10 +66,11 @@ const MORE_FLAGS: u8 = 128;
 // The flags in a second byte, which `MORE_FLAGS` announces, from cluster version 7 on.
 const OVERWRITE: u8 = 1;
 const RENEWED: u8 = 2;
-/// The version was written again under a later dot, and stores the counter of its first. From cluster version 8 on.
+/// The version was rewritten under a later dot, and stores its first counter. From cluster version 8 on.
 const REWRITTEN: u8 = 4;
+/// The version stores a hash of the site whose majority its write waited for.
 const SITE: u8 = 8;
-/// From cluster version 9 on.
+/// The version has a transaction's intent. From cluster version 9 on.
 const INTENT: u8 = 16;
 /// A conditional restore has written the version. From cluster version 10 on.
 const RESTORED: u8 = 32;
@@ -127,7 +130,7 @@ pub(crate) fn decode(envelope: &Bytes) -> Result<Object, EnvelopeError> {
     decode_verified(envelope)
 }
 
-/// The length of the envelope without its checksum. Checks the version.
+/// The length of the envelope without its checksum. Checks the format byte.
 fn body_len(envelope: &[u8]) -> Result<usize, EnvelopeError> {
     let body = envelope.len().checked_sub(CHECKSUM_BYTES).ok_or(EnvelopeError::Short)?;
     match envelope[0] {
@@ -410,8 +413,7 @@ pub(crate) fn read_sibling(
     Ok(Sibling { dot, value, metadata })
 }
 
-/// Writes each counter and each time as its distance from that of the version. Numbers that can be negative are in zigzag
-/// form, so that small ones are short.
+/// Writes the recent requests that a register's version lists. Counters and times are relative to the version's.
 fn put_past_writes(sink: &mut impl Sink, sibling: &Sibling) {
     let past_writes = &sibling.metadata.past_writes;
     sink.put_varint(past_writes.len() as u64);

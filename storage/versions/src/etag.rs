@@ -1,4 +1,4 @@
-//! ETags: the name of a set of versions in HTTP.
+//! Makes and parses ETags, by which HTTP requests and responses name a key's current versions.
 
 use std::fmt;
 use std::str::FromStr;

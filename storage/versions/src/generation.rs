@@ -1,4 +1,4 @@
-//! The generations of a bucket.
+//! Defines a bucket's generation, which keeps the data from before a change of its mode apart from later data.
 
 use serde::{Deserialize, Serialize};
 

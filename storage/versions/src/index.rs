@@ -12,12 +12,12 @@
 //! object, and `index/search.rs` handles a query. Together with the store and the coordinator, they keep these rules:
 //!
 //! - **X1** A replica indexes every version that it stores, including those that it does not show. After a merge with
-//!   another replica's row, any of them may be the one that is shown. Only an expired document that the store no longer
-//!   lists has no entries, until it is renewed.
+//!   another replica's row, any of them may be the one that is shown. The one exception is an expired document that the
+//!   store has dropped from its listings: it has no entries until it is renewed.
 //! - **X2** An entry only nominates a key. Whether the key is a hit is decided on the row that is merged from R
 //!   replicas.
-//! - **X3** A key has one position in a search: the first one among the values that are shown. It is evaluated once,
-//!   wherever it is nominated.
+//! - **X3** A key has one position in a search: the first one among the values that are shown. The key is evaluated
+//!   once, however many of its entries nominate it.
 //! - **X4** No write fails because of an index. A key that exceeds a limit gets an entry that says so.
 //! - **X5** A replica answers a search only from an index that has the entries of all its rows.
 //! - **X6** A search reads a row about once, however many of its entries are in the range.

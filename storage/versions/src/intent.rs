@@ -1,15 +1,17 @@
-//! Intents: what a transaction stores beside the value of a register until it is decided.
+//! Defines *intents*, the pending changes that a transaction stores beside the values of its keys, and the requests and
+//! responses about them.
 //!
 //! A transaction has one *line* for each key. It runs in two phases (`docs/decisions/0099-transactions.md`):
 //!
 //! 1. A [`Prepare`] has the key's leader evaluate the line, and store ("lay") the result as an [`Intent`]. The intent
 //!    locks the key. The intent on the lowest key is the *primary*, and the others are *secondaries* that point to it.
-//! 2. A [`IntentStep`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
+//! 2. An [`IntentStep`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
 //!    secondaries.
 //!
 //! A line writes its key, adds to it, or is a *check*, which only tests a condition. A transaction that is aborted or
 //! retried runs again as a new *attempt*, under the same write id. An intent that is applied leaves a receipt with that
-//! id, so a receipt shows that some attempt has committed. A key may forget old receipts, and is then *in doubt*.
+//! id, so a receipt shows that some attempt has committed. A key that may have forgotten that receipt is *in doubt*: it
+//! cannot tell whether an earlier attempt has committed.
 //!
 //! An intent is a part of its register's version. So it is accepted, repaired and moved with that version, and no other
 //! code has to know about it. This file has the types; the rules are in `row/register/intents.rs`.
@@ -24,7 +26,7 @@ use crate::{Generation, Key, Object, Receipt, Sibling};
 /// The maximum number of keys in a transaction.
 pub const KEYS_MAX: usize = 100;
 
-/// What tells an intent from all others of its key. Counters never repeat, so an intent that is gone never returns.
+/// Identifies an intent among all those of its key. Counters never repeat, so an intent that is gone never returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IntentSerial {
     /// The generation of the key's bucket.
@@ -58,14 +60,15 @@ pub enum Role {
 pub struct Lock {
     /// Which intent of the key it is.
     pub serial: IntentSerial,
-    /// Where its fate is decided.
+    /// Whether it is the primary, or else where the primary is.
     pub role: Role,
 }
 
 /// What becomes of the register if the intent is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntentEffect {
-    /// It stays as it is: the line is a check, or the primary has been applied.
+    /// The register stays as it is: the line is a check, or this is a committed primary whose change is already
+    /// applied.
     Nothing,
     /// It gets this version. The dot by which clients know the version is chosen at that moment.
     Write(Sibling),
@@ -80,18 +83,21 @@ pub struct Intent {
     pub lock: Lock,
     /// The [attempt](Prepare::attempt) that laid it.
     pub attempt: u64,
-    /// The receipt that it leaves when it is applied, without its dot and its sum. Until then, its time is when the intent was laid.
+    /// The receipt to store when the intent is applied. Its dot and its sum (an addition's result) are filled in then.
+    /// Until then, its time is when the intent was laid.
     pub receipt: Receipt,
     /// What happens to the register when the intent is applied.
     pub effect: IntentEffect,
-    /// Whether reads must wait for the intent too. That is so if its transaction has checks that lay no intent, and are
-    /// instead verified once the other keys are locked. Such a transaction takes effect at that moment, which is before
-    /// its commit, so a read must no longer return the old value (N12).
+    /// Whether reads must wait for the intent, as writes do.
+    ///
+    /// This is set if the transaction has checks that lay no intent, and are instead verified once the other keys are
+    /// locked. Such a transaction takes effect at the moment of that verification, before its commit. A read in between
+    /// must therefore not return the old value (N12).
     pub blocks_reads: bool,
 }
 
 impl Intent {
-    /// Whether it has a version that the register may yet get.
+    /// Whether applying the intent would give the register a new version.
     pub fn writes(&self) -> bool {
         !matches!(self.effect, IntentEffect::Nothing)
     }
@@ -168,7 +174,8 @@ pub enum PreparePurpose {
         /// Whether reads of the key must wait for the intent too ([`Intent::blocks_reads`]).
         blocks_reads: bool,
     },
-    /// Like `Lay`, at cluster version 9. There, only the primary decides on a retry, and refuses one that it may have forgotten.
+    /// Like `Lay`, at cluster version 9. There, only the primary's key checks for an earlier attempt, and it refuses a
+    /// retry if it is in doubt.
     LayOrRefuse,
     /// Only evaluate the line, and lay no intent.
     Trial,
@@ -187,7 +194,7 @@ pub struct IntentStep {
     pub action: Action,
 }
 
-/// What a [`IntentStep`] does.
+/// What an [`IntentStep`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Applies an undecided primary, and lists these secondaries in it.
@@ -196,26 +203,27 @@ pub enum Action {
     Abort,
     /// Applies a secondary, and removes it.
     Apply,
-    /// Removes a secondary that does not count, or a committed primary whose secondaries are applied.
+    /// Removes a secondary whose attempt has not committed, or a committed primary whose secondaries are applied.
     Remove,
-    /// Only looks for the receipt.
+    /// Changes nothing, and only looks for the transaction's receipt.
     Recall,
 }
 
-/// The response to a [`Prepare`] or a [`IntentStep`] that has neither written a value nor been refused.
+/// The response to a [`Prepare`] or an [`IntentStep`] that has neither written a value nor been refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntentAnswer {
-    /// The key has this intent of the attempt.
+    /// The attempt's intent is stored, with this serial.
     Laid(IntentSerial),
     /// Like `Laid`, but the key may have forgotten that an earlier attempt has committed.
     LaidInDoubt(IntentSerial),
-    /// The line of a [trial](PreparePurpose::Trial) holds.
+    /// A [trial](PreparePurpose::Trial) has found that the line would succeed.
     Holds,
     /// A [recall](PreparePurpose::Recall) has found that no attempt has committed.
     New,
     /// The step has found its intent, and has removed it.
     Removed,
-    /// The key has no intent to which the step applies. After a commit: the attempt has not committed, and never will.
+    /// The key has no intent to which the step applies. In response to `Action::Commit`, this means that the attempt
+    /// has not committed, and never will.
     Gone,
     /// The key has the receipt of the transaction, so this attempt or another one has committed.
     Repeated,

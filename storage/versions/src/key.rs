@@ -1,4 +1,4 @@
-//! The name of an object: its bucket and key, with their token on the ring.
+//! Defines `Key`, the validated name of an object: its bucket and key, with their token on the ring.
 
 use std::fmt;
 

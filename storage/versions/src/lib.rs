@@ -21,8 +21,8 @@
 //! Each is covered by a test. V10 to V16 are about retries, and are listed in [`receipts`] and its submodules.
 //! - **V1** `merge` is commutative, associative and idempotent. If writes have replaced each other in a cycle, the
 //!   order of merges can decide which of them stays, but replicas still converge.
-//! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their duplicates (other
-//!   versions stored by the same request) and all tombstones, and nothing else.
+//! - **V2** `update` adds exactly one dot. It removes the siblings that the client's context covers, their duplicates
+//!   (other versions stored by the same request) and all tombstones, and nothing else.
 //! - **V3** A value disappears only after a write whose context covers its dot or the dot of a duplicate: no false
 //!   replacement.
 //! - **V4** Two siblings are concurrent. A write replaces every version that its client has seen: no false sibling.

@@ -1,4 +1,4 @@
-//! An object: all that one replica holds of a key.
+//! Defines the object, which is all that one replica holds of a key, and how writes and merges change it.
 //!
 //! An object has the key's concurrent versions (its siblings), and a context with the dots of all the writes that it
 //! has seen. If the context *covers* a dot, meaning that it contains it, and no sibling has that dot, the version has
@@ -11,7 +11,7 @@
 //! deal with the versions of retried requests (`duplicates`), with removing what is no longer needed (`cleanup`), and
 //! with envelopes and summaries (`encoding`).
 //!
-//! Several things complicate the basic operations:
+//! Three things complicate the basic operations:
 //!
 //! - A retried request can be applied twice. Its versions have the same write id, and are *duplicates*. Readers get
 //!   one, which is in `siblings`. An operation first moves the others there too (`rejoin_duplicates`), and takes them
@@ -19,9 +19,6 @@
 //! - A plain overwrite must replace every earlier version, but its coordinator may lack some. The other replicas report
 //!   these (`ConcurrentValues`), and the coordinator writes the value again under a later dot: its *second round*.
 //! - A document stores *entries*, small parts of writes, instead of versions, and has its own merge.
-//!
-//! A client holds its context in a token of limited size. `fitted` cuts a context to that size, and keeps the given
-//! dots first. The `rank` of a version orders it by the counter of its dot, which is close to its time.
 
 mod cleanup;
 mod duplicates;
@@ -98,10 +95,10 @@ impl Object {
     /// since the client has seen that request. It also replaces all tombstones, whose dots remain in the object's
     /// context. An expired version is no tombstone, even without its value: another replica may have renewed it.
     ///
-    /// The dot must be new, and the object must contain every write that its storage instance ever made for this key:
-    /// the context then covers everything below the new dot. An instance that may have lost a write must take a new id
-    /// first. That happens after a crash, a failed write that had already been sent to other replicas, or a restored
-    /// directory.
+    /// The dot must be new. The object's context gets all counters of the dot's storage instance up to the new one, so
+    /// the object must contain every write that the instance ever made for this key. An instance that may have lost a
+    /// write must take a new id first. That happens after a crash, a failed write that had already been sent to other
+    /// replicas, or a restored directory.
     pub fn update(&mut self, context: &CausalContext, written: Sibling) {
         self.update_knowing(0, context, written);
     }
@@ -115,13 +112,13 @@ impl Object {
         let seen_versions = self.siblings.iter().filter(|version| version.is_seen_in(context));
         let seen_ids: SmallVec<u64, 1> = seen_versions.map(|version| version.metadata.write_id).collect();
         self.siblings.retain(|version| {
-            // Two replicas have applied one request. A client that has read one attempt would get the other as a
-            // sibling.
+            // If two replicas have applied one request, replace both versions. Otherwise a client that has read one of
+            // them would get the other as a sibling of its own write.
             let write_id = version.metadata.write_id;
             let is_duplicate_of_seen = write_id != 0 && seen_ids.contains(&write_id);
 
-            // An overwrite that has missed a version is written again. A delete that came between its two rounds is the
-            // later write, and stays.
+            // A write replaces tombstones, unless it is the second round of an overwrite: a delete that came between
+            // the two rounds is the later write, and stays.
             let is_old_tombstone = version.is_tombstone() && !written.is_second_round();
 
             let is_replaced = is_old_tombstone || is_duplicate_of_seen || version.is_seen_in(context);
@@ -149,8 +146,9 @@ impl Object {
     /// Gives a version another TTL, without creating a new version (V9), and returns it.
     ///
     /// `renewal` is a new dot, and the object has all writes of that dot's storage instance above the counter `after`.
-    /// Only the context gets the dot, so that the context differs from the one before the renewal. The version's
-    /// `renewed_us` rises by at least 1, and to at least `now_us`; a merge keeps the copy in which it is higher.
+    /// The version keeps its own dot. `renewal` is only added to the context, so that the context shows that something
+    /// has changed. The version's `renewed_us` rises by at least 1, and to at least `now_us`; a merge keeps the copy in
+    /// which it is higher.
     pub fn renew(
         &mut self,
         version: Dot,
@@ -168,7 +166,8 @@ impl Object {
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
     /// context does not cover it.
     pub fn merge(&mut self, other: Self) {
-        // The bucket has changed its mode. A replica that was away still has a row from before, whose value clients must not get.
+        // The generations differ if the bucket has changed its mode. The later one wins outright: a replica that was
+        // away still has a row from before, whose value clients must not get.
         match other.generation.cmp(&self.generation) {
             Ordering::Less => return,
             Ordering::Greater => {
@@ -193,8 +192,9 @@ impl Object {
         self.rejoin_duplicates();
         other.rejoin_duplicates();
 
-        // Remove what the other object has replaced. With duplicates, each object can have replaced all versions of the
-        // other. The latest version then survives, or the key would lose its value without a delete.
+        // Remove what the other object has replaced. Two replicas that applied the same two requests in opposite orders
+        // have each replaced all versions of the other. The latest version then survives, or the key would lose its
+        // value without a delete.
         let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|version| !other.has_replaced(version.dot));
 
@@ -227,11 +227,11 @@ impl Object {
     /// The result also covers everything that was replaced here. A write that covers these values must cover what they
     /// have replaced too, since another replica may still hold that.
     ///
-    /// `None` if there are no such values, or if a version of `other` is missing here.
+    /// `None` if there are no such values, or if the written version has itself been replaced here.
     pub fn concurrent_with(&self, other: &Self) -> ConcurrentDots {
         if self.is_document() {
-            // Only coordinators of release 0.2 need a report on a document. Their documents have no lineage, the list
-            // of earlier writes that is stored from cluster version 8 on.
+            // Only coordinators of release 0.2 need a report on a document. They are recognised by a write without a
+            // *lineage*, the list of earlier writes that documents have from cluster version 8 on.
             let is_needed = !other.has_lineage() && self.dots().any(|dot| !other.context.contains(dot));
             if !is_needed {
                 return None;
@@ -258,9 +258,10 @@ impl Object {
         Some(Box::new(ConcurrentValues { dots, values, document: None }))
     }
 
-    /// Whether the write that produced this object has missed a version that its coordinator must hear of.
+    /// Whether a write has missed another replica's `version`, so that its coordinator must be told. `self` is the
+    /// object that the write has produced.
     fn has_missed(&self, version: &Sibling) -> bool {
-        // A tombstone matters only if it would be the last writer.
+        // A tombstone that is older than the write (has a lower `rank`) cannot win against it, and so does not matter.
         if version.is_tombstone() && self.siblings.iter().any(|own| own.rank() >= version.rank()) {
             return false;
         }
@@ -280,8 +281,8 @@ impl Object {
         self.set_duplicates_apart();
     }
 
-    /// The context for the response to the write `dot`, whose client had seen `seen`. It is cut to the size of a token.
-    /// The duplicates of the write count as seen.
+    /// The context for the response to the write `dot`, whose client had seen `seen`. The duplicates of the write count
+    /// as seen. `fitted` cuts the context to the size of a client's token, and keeps `dot`.
     ///
     /// If the object has a sibling that the client has not seen, the context has nothing but `seen` and the write (V6).
     /// If it covered what that sibling has replaced, the client's next write would remove the old version from replicas
@@ -312,7 +313,7 @@ impl Object {
         if unseen.is_empty() {
             context.join(&self.context);
         } else {
-            // A client that never reads gains a range with each write. This drops old ones.
+            // A client that never reads gains a range of dots with each write, so the old ranges are dropped.
             context.thin_out();
         }
         context.fitted([dot])
@@ -330,7 +331,7 @@ impl Object {
     /// the expired fields, but this client has seen those in `earlier`. If another replica turns out to have renewed
     /// them, the client's next write must still replace them (D1).
     pub fn seen_after(&self, earlier: Option<&CausalContext>) -> Cow<'_, CausalContext> {
-        // Only a document with an expired predecessor has this context, which leaves out the predecessor's writes.
+        // If a document has expired and was written again, use the context of the writes since then.
         if let Some(mut context) = self.context_of_last_life() {
             if let Some(earlier) = earlier {
                 context.join(&self.context.shared_with(earlier));
@@ -367,8 +368,8 @@ impl Object {
         })
     }
 
-    /// The ETag of the [shown](Self::shown) versions, or `None` if there are none. It is made of their names: their
-    /// dots, except that a register's version keeps its first dot if a leader writes it again.
+    /// The ETag of the [shown](Self::shown) versions, or `None` if there are none. It is made of their dots, except
+    /// that a register's version keeps its first dot if a leader writes it again.
     pub fn etag(&self, now_us: u64, conflict: Conflict) -> Option<ETag> {
         ETag::of(self.shown(now_us, conflict).map(Sibling::name))
     }
@@ -399,8 +400,9 @@ impl Object {
         self.dominates_if(other, || self.has_receipts_of(other))
     }
 
-    /// Like [`dominates`](Self::dominates), for a row whose receipts this object is known to include. It skips
-    /// comparing them, which would decode the receipts of both and is most of the work of a merge.
+    /// Like [`dominates`](Self::dominates), for `base`, the row from which a write has made this object, if its
+    /// receipts are known to be included. It skips comparing them, which would decode the receipts of both and is most
+    /// of the work of a merge.
     pub(crate) fn dominates_its_base(&self, base: &Self) -> bool {
         self.dominates_if(base, || {
             debug_assert!(self.has_receipts_of(base), "a write names its base only if it includes its receipts");

@@ -1,20 +1,20 @@
-//! Receipts: what a row remembers of the requests that wrote it, so that it can recognise their retries.
-//!
-//! A client that gets no response sends its write again, and a forwarding node tries another replica. So one *request*
-//! can have several *attempts*. They share the request's id, but each attempt that is applied gets its own dot.
+//! Defines *receipts*, by which a row remembers the requests that wrote it and recognises their retries. Without them:
 //!
 //! 1. Ann PUTs `a`. It is stored, but her response is lost.
 //! 2. Bob reads `a`, and replaces it with `b`.
 //! 3. Ann retries, and `a` would be back.
 //!
-//! Each applied attempt therefore leaves a [`Receipt`] with its id, its dot and the time. Receipts are part of the row,
-//! so hints, repair and partition moves carry them. Plain values, documents and registers all use them.
+//! Clients and forwarding nodes both retry, so one *request* can have several *attempts*, which share its id. Each
+//! attempt that is applied gets its own dot, and leaves a [`Receipt`] with the id, the dot and the time. Receipts are
+//! part of the row, so hints, repair and partition moves carry them. Plain values, documents and registers all use
+//! them.
 //!
 //! - **V10** A replica that has the receipt of a request does not apply it again.
 //! - **V11** If a request was applied twice, whatever replaces one attempt replaces the other too.
 //! - **V12** A row keeps a limited number of receipts, and knows up to which time it has forgotten some. The receipts
 //!   of a retried request stay until every replica has seen them, because an absent replica may hold another attempt.
-//! - **V15** The age of a retry includes the time that it may have spent in transit (`gossip/src/health/pauses.rs`).
+//! - **V15** A retry says how long ago its first attempt began. That age includes the time that it may have spent in
+//!   transit (`gossip/src/health/pauses.rs`).
 //!
 //! A row forgets its oldest receipts first, and notes how far it has come: its *horizon*. A client that numbers its
 //! requests in a series lets receipts go earlier, because each request shows that the ones before it are answered.
@@ -67,13 +67,14 @@ pub struct Receipt {
     pub is_retried: bool,
     /// Whether an attempt was applied that the client itself had marked as a retry.
     pub is_resent: bool,
-    /// Whether another attempt has taken the place of this one. Its version is then gone, although no client has replaced it.
+    /// Whether this attempt's version was dropped in favour of another attempt of the request, and so is gone although
+    /// no client has replaced it.
     pub is_superseded: bool,
     /// The series of the request, if its client has named one.
     pub series: Option<Series>,
-    /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The id has only 47 bits for the key
-    /// and 16 for the content, which is too few to be sure that a write is a retry and can be skipped.
-    /// Two requests with the same id but different fingerprints are different requests.
+    /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The `id` has only 47 bits for the
+    /// `Idempotency-Key` and 16 for the content, which is too few to be sure that a write is a retry and can be
+    /// skipped. Two requests with the same id but different fingerprints are different requests.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. From cluster version 9 on.
     pub position: Option<LinePosition>,
@@ -99,8 +100,8 @@ impl Receipt {
         }
     }
 
-    /// Whether the version was written no later than this attempt. A version's name is the dot by which clients know
-    /// it.
+    /// Whether the version was written no later than this attempt. It uses the version's `name`: the dot that it had
+    /// when it was first written.
     pub fn follows(&self, version: &Sibling) -> bool {
         version.name().counter <= self.dot.counter
     }
@@ -123,7 +124,8 @@ impl Receipt {
             return false;
         }
 
-        // No increment is applied again on purpose. This also covers the receipts from before cluster version 11.
+        // Two attempts of an increment are always duplicates: none is applied again on purpose. The test at the end
+        // would miss that for receipts from before cluster version 11, whose `knows_after` is 0.
         if self.amount.is_some() && earlier.amount.is_some() {
             return false;
         }
@@ -132,7 +134,8 @@ impl Receipt {
             return true;
         }
 
-        // An attempt stands for an earlier one only if it knew of it, which a fallback may not:
+        // An attempt stands for an earlier one only if its node still knew of that attempt. A fallback may have
+        // forgotten it:
         //
         // 1. The replicas are down, so a fallback takes Ann's PUT of `a`. Her response is lost.
         // 2. The replicas return. The fallback hands the write over, and forgets it.
@@ -152,7 +155,7 @@ pub struct Receipts {
     /// The latest time and the highest counter among the forgotten receipts. Requests with an `Idempotency-Key` have
     /// one such horizon, and those whose id a forwarding node has chosen have another.
     forgotten: Horizons,
-    /// Every replica has seen the retried requests up to this time.
+    /// Every replica has seen the retried requests up to this time, so their receipts need not wait any longer (V12).
     settled_us: u64,
     /// Up to this time, the row has dropped the receipts of *answered* requests: those whose client has gone on to a
     /// later request of the same series, and so must have the response (V13).
@@ -194,22 +197,22 @@ impl Receipts {
         attempts.max_by_key(|attempt| (attempt.dot.counter, attempt.dot.actor)).copied()
     }
 
-    /// Whether a client has used the `Idempotency-Key` of this request for another one.
+    /// Whether a client has used the `Idempotency-Key` of this request for a request with other content.
     pub(crate) fn has_other_content(&self, id: u64) -> bool {
         self.iter().any(|receipt| receipt.id != id && Metadata::is_same_request(receipt.id, id))
     }
 
     /// Records an attempt that was applied.
     pub fn add(&mut self, mut receipt: Receipt) {
-        // It becomes the latest receipt even if this node's clock is behind. Otherwise it could fall below what another replica
-        // has forgotten, the next merge would drop it, and a retry would be applied again.
+        // It becomes the latest receipt even if this node's clock is behind. Otherwise its time could be below another
+        // replica's horizon, the next merge would drop it, and a retry would be applied again.
         let last_kept_us = self.kept.last().map_or(0, |last| last.at_us);
         let latest_us = last_kept_us.max(self.forgotten.latest_us()).max(self.settled_us);
         receipt.at_us = receipt.at_us.max(latest_us.saturating_add(1));
 
         self.insert(receipt);
         if let Some(series) = receipt.series {
-            // Earlier requests of the series are answered now. Those up to `answered_us` go at once.
+            // This request makes the earlier ones of its series answered. Drop their receipts up to `answered_us`.
             self.drop_passed(series);
         }
     }
@@ -319,8 +322,8 @@ fn combine_attempts(attempts: &mut Vec<Receipt>) {
     attempts.dedup_by(|earlier, later| later.stands_for(earlier));
     attempts.reverse();
 
-    // The receipts of a request get the same time and flags, so that they are forgotten together. One that stayed
-    // alone could be taken for a replaced attempt.
+    // The receipts of a request get the same time and flags, so that they are forgotten together. Otherwise one receipt
+    // could stay alone, and a merge could take it for that of a replaced attempt.
     let is_retried = was_retried || attempts.len() > 1;
     for attempt in attempts {
         *attempt = Receipt { at_us, is_retried, is_resent, ..*attempt };

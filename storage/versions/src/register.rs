@@ -1,12 +1,14 @@
-//! Versions in linearizable buckets. Each key is a register: an object with exactly one version.
+//! Defines how versions are numbered and identified in a linearizable bucket. Each key there is a *register*: an object
+//! with exactly one version.
 //!
 //! A *round* is the term of one leader, which writes all versions of that round. The dot of a version is
 //! [`ActorId::REGISTER`] with the round in the high half of its counter and a sequence number in the low half. Its
 //! context covers every lower counter, so an ordinary merge of two registers keeps the greater version. The code for
 //! repair, moves and backups therefore does not have to know about rounds.
 //!
-//! A leader may have to write the present value again under a new dot. Clients must not notice, so they know a version
-//! by its first dot, its [name](Sibling::name). The rules for a client's request are in `row/register.rs`.
+//! A new leader may have to write the present value again, under a dot of its own round. Clients must not notice, so
+//! they know a version by its first dot, its [name](Sibling::name). The rules for a client's request are in
+//! `row/register.rs`.
 //!
 //! A version lists the write that made it as a `PastWrite`, which is where its name is stored. This file also tells
 //! whether a register has changed, for a watch or for a write with a context, and reads its value as a number.
@@ -32,11 +34,12 @@ impl Round {
     }
 }
 
-/// A marker in a client's context, which says that the register had no value when the client read it. Once the row is
-/// reaped, nothing else distinguishes a client that has seen the delete from one that has seen only the deleted value.
+/// A marker in a client's context, which says that the register had no value when the client read it. Once a deleted
+/// row is reaped, its dots are gone. Only this marker then tells a client that has seen the delete from one that has
+/// seen only the deleted value.
 pub const NO_VALUE: Dot = Dot { actor: ActorId(u64::MAX), counter: 1 };
 
-/// The sums that an addition may have. Both ends are included.
+/// The limits for the result of an addition to a register's number. Both ends are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// The lowest sum.
@@ -55,8 +58,9 @@ impl Bounds {
     }
 }
 
-/// A write that is listed in a register's version. The last one gives the version its [name](Sibling::name). Before
-/// cluster version 8 the list also did the job of receipts, so that a retry got the first outcome.
+/// A write that is listed in a register's version. The last in the list is the write that made the version, and gives
+/// it its [name](Sibling::name). Before cluster version 8 the list also did the job of receipts, so that a retry got
+/// the first outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastWrite {
     /// The id of the request. Never 0. If the client chose it, it has the form of
@@ -74,8 +78,8 @@ impl PastWrite {
     /// How many writes a register remembers, however old they are. After as many later writes, a retry can count as a
     /// new request.
     pub const KEPT: usize = 16;
-    /// How many writes it remembers if they are not older than [`RECENT_MS`](Self::RECENT_MS). When a leader fails, this
-    /// many requests can be repeated at the same time.
+    /// How many writes it remembers if they are not older than [`RECENT_MS`](Self::RECENT_MS). So this many requests
+    /// that were in flight when a leader failed are still recognised when they are retried.
     pub const MAX: usize = 64;
     /// The age up to which it remembers more writes, in ms.
     pub const RECENT_MS: u64 = 10_000;
@@ -160,8 +164,8 @@ impl Object {
         let highest_seen = seen.highest(ActorId::REGISTER);
         let version = self.register();
 
-        // The client has seen the present version. A context that reaches beyond it is from before a restore, and does
-        // not count.
+        // The client has seen the present version. If its context has an even higher counter, the register has since
+        // been restored from a backup, which counts as a change.
         if version.is_some_and(|version| seen.contains(version.name()) && highest_seen <= version.dot.counter) {
             return true;
         }

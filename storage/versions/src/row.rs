@@ -1,4 +1,5 @@
-//! The rules by which a write or a merge changes a row: the object that one replica holds for a key.
+//! Applies a client's write to a *row*, the object that one replica holds for a key. Submodules have the rules for the
+//! other ways in which a row changes.
 //!
 //! The rules are pure functions of the row, the input and a few [`WriteFacts`] about the node, such as the time. The store
 //! calls them under the key's lock, and queues the result. So tests can try every order of writes and merges without a
@@ -17,9 +18,7 @@
 //! 3. The write's condition is evaluated.
 //! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
 //!
-//! The write is a `Change`. It has an `edit` if it changes a document, and `further_versions` if it stores further versions as
-//! siblings of its own. Its result is an `Updated`: the new envelope, and what the response needs. A `RequestHistory`
-//! holds the row's decoded receipts during the write.
+//! The input is a `Change`, and the result an `Updated`: the new envelope, and what the response needs.
 
 mod answer;
 mod document;
@@ -59,7 +58,8 @@ pub fn apply(mut row: Object, change: &Change, facts: &WriteFacts<'_>) -> Result
         None => false,
     };
 
-    // A version from a migrated data directory has an older form of its request's id. A retry takes on that id.
+    // A version from a migrated data directory has its request's id in an older form. A retry of that request is given
+    // the stored id, so that it is recognised.
     let change = &*retry::under_stored_id(change, &row);
     // The row has a version with the same `Idempotency-Key`, but other content.
     if row.reuses_write_id(change.metadata.write_id) {
@@ -91,16 +91,16 @@ impl WriteOutcome {
 
 /// Steps 2 to 4 of a client's write, which are the same for a replica and for a fallback.
 fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<WriteOutcome, Refusal> {
-    // If a node with a faster clock has told the client that the document has expired, the edit counts as happening
-    // after that expiry.
+    // Only a write to a document has an `edit`. If a node with a faster clock has told the client that the document has
+    // expired, the edit counts as happening after that expiry.
     let now_us = match &change.edit {
         Some(edit) => edit.time(row, facts.now_us),
         None => facts.now_us,
     };
     let facts = &WriteFacts { now_us, ..*facts };
 
-    // The conversion of a bucket to another mode writes a key only if it has no version yet. A receipt would not be
-    // enough to keep a late write out, because receipts are forgotten:
+    // The conversion of a bucket to another mode copies each key into a new row. It must not write a row that already
+    // has a version. A receipt would not be enough to keep a late write out, because receipts are forgotten:
     //
     // 1. n1 is converting a bucket, and stalls. n2 takes over and finishes.
     // 2. A client writes a key, and n1 stores that as a replica.
@@ -111,6 +111,7 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
         return Ok(WriteOutcome::replayed(answer::of_version(row, change, version, now_us)));
     }
 
+    // `history` has the row's decoded receipts. If one of them is this request's, repeat the first response.
     let mut history = RequestHistory::if_needed(row, change, facts);
     if let Some(history) = &mut history
         && let Some(first_response) = history.replay(row, change, facts)?
@@ -124,7 +125,8 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
             return Ok(WriteOutcome::replayed(answer::of_version(row, change, version, now_us)));
         }
     } else {
-        // A conditional write has already read the other replicas. An unconditional edit may have to do so first.
+        // An edit of a document may need writes that only other replicas have. This refusal makes the coordinator read
+        // them and try again. For a conditional write, it has already done so.
         document::check_is_current(row, change, facts)?;
     }
 
@@ -132,6 +134,7 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
     facts.stable.forget_actors(row, &Object::default());
 
     let includes_old_receipts = history.as_ref().is_some_and(|history| history.includes_old_receipts);
+    // `further_versions` are more values that the same write stores, as concurrent versions.
     let updated = match &change.edit {
         Some(_) if change.further_versions.is_some() => document::write_all(row, change, facts)?,
         Some(edit) => document::write(row, change, edit, history, facts)?,
@@ -155,8 +158,8 @@ fn evaluate_condition<'a>(
     change: &Change,
     facts: &WriteFacts<'_>,
 ) -> Result<ConditionOutcome<'a>, Refusal> {
-    // This node may have lost an acknowledged value with its disk. It would let `If-None-Match: *` succeed a second
-    // time.
+    // An untrusted node may have lost an acknowledged value with its disk. It must not evaluate conditions, or
+    // `If-None-Match: *` could succeed a second time.
     if !facts.is_trusted {
         return Err(Refusal::Distrusted);
     }
@@ -165,6 +168,8 @@ fn evaluate_condition<'a>(
         return Ok(ConditionOutcome::Holds);
     }
 
+    // The condition may fail only because of the request's own earlier attempt:
+    //
     // 1. Ann creates a key with `If-None-Match: *`, and her response is lost.
     // 2. She retries, and the row has her version but no receipt.
     // 3. She would get 412 for the key that she has created herself.

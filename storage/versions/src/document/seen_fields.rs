@@ -8,15 +8,10 @@
 //! two parts:
 //!
 //! - The **hashes** of the values that the client has read (`seen_fields/hashes.rs`).
-//! - A list of **notes**, each an id and a number. One kind of note has the total of a *run*, which is one storage
-//!   instance's share of a counter. Another is about a JSON object: it has the number of the object's own entries, if
-//!   that is not 1. The remaining kinds are the constants below.
+//! - A list of **notes**, each an id and a number. A note has either the total of a *run* (one storage instance's share
+//!   of a counter), or the number of entries that store a JSON object, or a meaning given by a constant below.
 //!
 //! A token is limited in size, so notes can be left out. The methods of [`SeenFields`] say what is known in that case.
-//!
-//! The input is a document's *entries*, the small parts of writes in which it is stored. A *tally* is the entry with
-//! the total of a run. A *node* is what readers get at one path, and a *leaf*, or value, is a node without members. A
-//! key can expire and be written again: each document in that sequence is a *life*, and readers get only the last.
 //!
 //! The `of_` functions encode seen fields for a response, and `SeenFields` decodes those of a request.
 
@@ -44,15 +39,17 @@ const BYTES_MAX: usize = 2_000;
 /// 4,096.
 const SHARED_BYTES: usize = 2_480;
 
-/// The id of the note with the number of values. Every lower id is that of a [run](super::counter::Run::id).
+/// The id of the note that says how many values the client has seen. Every lower id is that of a
+/// [run](super::counter::Run::id).
 const VALUES: u64 = 1 << 63;
-/// Says that no note was left out.
+/// The id of a note that says: no note was left out.
 const COMPLETE: u64 = VALUES + 1;
-/// Says that the context covers increments, or their removal, in runs that have no note.
+/// The id of a note that says: the context covers increments, or their removal, in runs whose totals are not noted.
 const FURTHER_RUNS: u64 = VALUES + 2;
-/// Has the expiry time of the document, if the client was told that it has expired.
+/// The id of the note with the expiry time of the document, if the client was told that it has expired.
 const EXPIRED: u64 = VALUES + 3;
-/// Says that the context covers an expired predecessor of the document, with counters whose totals are not known.
+/// The id of a note that says: the context covers counters of an *expired predecessor*, whose totals are not noted. A
+/// predecessor is an earlier document under the same key, which expired before the key was written again.
 const HIDDEN_RUNS: u64 = VALUES + 4;
 /// Ends the notes. A context follows instead of a number: the writes of the document that the client got, without those
 /// of its expired predecessors.
@@ -114,9 +111,14 @@ pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
     encode(&[], std::iter::once((EXPIRED, expires_us as i64)), None, HashBudget::ShortHashes)
 }
 
-/// Encodes the seen fields of a client that has read these entries. If its context also covers an expired predecessor
-/// of the document, `last_life` has only the writes of the present document.
+/// Encodes the seen fields of a client that has read these *entries*, the small parts of writes in which a document is
+/// stored.
+///
+/// If the client's context also covers an expired predecessor of the document, `last_life` has only the writes of the
+/// present document.
 pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>, budget: HashBudget) -> Vec<u8> {
+    // `life.has` is false for the entries of expired predecessors. A node is what readers get at one path, and a tally
+    // is the entry with the total of a run.
     let life = Life::of(entries.iter().copied());
     let nodes = shown::nodes(entries);
     let tallies = entries.iter().filter(|entry| entry.kind == Kind::Tally);
@@ -129,18 +131,20 @@ pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext
     let current_tallies = tallies.filter(|entry| life.has(entry)).map(|entry| Tally::of(*entry));
     let total_notes = current_tallies.map(|tally| (tally.run.id(), tally.total));
 
-    // An object usually has exactly one entry of its own, so only the exceptions are noted.
+    // A later PUT compares an object's count with the stored entries, to tell whether another write has removed the
+    // object. The count is usually 1, so only the exceptions are noted.
     let count_entries =
         |path| entries::at(entries, path).iter().filter(|entry| entry.kind == Kind::Object && life.has(entry)).count();
     let objects = path::enclosing(nodes.iter().map(|node| node.path));
     let object_counts = objects.into_iter().map(|path| (object_id(path), count_entries(path) as i64));
     let object_notes = object_counts.filter(|(_, count)| *count != 1);
 
-    // Notes are cut from the end, so `COMPLETE` is only written if all others are.
+    // If room runs out, the last notes are left out. So `COMPLETE` is only written if all others are.
     let notes = flag_notes.chain(total_notes).chain(object_notes).chain([(COMPLETE, 0)]);
     encode(&nodes, notes, last_life, budget)
 }
 
+/// Encodes the hashes of the values in `nodes`, and then the notes.
 fn encode(
     nodes: &[ShownNode<'_>],
     notes: impl Iterator<Item = (u64, i64)>,
@@ -156,8 +160,8 @@ fn encode(
             out.extend(encode_notes(notes, values, last_life, out.len()));
         }
         HashBudget::LongHashes(bytes) => {
-            // The notes get their room first. Fewer hashes can still stand for all values, but nothing can stand for a
-            // missing note.
+            // The notes get their room first, as much as they would have beside short hashes. If room is scarce,
+            // several values can share a hash, but a note that is left out is lost.
             let short_hashes_bytes = size_of::<u32>() * values.min(HASHES_MAX);
             let notes = encode_notes(notes, values, last_life, short_hashes_bytes);
 
@@ -168,7 +172,7 @@ fn encode(
     out
 }
 
-/// Encodes all that follows the hashes. The hashes count for `hashes_bytes` of [`BYTES_MAX`].
+/// Encodes the notes, and then `last_life`. Of [`BYTES_MAX`], `hashes_bytes` are reserved for the hashes.
 fn encode_notes(
     notes: impl Iterator<Item = (u64, i64)>,
     values: usize,
@@ -228,8 +232,8 @@ impl SeenFields {
         Self { hashes, notes, last_life }
     }
 
-    /// Forgets the expired predecessors of the document that the client's context covers. Returns the rest of that
-    /// context, or `None` if it covers no predecessor.
+    /// Removes all that refers to expired predecessors of the document. Returns the client's context without their
+    /// writes, or `None` if it covers no predecessor.
     pub(super) fn leave_ended_lives(&mut self) -> Option<CausalContext> {
         let last_life = self.last_life.take()?;
         if mutant("saves over ended lives") {
@@ -265,7 +269,7 @@ impl SeenFields {
         self.notes.iter().map(|(id, _)| *id).filter(|id| *id < VALUES)
     }
 
-    /// Whether the context is known to cover more of the counters than the totals tell.
+    /// Whether the client's context covers increments that the noted totals do not include.
     pub(super) fn has_further_runs(&self) -> bool {
         if self.note(FURTHER_RUNS).is_some() || self.note(HIDDEN_RUNS).is_some() {
             return true;
@@ -290,7 +294,7 @@ impl SeenFields {
         self.note(VALUES).map_or(self.hashes.len(), |count| count as usize)
     }
 
-    /// How many entries of [`Kind::Object`] the client has seen of one of its objects. 0 if that is not known.
+    /// How many entries of [`Kind::Object`] the client has seen for the object at this path. 0 if that is not known.
     pub(super) fn object_entries(&self, path: &[u8]) -> usize {
         match self.note(object_id(path)) {
             Some(count) => count as usize,

@@ -5,8 +5,8 @@
 //! the set of entries, so all replicas with the same entries show the same document.
 //!
 //! An *entry* is a small part of one write, with a path and a kind. Entries come sorted by path, and the path of a
-//! member begins with that of its object. A key can expire and be written again, so only the entries of the last
-//! `Life`, the writes since its latest creation, are shown.
+//! member begins with that of its object. A key can expire and be written again. Only the entries written since its
+//! latest creation (its last `Life`) are shown.
 //!
 //! The file also reads the number that an increment adds to, and lists the conflicts for a response.
 
@@ -41,7 +41,8 @@ pub(super) fn nodes<'a>(entries: &[Entry<'a>]) -> Vec<ShownNode<'a>> {
 pub(super) fn nodes_where<'a>(entries: &[Entry<'a>], counts: impl Fn(&Entry<'_>) -> bool) -> Vec<ShownNode<'a>> {
     let mut nodes = Vec::<ShownNode<'a>>::with_capacity(entries.len());
 
-    // Members sort after their object, so going backwards shows whether a path has any.
+    // Members sort directly after their object. Going backwards, a path thus has members if the node that was added
+    // last lies below it.
     for at_path in entries.chunk_by(|one, other| one.path == other.path).rev() {
         let has_members = nodes.last().is_some_and(|next| next.path.starts_with(at_path[0].path));
         if let Some(node) = node(at_path, has_members, &counts) {
@@ -70,15 +71,16 @@ pub(super) fn node<'a>(
     let path = at_path.iter().find(|entry| counts(entry))?.path;
     let has = |kind| at_path.iter().any(|entry| entry.kind == kind && counts(entry));
 
-    // The winner comes first: the latest value, which has the highest `rank`. But `Kind::Doubtful` sorts after
-    // `Kind::Value`, and so loses. A doubtful value comes from a conditional restore, or from a PUT whose client may
-    // not have changed it.
+    // Sort the winner to the front: every `Kind::Value` before any `Kind::Doubtful`, and then the latest (highest
+    // `rank`) first. A doubtful value comes from a conditional restore, or from a PUT whose client may not have changed
+    // it, so it must not win against an ordinary write.
     let mut ranked: SmallVec<_, 2> = at_path.iter().filter(|entry| entry.kind.is_value() && counts(entry)).collect();
     ranked.sort_by_key(|entry| (entry.kind, Reverse(entry.rank())));
 
     let mut values = SmallVec::<Cow<'a, [u8]>, 2>::new();
     for entry in ranked {
-        // A value that a PUT has decided against is not reported as a conflict, but it is shown if it is the winner.
+        // A PUT that sends the winner back unchanged leaves a mark that `overrules` each concurrent value. Such a value
+        // is not reported as a conflict, but is still shown if it ranks first.
         let is_overruled = !values.is_empty() && at_path.iter().any(|mark| mark.overrules(entry));
         if !is_overruled && !values.iter().any(|value| **value == *entry.data) {
             values.push(entry.data.into());

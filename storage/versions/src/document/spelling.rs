@@ -16,8 +16,8 @@ pub(super) fn is_same(one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
     one == other || one.map(normal) == other.map(normal)
 }
 
-/// The normal spelling of a stored value. Its white space, order of members and most escapes are normal already, so
-/// only numbers and rare strings change.
+/// The normal spelling of a stored value. White space, the order of members and most escapes were normalised when the
+/// value was stored, so only numbers and rare strings change.
 pub(super) fn normal(json: &[u8]) -> Cow<'_, [u8]> {
     let mut out = Vec::new();
     // `out` has the normal spelling of `json[..copied]`.
@@ -95,7 +95,7 @@ fn respell_number(text: &[u8]) -> Option<String> {
         return Some("0".into());
     }
 
-    // The number is 0.DIGITS times ten to the power of `point`.
+    // The number is 0.DIGITS times ten to the power of `point`. For `9.90`, the digits are `99` and `point` is 1.
     let point = exponent + significant.len() as i64 - fraction.len() as i64;
     let places = point.unsigned_abs() as usize;
 

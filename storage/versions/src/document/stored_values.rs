@@ -1,7 +1,7 @@
 //! Finds every value that a document stores at the fields of an index.
 //!
-//! After concurrent writes, a field has several values, of which readers get only one. A later merge can bring any of
-//! the others to the front, so a replica indexes all of them (X1).
+//! After concurrent writes, a field has several values, of which readers get only one. After a later merge, readers may
+//! get any of the others, so a replica indexes all of them (X1).
 //!
 //! A document is stored as *entries*, each with a path. A value has one entry, and a counter has a `Kind::Tally` entry
 //! for each storage instance that has added to it. A *pointer* is the list of names in a JSON Pointer.
@@ -16,10 +16,13 @@ impl Object {
     /// For each pointer, returns the different values that the document stores at that field, whether they are shown
     /// or not. If the field is a counter, its sum is among them.
     ///
-    /// `extract` decides what one stored value contributes. Its arguments are the index of the pointer, the part of the
-    /// value that the pointer leads to, the whole value, and the names of the pointer that lead into the value.
-    /// For the pointer `/tags/0` and the value `["a","b"]` stored at `/tags`, the last three are `"a"`, `["a","b"]` and
-    /// the name `0`.
+    /// `extract` decides what one stored value contributes. For the pointer `/tags/0` and the value `["a","b"]` stored
+    /// at `/tags`, its arguments are:
+    ///
+    /// 1. the index of the pointer in `pointers`;
+    /// 2. the part of the value that the pointer leads to, if there is one: `"a"`;
+    /// 3. the whole value: `["a","b"]`;
+    /// 4. the names of the pointer that lead into the value: `0`.
     pub(crate) fn stored_at<'a>(
         &'a self,
         pointers: &[&[String]],
@@ -41,6 +44,7 @@ impl Object {
 
             let depth = path::steps(entry.path).count();
             let inner_pointers = Vec::from_iter(reaching.iter().map(|index| &pointers[*index][depth..]));
+            // For each of these pointers, the part of the value that it leads to.
             let parts = select_each(entry.data, &inner_pointers).unwrap_or_default();
 
             for ((index, names), part) in reaching.into_iter().zip(inner_pointers).zip(parts) {

@@ -1,23 +1,15 @@
-//! The entry point for a write to a document. It applies an edit to an object, and makes the context for the response.
+//! Applies a client's write to a document, and computes the context for the response.
 //!
 //! [`Object::edit_on`] is called while the key is locked. It lets a [`Draft`] work out the new entries, checks them
 //! against the size limits, and only then changes the object.
 //!
 //! A document is stored as *entries*: small parts of writes, each with a path, a kind and a dot. *Fields* are the
-//! entries that contribute to the JSON. Each write takes two dots: one for its *head*, the entry that stands for the
-//! whole write, and the one before it (`fields_dot`) for its other entries. These terms come from other files:
+//! entries that contribute to the JSON. The `Author` is the storage instance that carries out the write. It has the
+//! client's context (`seen`) and two new dots: `head` for the entry that stands for the whole write, and `dot` for the
+//! other entries.
 //!
-//! - The `Author` is the storage instance that carries out the write. It has the two dots, and the client's context
-//!   (`seen`).
-//! - `footing` is what the author can rely on in the other replicas. It is *exact* from cluster version 8 on, in which
-//!   an ambiguous write is refused instead of guessed.
-//! - The `SeenFields` come in the client's context token, and have hashes of the values that the client has read.
-//! - A `Life` is the writes from a creation of the document to its expiry. The entries of an expired *predecessor* stay
-//!   for a while, because another replica may have renewed its TTL.
-//!
-//! One case needs a second draft. A PUT with a context is *partial* if it writes only the values that its client has
-//! changed. A write that removes an object without having seen such a PUT would *tear* the object: it would leave only
-//! the changed values. But an object must be whole or gone (D5).
+//! A key can expire and be written again. A `Life` is the writes from one creation of the document to its expiry. The
+//! entries of an earlier life stay for a while, because another replica may have renewed its TTL.
 
 use std::cell::LazyCell;
 
@@ -41,7 +33,7 @@ const JSON_BYTES_PER_ENTRY_MAX: usize = 64;
 struct PreparedWrite {
     entries: Entries,
     receipt: Receipt,
-    /// Whether the write has left an object alone that it was meant to remove.
+    /// Whether the write has kept a JSON object that it was meant to remove, because only a part of it would have gone.
     has_spared: bool,
 }
 
@@ -54,6 +46,9 @@ impl Object {
 
     /// Like [`edit`](Self::edit), for any cluster version. Also returns the receipt that the row needs if the request
     /// has an id.
+    ///
+    /// `footing` is what the author can assume about the other replicas. It is *exact* from cluster version 8 on: an
+    /// ambiguous write is then refused instead of guessed.
     pub fn edit_on(
         &mut self,
         edit: &Edit,
@@ -63,9 +58,10 @@ impl Object {
         assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
         assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
 
-        // A PUT removes what its client has taken out of the document that it read. The fields of an expired
-        // predecessor were not in that document, so the PUT uses a context without them. If they were removed one by
-        // one, a late renewal could bring back only the member that another PUT has changed (D5).
+        // `seen_fields` come from the client's context token, and record the values that it has read. A PUT removes
+        // those that it leaves out. The client has not read the fields of an earlier life, so their writes are taken
+        // out of its context. Otherwise the PUT would remove them one by one, and a late renewal of that life could
+        // bring back only a fragment: a member that another PUT has changed (D5).
         let mut seen_fields = SeenFields::read(&edit.seen_fields);
         let is_put = matches!(edit.action, Action::Replace(_));
         let last_life = if is_put { seen_fields.leave_ended_lives() } else { None };
@@ -82,8 +78,9 @@ impl Object {
         self.context.insert_range(author.knows_after, author.head);
         debug_assert!(self.context.contains(author.dot), "the context covers the new entries");
 
-        // A delete adopts its client's context, and so also removes the writes that have yet to arrive. Any other write
-        // would lose the fields that it leaves alone if it did the same.
+        // A delete adds its client's context to the object's, and so also removes the writes that the client has seen
+        // but that have yet to arrive here. Other writes must not do so: fields that they leave unchanged would count
+        // as replaced when they arrive.
         let removes_everything = matches!(edit.action, Action::Delete) && !has_spared;
         if removes_everything && let Some(seen) = author.seen {
             self.context.join(seen);
@@ -113,10 +110,13 @@ impl Object {
         let mut draft = Draft::new(self, &held, &life, edit, seen_fields, author, footing);
         let mut entries = draft.finish(&self.context)?;
 
-        // If the write tears an object, it is drafted again, and leaves that object alone (D5):
+        // A JSON object must be whole or gone (D5). But a *partial* PUT, which stores only the values that its client
+        // has changed, lets a concurrent removal *tear* the object:
         // 1. Ann's PUT changes only `count` in an object.
         // 2. Bob removes the object without having seen her PUT.
         // 3. His write would leave nothing but her `count`.
+        //
+        // Such a write is drafted again, and then *spares* (keeps) the torn objects.
         let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
@@ -126,7 +126,7 @@ impl Object {
 
         // A draft is behind if this node lacks writes that the client has seen. One of those may have removed a whole
         // object, which would be why the PUT leaves out its members. Removing them one by one would leave the part that
-        // another PUT has changed. So the PUT is refused, if the footing is exact.
+        // another PUT has changed. So the PUT is refused, from cluster version 8 on.
         let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
         if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
             draft.refuse_if_exact()?;
@@ -146,7 +146,8 @@ impl Object {
     /// Adds a write to its client's context. If the client has seen the instance's previous write, the new dot extends
     /// the same range, so a series of writes through one instance does not grow the context.
     fn with_own_write(&self, mut seen: CausalContext, author: &Author<'_>) -> CausalContext {
-        // The instance's previous write has taken its two highest counters in the context.
+        // Each write takes two consecutive dots, so the instance's highest counter is that of its previous head, and
+        // `fields_dot` gives the dot before it.
         let previous_head = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
         let previous_fields = fields_dot(previous_head);
 
@@ -193,6 +194,8 @@ impl Object {
         let is_latest_write = self.siblings.iter().any(|version| {
             self.receipts().iter().any(|receipt| receipt.id == earlier.id && receipt.dot == version.dot)
         });
+        // The request had no context, and no write has followed it. So it gets the document's own context, as its first
+        // attempt did.
         if seen.is_none() && is_latest_write {
             return self.seen().into_owned();
         }
@@ -204,7 +207,8 @@ impl Object {
     }
 }
 
-/// Refuses a write that takes a document beyond a limit. A document that merges have taken there can still shrink.
+/// Refuses a write that makes a document grow beyond a limit. A document that merges have already made too large can
+/// still shrink.
 fn check_growth(entries: &Entries, held: &[Entry<'_>], edit: &Edit) -> Result<(), DocumentError> {
     let bytes_max = edit.bytes_max as usize;
 

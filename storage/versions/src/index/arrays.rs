@@ -32,7 +32,7 @@ pub(super) fn gather(json: &[u8], names: &[String]) -> Option<Vec<u8>> {
 
 /// Consumes the next value, and appends the plain values that the names lead to in it, each after a comma.
 ///
-/// At least every second level of the recursion uses up a name, which limits its depth.
+/// Each nested call has one name less, so deeply nested JSON cannot overflow the stack.
 fn follow(cursor: &mut Cursor<'_>, names: &[String], found: &mut Vec<u8>) {
     match (cursor.peek(), names.split_first()) {
         // The pointer ends here.
@@ -76,7 +76,7 @@ fn follow_member(object: &mut Cursor<'_>, wanted: &str, rest: &[String], found: 
     });
 }
 
-/// Calls `visit` with the index of each item, which it must consume.
+/// Calls `visit` with the cursor at each item, and the item's index. `visit` must consume the item.
 fn each_item<'a>(array: &mut Cursor<'a>, mut visit: impl FnMut(&mut Cursor<'a>, usize)) {
     let mut index = 0;
     let Ok(()) = array.each_part::<Infallible>(|item, _| {

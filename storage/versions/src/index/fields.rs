@@ -1,11 +1,11 @@
-//! The definition of a secondary index: up to three JSON Pointers, and some options.
+//! Parses, checks and prints the definition of a secondary index: up to three JSON Pointers, and some options.
 //!
 //! A definition has two external forms. Clients write it as JSON, such as `["/status","/created"]`. Between nodes it
 //! travels as a list of strings, its [words](IndexFields::words). In both, the word `group` before the pointers makes
 //! an index whose queries stay within one group of keys.
 //!
-//! The `IndexOptions` apply to all fields: `keep_missing` keeps a value in the index if it lacks a field after the
-//! first, `ignore_case` compares texts without regard to case, and `through_arrays` lets a pointer lead into each item
+//! The `IndexOptions` apply to all fields: `keep_missing` indexes a JSON value even if it lacks the second or third
+//! field, `ignore_case` compares texts without regard to case, and `through_arrays` lets a pointer lead into each item
 //! of an array.
 
 use std::fmt;
@@ -101,7 +101,7 @@ impl IndexFields {
         group.iter().copied().chain(self.pointers())
     }
 
-    /// Whether its entries begin with the group of their key.
+    /// Whether queries stay within one group of keys. Each index entry then begins with the group of its key.
     pub fn is_grouped(&self) -> bool {
         self.is_grouped
     }
@@ -111,12 +111,13 @@ impl IndexFields {
         self.options
     }
 
-    /// Whether it has only pointers. Any other index needs cluster version 9.
+    /// Whether the index has neither `group` nor options. Any other index needs cluster version 9.
     pub fn is_plain(&self) -> bool {
         !self.is_grouped && self.options == IndexOptions::NONE
     }
 
-    /// The form in which it travels between nodes: the fields, and then the names of the options that it has.
+    /// The definition as it travels between nodes: the fields, and then the names of the options that are on. For
+    /// example, `["group", "/status", "ignore_case"]`.
     pub fn words(&self) -> Vec<String> {
         let options = self.options.named().into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name);
         self.fields().map(str::to_owned).chain(options.map(str::to_owned)).collect()

@@ -6,8 +6,9 @@
 //! appears in the results. If a search read the row for each entry to find that out, its cost would grow with the
 //! square of the array's length.
 //!
-//! So each entry stores where its *neighbours* are: the previous and the next entry of the same version. If the
-//! neighbour that the search meets first is in the range too, this entry is not the position.
+//! So each entry stores where its *neighbours* are: the previous and the next entry of the same version. If an
+//! ascending search also has the previous entry in its range, it can skip this one. A descending search tests the next
+//! entry instead.
 //!
 //! An entry stores only the beginning of each neighbour. If the entry is `tpear` and the one before it is `tpeach`, it
 //! stores that they share 4 bytes and that `c` follows. A search from `tp` can then tell that the neighbour is in its
@@ -54,8 +55,8 @@ pub struct Neighbours {
 }
 
 impl Neighbours {
-    /// The entry has no neighbours in any range, or they are not known. The prefixes are the byte 0, and `ABOVE_ALL`, a
-    /// byte that sorts after every entry.
+    /// The entry has no neighbours, or they are not known. The two prefixes, the bytes 0 and `ABOVE_ALL` (0xff), sort
+    /// before and after all entries, so no search skips the entry.
     pub const NONE: Self =
         Self { before: NeighbourPrefix { shared: 0, next: 0 }, after: NeighbourPrefix { shared: 0, next: ABOVE_ALL } };
 
@@ -73,8 +74,8 @@ impl Neighbours {
         neighbours
     }
 
-    /// The neighbours of an entry that two versions share. The entry is a position if it is one for either version, so
-    /// the farther neighbour on each side counts.
+    /// The neighbours of an entry that two versions share. A search may skip the entry only if both versions have an
+    /// earlier one in its range, so the farther neighbour on each side counts.
     pub(super) fn farthest(self, other: Self) -> Self {
         // A neighbour is farther away if it shares fewer bytes, or else if its next byte is farther from the entry's.
         let before = min_by_key(self.before, other.before, |prefix| (prefix.shared, prefix.next));
@@ -84,8 +85,8 @@ impl Neighbours {
 
     /// Whether every version with this entry is sure to have another entry that a scan of the range meets earlier.
     ///
-    /// `name` is the key of the entry's row in the engine, in which the terms begin at `terms_at`. The range includes
-    /// `from` and excludes `to`, and the entry is in it.
+    /// `name` is the entry's key in the storage engine, and its terms begin at the offset `terms_at`. The range of
+    /// engine keys includes `from` and excludes `to`, and the entry is in it.
     pub fn precede(self, (name, terms_at): (&[u8], usize), [from, to]: [&[u8]; 2], order: Order) -> bool {
         if self == Self::NONE {
             return false;

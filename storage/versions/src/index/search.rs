@@ -7,9 +7,10 @@
 //!   several stems, because a value such as `42` in a query may mean a number or a text.
 //! - The rest of the entry is its *position*, here the term of the price and the key. Results are sorted by position.
 //!
-//! An entry only nominates a key, because the replica may be stale (X2). Each replica sends a [reduced](Search::reduce)
-//! row, and the coordinator merges these and [evaluates](Search::evaluate) the result. A key with several matching
-//! values appears once, at the first of their positions (X3).
+//! A replica may be stale, so an entry only makes its key a candidate (X2). Each replica sends a
+//! [reduced](Search::reduce) row, and the coordinator merges these and [evaluates](Search::evaluate) whether the key
+//! really matches: whether it is a *hit*. A key with several matching values appears once, at the first of their
+//! positions (X3).
 //!
 //! A second kind of search lists the *skipped* keys: those with too many entries or too long a value for the index.
 //! Each has a special entry, which begins with `SKIPPED`.
@@ -26,7 +27,7 @@ use crate::Key;
 use crate::{Conflict, Object, Sibling};
 use rondo_storage_engine::Order;
 
-/// The entries of an index that a listing goes through.
+/// An index query, as the ranges of entries to scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Search {
     /// The index.
@@ -37,9 +38,9 @@ pub struct Search {
     pub terms: u8,
     /// The matching positions, as ranges that do not overlap. The end of a range is exclusive.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The time of the first page, in µs since 1970. The versions that were alive then decide on a key's position.
-    /// Otherwise a key would come again on a later page once its first sibling has expired. The field is not sent to
-    /// replicas.
+    /// The time of the first page, in µs since 1970. The versions that were alive then determine a key's position.
+    /// Otherwise the key would move when one of its siblings expires, and could appear again on a later page. The field
+    /// is not sent to replicas.
     pub began_us: Option<u64>,
     /// In the request for a page of results: the replica also names the keys that a write has moved out of the page's
     /// range while it was read, or within this time before. So a key that still matches is not missed (X7). Needs
@@ -50,7 +51,7 @@ pub struct Search {
 /// One end of a range.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// What the client may have meant: at most one value of each type.
+    /// The values that the client may have meant, at most one of each type: `42` is a number or a text.
     pub meanings: Vec<Literal>,
     /// Whether the value itself is in the range.
     pub is_inclusive: bool,
@@ -59,7 +60,8 @@ pub struct Bound {
 /// The values that the first field after the stem may have.
 #[derive(Clone, Debug)]
 pub enum Range {
-    /// Those from a lower to an upper bound, of the types that both have. Without bounds, all.
+    /// The values from a lower to an upper bound, of each type in which both bounds have a meaning. Without bounds, all
+    /// values.
     Between(Option<Bound>, Option<Bound>),
     /// The texts that begin with this one.
     Prefix(Literal),
@@ -125,14 +127,14 @@ impl Search {
         &position[..position.len() - self.key_of(position).len()]
     }
 
-    /// The terms of the positions that the stored versions of a row have, and the number of its entries. Any other
-    /// entry of the key is outdated, or not the first one of its version.
+    /// Returns the position (without the key) of each matching version of a row, and the row's total number of index
+    /// entries. Any other entry of the key is outdated, or not the first one of its version.
     pub fn positions_of(&self, object: &Object, order: Order) -> (Vec<String>, usize) {
         let versions = Versions::of(object, &self.fields);
         (self.positions_in(&versions, order), versions.entries)
     }
 
-    /// The terms of the positions that these versions have.
+    /// The position (without the key) of each of these versions that matches.
     pub fn positions_in(&self, versions: &Versions, order: Order) -> Vec<String> {
         // The position of a skipped key has no terms.
         if self.is_for_skipped() {
@@ -195,8 +197,8 @@ impl Search {
 
     /// The terms in the position of a value, if it is a hit.
     fn terms_of(&self, json: &[u8], order: Order) -> Option<Vec<u8>> {
-        // Whether a key is skipped depends on all versions at a replica together, so that replica's nomination is
-        // trusted.
+        // Whether a key is skipped depends on all versions at a replica together, and cannot be checked on one value.
+        // So every value of a key with a `SKIPPED` entry is a hit.
         if self.is_for_skipped() {
             return Some(Vec::new());
         }
@@ -231,7 +233,8 @@ impl Range {
         };
 
         let Some(any_bound) = lower.or(upper) else {
-            // Without a stem, the entries of skipped keys come before all terms. The range begins after them.
+            // If the stem is empty, a range of everything would include the `SKIPPED` entries, which sort before all
+            // terms. So the range begins after them, unless positions are only keys (`terms` is 0).
             let lowest = if terms == 0 { Vec::new() } else { vec![SKIPPED.as_bytes()[0] + 1] };
             return vec![(lowest, vec![ABOVE_ALL])];
         };

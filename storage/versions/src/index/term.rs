@@ -9,12 +9,14 @@ use std::borrow::Cow;
 
 use unicase::UniCase;
 
-/// The maximum length of a text, and of the digits of a number. The bytes 0 and 1 count twice.
+/// The maximum length of a text, and of the digits of a number. The bytes 0 and 1 count twice, because they are
+/// escaped.
 pub const TERM_BYTES_MAX: usize = 512;
 /// The last character of every term.
 pub(super) const END: char = '\0';
 
-/// The term of a field that a value lacks. It is below all others, and of no type, so no range with a bound has it.
+/// The term of a field that a value lacks. It sorts before all other terms. It has no type, so it matches no query with
+/// a bound on that field.
 pub(super) const MISSING: &str = "_\0";
 
 /// The bytes that the term of a text has in addition to the text: its type and its end.
@@ -79,7 +81,8 @@ pub(super) fn of_value(json: &str) -> Result<Option<String>, TooLong> {
         Some(b't') => of_tag(TRUE),
         Some(b'"') if !json.contains('\\') => of_text(&json[1..json.len() - 1])?,
         Some(b'"') => {
-            // No query can name a string with half of a surrogate pair, so its key is skipped as if it were too long.
+            // Decoding fails for half of a surrogate pair. No query can name such a string, so it is left out of the
+            // index like one that is too long.
             let unescaped = serde_json::from_str::<String>(json).map_err(|_| TooLong)?;
             of_text(&unescaped)?
         }
@@ -125,6 +128,8 @@ fn of_text(text: &str) -> Result<String, TooLong> {
 }
 
 /// Encodes a number as 0.DIGITS times ten to an exponent, with the exponent first. No digit is lost, unlike in a float.
+///
+/// For example, 12.5 is 0.125 × 10², and its term is `f`, `8002` (the exponent plus 0x8000), `125` and `END`.
 fn of_number(json: &str) -> Result<String, TooLong> {
     let is_negative = json.starts_with('-');
     let unsigned = json.strip_prefix('-').unwrap_or(json);

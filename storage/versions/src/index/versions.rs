@@ -9,9 +9,8 @@
 //! A version that lacks a field has no entries, unless the index lets it lack that field (`may_lack`: the option
 //! `keep_missing`, for any field but the first). It then gets the term `MISSING` there, which sorts before all others.
 //!
-//! Every stored version is indexed, including those that readers do not get, because a merge may bring any of them to
-//! the front (X1). A document has no whole versions, so each combination of its fields' concurrent values counts as
-//! one.
+//! Every stored version is indexed, including those that readers do not get, because after a merge readers may get any
+//! of them (X1). A document has no whole versions, so each combination of its fields' concurrent values counts as one.
 //!
 //! No write fails because of an index (X4). If a key has too many entries or too long a value, it is *skipped*: it gets
 //! a special entry, by which a query can list such keys.
@@ -58,8 +57,8 @@ impl Terms {
     fn terms_of_items(&mut self, array: &[u8], field: &Field) -> BTreeSet<String> {
         let mut different = BTreeSet::new();
 
-        // A long array can only be indexed if it repeats its items. Looking an item up takes less time than making its
-        // term.
+        // An array can be far longer than `ENTRIES_MAX` if it repeats its items. Recognising a repeated item is faster
+        // than making its term again.
         let mut seen_items = BTreeSet::<&[u8]>::new();
 
         // The error only ends the walk.
@@ -282,11 +281,11 @@ impl<'a> EntryCollector<'a> {
         });
     }
 
-    /// Adds "missing" as a further choice for each field that the document does not show. It may still store hidden
-    /// values there.
+    /// Adds "missing" as a further possible value of each field that readers of the document do not get. The field may
+    /// already have choices, from values that are stored but hidden.
     ///
-    /// If every field had that choice, every document would have an entry for a missing field. Those entries sort
-    /// first, so a query would read all documents with its leading values before it came to one that has the field.
+    /// The other fields do not get that choice. If they did, every document would have an entry with `MISSING`. Those
+    /// entries sort first, so a query would read all candidates before it reached its first real match.
     fn add_missing(&self, document: &Object, choices: &mut [Vec<Terms>]) {
         let mut rendered = document.clone();
         rendered.render();
@@ -314,10 +313,10 @@ impl<'a> EntryCollector<'a> {
     }
 }
 
-/// The value of a field in a JSON text. `part` is what the names lead to as an ordinary JSON Pointer.
+/// The value of a field in a JSON text. `part` is what `names` lead to as an ordinary JSON Pointer.
 ///
 /// If there is no such part, and the field may lead through arrays, the values in all items are gathered into one
-/// array. If there is one, the names meet no array that they could lead through. So most values are read only once.
+/// array. If there is a part, gathering would find nothing more, so the text is not read again.
 fn found_at<'a>(field: &Field, part: Option<&'a [u8]>, json: &[u8], names: &[String]) -> Option<Cow<'a, [u8]>> {
     match part {
         None if field.leads_through_arrays => arrays::gather(json, names).map(Cow::Owned),

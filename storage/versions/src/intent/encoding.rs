@@ -4,9 +4,9 @@
 //! `docs/internals/formats.md` has the byte table.
 //!
 //! An `Intent` has a `Lock`, the number of the attempt that stored it, the receipt that it leaves if it is applied, and
-//! its `IntentEffect` on the register. The lock has a `IntentSerial`, which tells the intent from the others of its key, and its
-//! `Role` as a primary or a secondary. An `IntentId` is a key and a serial. A `IntentStep` is a request to act on one intent,
-//! for example to commit it.
+//! its `IntentEffect` on the register. The lock has an `IntentSerial`, which tells the intent from the others of its
+//! key, and its `Role` as a primary or a secondary. An `IntentId` is a key and a serial. An `IntentStep` is a request
+//! to act on one intent, for example to commit it.
 
 use std::num::NonZeroU64;
 
@@ -34,9 +34,9 @@ const BLOCKS_READS: u8 = 4;
 /// The smallest id: the length of its key, the token, a bucket, a zero, a key, the generation, the counter.
 const ID_BYTES_MIN: usize = 1 + 8 + 1 + 1 + 1 + 1 + 8;
 
-/// Something about an intent that nodes send each other.
+/// A type that nodes send each other in the messages of a transaction.
 pub trait Encoded: Sized {
-    /// Its only encoding.
+    /// Encodes the value. Equal values have equal bytes.
     fn encode(&self) -> Vec<u8>;
 
     /// Decodes and checks exactly what [`encode`](Self::encode) returns.
@@ -103,7 +103,7 @@ pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
     }
 }
 
-/// `whole` is the reader's buffer, whose memory the value in the intent shares.
+/// Reads what `put_intent` writes. `whole` is the reader's buffer, whose memory the value in the intent shares.
 pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Intent> {
     let lock = read_lock(reader)?;
     let attempt = reader.u64()?;
@@ -119,8 +119,8 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
         _ => return Err(EnvelopeError::Content("an unknown effect of an intent")),
     };
 
-    // A register's version lists the write that made it as its last *past write*. Applying the intent stores the dot by
-    // which clients know the version there, so there must be one.
+    // A register's version has a list of `past_writes`, whose last item is the write that made it. Applying the intent
+    // stores the version's client-visible counter in that item, so the list must not be empty.
     if matches!(&effect, IntentEffect::Write(version) if version.metadata.past_writes.is_empty()) {
         return Err(EnvelopeError::Content("an intent whose version names no write"));
     }

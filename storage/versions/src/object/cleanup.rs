@@ -14,8 +14,9 @@ use super::Object;
 use crate::{ActorId, CausalContext, Dot, Sibling};
 
 impl Object {
-    /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
-    /// document keeps its fields until the replicas agree on that. A register with an intent is not dead.
+    /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. An
+    /// expired document is dead although it still has its fields. A register with a transaction's intent is in use, and
+    /// not dead.
     pub fn is_dead(&self, expired_us: u64) -> bool {
         if self.is_document() {
             return self.live(expired_us).next().is_none();
@@ -23,8 +24,8 @@ impl Object {
         !self.is_in_use() && self.all().all(|version| version.metadata.expires_us <= expired_us)
     }
 
-    /// Drops the values that had expired at this time (µs since 1970), and returns whether there were any. Their
-    /// versions stay, and hide what they replaced.
+    /// Drops the values that had expired at this time (µs since 1970), and returns whether there were any. The versions
+    /// themselves stay, without their values.
     pub fn drop_expired(&mut self, until_us: u64) -> bool {
         // A document stays whole, because another replica may have given it a longer TTL.
         if self.is_document() {
@@ -67,7 +68,8 @@ impl Object {
     /// The other replica has seen all the writes in `known`. So a version of `here` was replaced if `known` covers it
     /// and this object's context does not. Its dot is added to the context.
     pub fn cover_replaced(&mut self, here: &Self, known: &CausalContext) -> bool {
-        // If this object is of an earlier generation, the merge empties it and moves it to the generation of `here`.
+        // Dots of different generations cannot be compared. If this object's generation is the earlier one, this merge
+        // empties it and moves it to that of `here`. Otherwise the merge changes nothing.
         self.merge(Self::empty(here.generation));
         if self.generation > here.generation {
             return false;
@@ -81,8 +83,8 @@ impl Object {
         !replaced.is_empty()
     }
 
-    /// Removes the storage instances `gone`, which must be sorted, from the context, as far as `known` covers their
-    /// writes. Returns whether there were any.
+    /// Shrinks the context by removing the storage instances that will never write again (`gone`, sorted), as far as
+    /// `known` covers their writes. Returns whether the context has changed.
     ///
     /// An instance stays if it has a version in this object or in `other`. The two are about to be merged, and the
     /// merge needs the context to tell which versions were replaced.

@@ -1,4 +1,4 @@
-//! Duplicates: versions that were stored by two attempts of the same request. They must count as one write.
+//! Makes *duplicates*, the versions that two attempts of one request have stored, count as one write. Without that:
 //!
 //! 1. Ann PUTs `a` at n1, which stores it and is cut off.
 //! 2. Ann retries at n2, which applies the request too. Now `a` exists under two dots.
@@ -11,8 +11,7 @@
 //! As long as neither attempt is replaced, the object keeps both. One is in `siblings`, where readers see it, and the
 //! other is in `duplicates`. [`Object::update`] and [`Object::merge`] call the functions in this file.
 //!
-//! The file also merges the receipts of two objects, and keeps one version where duplicates would make a merge remove
-//! all. `Object::all` has the versions of both lists. An object *holds* a version that it still has, and has *replaced*
+//! In the code, `all` has the versions of both lists. An object *holds* a version that it still has, and has *replaced*
 //! one that its context covers but that it does not hold. The latest version has the highest `rank`.
 
 use std::cmp::Ordering;
@@ -29,7 +28,7 @@ impl Object {
             return None;
         }
 
-        // Of two versions of a register, only the later one has valid receipts:
+        // Receipts are normally joined. But of two versions of a register, only the later one's receipts are valid:
         //
         // 1. A leader writes an addition and its receipt on one disk, and fails.
         // 2. Its successor goes on without the addition.
@@ -72,7 +71,8 @@ impl Object {
             return;
         }
 
-        // A version that is gone was replaced by a client, unless another attempt has taken its place.
+        // An attempt whose version is gone was replaced by a client. The exception is a *superseded* attempt, whose
+        // version was dropped in favour of another attempt of the same request.
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
         let replaced_requests = receipts.duplicates().filter(|attempts| attempts.iter().any(is_replaced));
         let their_dots = replaced_requests.flatten().map(|attempt| attempt.dot);
@@ -102,8 +102,9 @@ impl Object {
     /// If each of the two objects has replaced all versions of the other, returns the latest version, which the merge
     /// must keep.
     ///
-    /// A request with two attempts can come both before and after another write, so writes can replace each other in a
-    /// cycle. Without a survivor, the key would lose its value although no client has deleted it.
+    /// If a request is applied twice, one attempt can replace another write while that write replaces the other
+    /// attempt. So writes can replace each other in a cycle. Without a survivor, the key would lose its value although
+    /// no client has deleted it.
     pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
         let is_cycle = other.has_replaced_all_of(self) && self.has_replaced_all_of(other);
         if !is_cycle {
@@ -173,8 +174,9 @@ impl Object {
 
     /// Whether readers get another version of the same request instead of this one.
     ///
-    /// The choice depends only on the set of versions, so all replicas agree. A renewal counts before the rank, because
-    /// a client may have renewed one duplicate while the other was on an absent replica.
+    /// The choice depends only on the set of versions, so all replicas agree. The latest renewal wins, and only then
+    /// the highest rank: a client may have renewed one duplicate while the other was on an absent replica, and its new
+    /// TTL must not be lost.
     fn has_better_duplicate(&self, version: &Sibling) -> bool {
         let precedence = |version: &Sibling| (version.metadata.renewed_us, version.rank());
         self.siblings.iter().any(|other| other.is_duplicate_of(version) && precedence(other) > precedence(version))

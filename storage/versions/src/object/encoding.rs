@@ -21,16 +21,15 @@ impl Object {
         envelope::encode(self, &siblings)
     }
 
-    /// Decodes an envelope and checks its version and checksum. Values are slices of `envelope`. An object with one
-    /// sibling, at most three context ranges and no user metadata needs no allocation, except that `Bytes` allocates
-    /// its reference count at the first clone or slice of a buffer that is not yet shared.
+    /// Decodes an envelope and checks its format and checksum. Values are slices of `envelope`, so a typical object
+    /// needs no allocation.
     pub fn decode(envelope: &Bytes) -> Result<Self, EnvelopeError> {
         envelope::decode(envelope)
     }
 
     /// Like [`decode`](Self::decode), without verifying the checksum. Only for an envelope that this process already
-    /// encoded or decoded. A value about to be replaced is usually not in the CPU caches, and a checksum would read all
-    /// of it.
+    /// encoded or decoded. This saves a write from reading the whole old value, which is usually not in the CPU caches,
+    /// only to replace it.
     pub fn decode_verified(envelope: &Bytes) -> Result<Self, EnvelopeError> {
         envelope::decode_verified(envelope)
     }

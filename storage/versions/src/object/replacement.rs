@@ -7,7 +7,7 @@
 use super::Object;
 
 impl Object {
-    /// Whether a merge with `newer` removes every version of this object.
+    /// Whether a merge with `newer` removes every version of this object, because `newer` has seen and replaced each.
     pub fn is_replaced_by(&self, newer: &Self) -> bool {
         let is_comparable = self.has_plain_versions() && !newer.is_document() && self.generation == newer.generation;
         is_comparable && self.all().all(|version| newer.has_replaced(version.dot))
@@ -18,8 +18,8 @@ impl Object {
         self.has_plain_versions() && self.all().all(|version| version.value.is_some() && !version.is_live(until_us))
     }
 
-    /// Whether there are versions, and their values are all the data. The fields of a document and the value in an intent
-    /// follow other rules.
+    /// Whether the object has versions, and no data outside their values. A document's fields and a transaction's
+    /// intent can outlast a version, so the shortcut does not apply to them.
     fn has_plain_versions(&self) -> bool {
         !self.siblings.is_empty() && !self.is_document() && self.intent().is_none()
     }

@@ -25,8 +25,8 @@ pub struct LinePosition {
     pub batch: u64,
     /// The number of lines before this one.
     pub index: u16,
-    /// How many of the earlier lines write the same key. `None` if the client has replaced some lines with
-    /// placeholders, which name no key.
+    /// How many of the earlier lines write the same key. `None` if that is unknown, because the client has replaced
+    /// some lines with placeholders, which keep the indexes of the others but name no key.
     pub rank: Option<u16>,
 }
 
@@ -86,8 +86,9 @@ impl Receipts {
         }
     }
 
-    /// Whether a batch with the same `Idempotency-Key` had its lines on this key in other positions. The id of a line follows from
-    /// its position, so a line that has moved would count twice.
+    /// Whether a batch with the same `Idempotency-Key` had its lines on this key in other positions. A line's request
+    /// id is derived from its position. A line that has moved would thus not find its receipt, and would be applied
+    /// twice.
     pub(crate) fn has_other_order(&self, line: LinePosition) -> bool {
         self.lines_of(line.batch).any(|(other, _)| !other.fits(line))
     }

@@ -1,4 +1,4 @@
-//! Citations: receipts that travel in a client's context token, from the response to a read into the next write.
+//! Chooses and encodes *citations*: receipts that travel in a client's context token, from a read to the next write.
 //!
 //! A context names the versions that its client has seen by their dots, and a dot does not tell which request wrote it:
 //!
@@ -7,11 +7,11 @@
 //! 3. Ann retries at n2, which has never seen her request, so `a` would replace `b`.
 //!
 //! Bob's context therefore *cites* the receipt of Ann's request. His write stores that receipt (`row/value.rs`), and n2
-//! recognises the retry. This file chooses the receipts that a response cites, and encodes them.
+//! recognises the retry.
 //!
-//! - **V14** Every response cites the receipts of retried requests. A read or a refusal with versions that a majority may lack
-//!   also cites the row's latest receipts. A write with that context stores the cited receipts of the attempts that it
-//!   replaces, if those attempts have not reached its replica.
+//! - **V14** Every response cites the receipts of retried requests. If a read or a refusal reports versions that a
+//!   majority may lack, it also cites the row's latest receipts. A write with that context stores the cited receipts of
+//!   the attempts that it replaces, if those attempts have not reached its replica.
 
 use rondo_simulation::mutant;
 
@@ -73,8 +73,8 @@ impl Object {
 
     /// The receipts from which citations are chosen.
     fn citable(&self) -> Receipts {
-        // A write to a document or a register first fetches the versions that its context names, and gets their
-        // receipts with them.
+        // Documents and registers need no citations. A write to them first fetches the versions that its context names,
+        // and gets their receipts with them.
         if self.is_document() || self.register().is_some() {
             return Receipts::default();
         }
@@ -83,8 +83,8 @@ impl Object {
 }
 
 impl Receipts {
-    /// The [citations](Object::citations) of a plain value with these receipts. A receipt awaits a replica if its
-    /// request was retried after `settled_us`, the time up to which every replica has seen the retried requests.
+    /// The [citations](Object::citations) of a row with these receipts: the requests that were retried after
+    /// `settled_us`, the time up to which every replica has seen the retried requests.
     pub(crate) fn citations(&self) -> Citations {
         if mutant("cites no retries") {
             return Citations::default();

@@ -10,10 +10,12 @@
 //!   ids that forwarding nodes have chosen, and one for requests with an `Idempotency-Key`.
 //! - `settled_us`, the time up to which every replica has seen the retried requests.
 //! - The receipts, the oldest first.
-//! - Four optional parts. The first has `answered_us`, up to which the receipts of earlier requests in a series are
-//!   dropped, and each receipt's series. Then come the *fingerprints* (longer hashes of the requests), the *positions*
-//!   of lines in their batches, and `knows_after`, the counter up to which a fallback may have forgotten its own
-//!   writes.
+//! - Four optional parts:
+//!   1. `answered_us`, the time up to which the row has dropped the receipts of earlier requests in a series, and each
+//!      receipt's series.
+//!   2. The *fingerprints*, which are longer hashes of the requests.
+//!   3. The *positions* of lines in their batches.
+//!   4. Each receipt's `knows_after`, the counter up to which a fallback may have forgotten its own writes.
 
 use std::num::NonZeroU64;
 
@@ -25,13 +27,16 @@ use super::{LinePosition, Receipt, Receipts, Series};
 use crate::wire::{Reader, Sink, from_zigzag, zigzag};
 use crate::{ActorId, Dot, EnvelopeError, Object};
 
-// The flags of a receipt, in this order: the request has had several attempts; another attempt has taken the place of
-// this one; the total of an increment follows; a trace follows, which tells what an edit of a document has written; the
-// client itself has marked an attempt as a retry.
+// The flags of a receipt.
+/// The request has had several attempts.
 const RETRIED: u64 = 1;
+/// Another attempt has taken the place of this one.
 const SUPERSEDED: u64 = 2;
+/// The total of an increment follows.
 const SUM: u64 = 4;
+/// A number follows that tells which parts of a document the attempt has written.
 const TRACE: u64 = 8;
+/// The client itself has marked an attempt as a retry.
 const RESENT: u64 = 16;
 
 /// The first varint of a receipt has its flags in this many low bits, and the index of its actor above them.
@@ -42,7 +47,7 @@ const RECEIPT_BYTES_MIN: usize = 1 + 8 + 1 + 1;
 impl Object {
     /// What the row remembers of the requests that wrote it.
     pub fn receipts(&self) -> Receipts {
-        // The checksum of the envelope has ruled out damage.
+        // Decoding is not expected to fail, because the envelope's checksum has ruled out damage.
         self.receipts.as_deref().and_then(|bytes| Receipts::decode(bytes).ok()).unwrap_or_default()
     }
 

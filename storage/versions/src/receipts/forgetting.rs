@@ -1,4 +1,4 @@
-//! When a row forgets a receipt, and what it still knows afterwards (V12). Each write first lets its row forget.
+//! Decides when a row forgets a receipt, and records what it has forgotten (V12). This runs before each write.
 //!
 //! Receipts cannot stay for ever, because each write copies and sends the whole row. But forgetting one opens a race:
 //!
@@ -6,9 +6,10 @@
 //! 2. Other clients write the key until the row forgets her receipt.
 //! 3. Ann retries. The row cannot tell her retry from one whose first attempt never arrived.
 //!
-//! So a row forgets its oldest receipts first, and notes how far it has come: its *horizon*. A retry tells its age, and
-//! is applied without a receipt only if its first attempt began after the horizon. The limits in this file therefore
-//! decide how many retries are refused, but never whether a retry with an age counts twice.
+//! So a row forgets its oldest receipts first, and notes how far it has come: its *horizon*. A retry says when its
+//! first attempt began. If it finds no receipt, it is applied only if that time is after the horizon, and is otherwise
+//! refused. So tighter limits in this file mean more refused retries, but never a request that is applied twice,
+//! provided that retries report their age.
 //!
 //! Four more terms are used below:
 //! - A request's *window* is the time for which its receipt normally stays.
@@ -30,10 +31,11 @@ const SECOND_US: u64 = 1_000_000;
 const FORWARDED_WINDOW_US: u64 = 5 * SECOND_US;
 /// For how long a document remembers an increment with an `Idempotency-Key`.
 const INCREMENT_WINDOW_US: u64 = 300 * SECOND_US;
-/// For how long a busy key remembers a request with an `Idempotency-Key`. A retry after 5 s needs 15 s, because its node adds at
-/// least 10 s for the transit (V15). The rest is for short pauses and for clocks that differ.
+/// For how long a busy key remembers a request with an `Idempotency-Key`. A retry that is sent after 5 s counts as 15 s
+/// old, because the receiving node adds at least 10 s for possible delays in transit (V15). The rest is for short
+/// pauses and for clocks that differ.
 const BUSY_WINDOW_US: u64 = 20 * SECOND_US;
-/// The highest rate at which a key keeps more than [`Receipts::KEPT`] receipts for long, in writes a second.
+/// The highest rate of writes per second at which a key keeps more than [`Receipts::KEPT`] receipts for long.
 const BUSY_RATE_MAX: u64 = 200;
 
 /// The latest time and the highest counter among forgotten receipts.
@@ -117,7 +119,7 @@ impl Receipt {
         // has a duplicate:
         //
         // 1. A node forwards Ann's PATCH, which adds a field. n1 stores it, but is cut off and cannot respond.
-        // 2. The node asks n2, which applies the request too. Only n2 knows that it was retried.
+        // 2. The node retries at n2, which applies the request too. Only n2 knows that it was retried.
         // 3. Bob removes the field at n2.
         // 4. n1 takes another write of the key, and would forget the first receipt because of its age.
         // 5. n1 returns. The merge would find only one receipt, and the field would be back.
@@ -138,12 +140,13 @@ impl Receipt {
         age_us >= window_us
     }
 
-    /// How many later receipts push this one out at this age.
+    /// The number of later receipts at which this receipt is forgotten, given its age.
     ///
-    /// The number grows with the age, so that a key with 100 writes a second keeps all receipts of [`BUSY_WINDOW_US`].
-    /// A receipt that is 5 s old, for example, survives fewer than 128 + 5 × 200 later ones, and such a key has had 500
-    /// writes since. A much busier key outruns that growth at once, and its row stays small. Each write copies and
-    /// sends the whole row, and no affordable number of receipts would cover the transit time of a retry there.
+    /// The limit is 128 (`KEPT`), plus 200 (`BUSY_RATE_MAX`) for each second of age. So a receipt that is 5 s old goes
+    /// after 1,128 later ones, and a key with 100 writes a second keeps all receipts of [`BUSY_WINDOW_US`].
+    ///
+    /// On a much busier key, receipts reach the limit while they are young, and the row stays small. That is intended:
+    /// no affordable number of receipts would last until a retry arrives there.
     fn pushed_out_by(&self, age_us: u64) -> usize {
         if mutant("keeps few receipts of a busy key") {
             return Receipts::KEPT;
@@ -169,7 +172,8 @@ impl Object {
 }
 
 impl Receipts {
-    /// How many requests with an `Idempotency-Key` a row remembers at any rate of writes, and how many that nodes have forwarded.
+    /// How many requests a row remembers however fast it is written. Those with an `Idempotency-Key` and those without
+    /// are counted separately.
     pub const KEPT: usize = 128;
     /// How many requests with an `Idempotency-Key` a busy key remembers at most.
     pub const KEPT_MAX: usize = 2_048;
@@ -211,8 +215,11 @@ impl Receipts {
         self.awaiting_replica().count() >= Self::RETRIED_MAX
     }
 
-    /// Makes room for a retried transaction, which cannot be refused once it has committed, by giving up the oldest retried requests.
-    /// No absent replica of a register can hold a duplicate, so the row only has to refuse a first attempt that arrives even later.
+    /// Makes room for the receipt of a retried transaction, which cannot be refused once it has committed.
+    ///
+    /// The oldest receipts that await a replica are declared settled. That is safe in a register, where no absent
+    /// replica can hold a duplicate. If a delayed first attempt arrives after its receipt has gone, the horizon refuses
+    /// it.
     pub(crate) fn make_room(&mut self) {
         let given_up = self.awaiting_replica().nth_back(Self::RETRIED_AFTER_TRANSACTION - 1);
         let Some(until_us) = given_up.map(|receipt| receipt.at_us) else { return };
@@ -225,8 +232,8 @@ impl Receipts {
     pub(crate) fn forget(&mut self, now_us: u64, settled_us: u64) {
         let answered = self.answered();
 
-        // The receipts that await a replica stay anyway, and have their own limit. If they counted here too, the first clients to
-        // retry after a failover would push out the receipts of those that still wait.
+        // The receipts that await a replica stay anyway, and have their own limit. If they counted here too, the first
+        // clients to retry after a failover would push out the receipts of the clients that have yet to retry.
         let awaited_after_us = self.settled_us.max(settled_us);
         let counted =
             self.kept.iter().filter(|receipt| !answered.contains(receipt) && !receipt.awaits_replica(awaited_after_us));
@@ -247,7 +254,7 @@ impl Receipts {
     }
 
     /// Drops the receipts that the horizons or `answered_us` mark as forgotten. `answered` must have been computed from
-    /// the present receipts.
+    /// the current `self.kept`.
     pub(super) fn drop_forgotten(&mut self, answered: &AnsweredRequests) {
         let Self { kept, forgotten, settled_us, answered_us } = self;
         kept.retain(|receipt| {

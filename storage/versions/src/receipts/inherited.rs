@@ -1,4 +1,4 @@
-//! Receipts that survive the conversion of a bucket to another mode.
+//! Carries a key's receipts over when its bucket is converted to another mode, so that retries are still recognised.
 //!
 //! A conversion copies each key into a new row in the bucket's next generation:
 //!
@@ -9,8 +9,8 @@
 //! So the conversion passes on the ids of recent requests, and the new row stores an *inherited* receipt for each. The
 //! old dot means nothing in the new generation, so the retry cannot get its first response, and is refused instead.
 //!
-//! An inherited receipt is stored under a masked id. That keeps it out of all the rules that would take it for an
-//! attempt in the new generation.
+//! An inherited receipt is stored under a masked id. A lookup by the request's real id therefore does not find it, and
+//! cannot mistake it for an attempt in the new generation.
 
 use bytes::Bytes;
 
@@ -61,8 +61,9 @@ impl Receipts {
         }
     }
 
-    /// Whether a request with this `Idempotency-Key` was applied before a conversion. The content is not compared, because a bucket of
-    /// documents changes the content type before the id is computed.
+    /// Whether a request with this `Idempotency-Key` was applied before a conversion. An id also has a hash of the
+    /// request's content, which is ignored here: a bucket of documents changes the content type before hashing, so the
+    /// same request can hash differently after the conversion.
     pub(crate) fn has_inherited(&self, id: u64) -> bool {
         let masked_id = id ^ ID_MASK;
         let mut inherited = self.iter().filter(|receipt| receipt.dot.counter == INHERITED_COUNTER);

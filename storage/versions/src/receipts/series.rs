@@ -1,5 +1,7 @@
-//! Series: requests that a client sends one after the other, each only once it has the response to the one before
-//! (Ongaro, "Consensus: bridging theory and practice", 2014, section 6.3).
+//! Lets a row drop receipts early if their client numbers its requests in a *series*.
+//!
+//! The client sends each request of a series only once it has the response to the one before (Ongaro, "Consensus:
+//! bridging theory and practice", 2014, section 6.3).
 //!
 //! A row keeps a limited number of receipts, so one busy client could take the room of the others:
 //!
@@ -67,7 +69,8 @@ impl AnsweredRequests {
 }
 
 impl Receipts {
-    /// How many receipts of answered requests stay. A proxy may have retried one without its client's knowledge.
+    /// How many receipts of answered requests stay. A proxy may retry such a request without its client's knowledge,
+    /// and the receipt lets the row recognise it.
     pub const ANSWERED_KEPT: usize = 4;
 
     /// Whether the client has gone on to a later request.

@@ -1,17 +1,17 @@
 //! Tells which values in a PUT its client has changed (D3), from hashes of the values that the client has read.
 //!
-//! A read puts these hashes into the context token, as part of the [seen fields](super). A `ShownNode` is what the document
-//! shows at one path. Each *leaf*, which is a node with a value or an empty object, is hashed together with its path. A
-//! small document gets one hash for each leaf. In a large one, the leaves are divided into *groups* by the hashes of
-//! their paths, and only the sum of each group's hashes is kept. These groups have nothing to do with grouped buckets.
+//! A read puts these hashes into the context token, as part of the [seen fields](super). Each *leaf* of the document (a
+//! value or an empty object, passed as a `ShownNode`) is hashed together with its path. A small document gets one hash
+//! for each leaf. In a large one, the leaves are divided into *groups* by the hashes of their paths, and only the sum
+//! of each group's hashes is kept. These groups have nothing to do with grouped buckets.
 //!
-//! Different values can have the same hash. So wherever the value that the client has read is still stored (*intact*),
-//! the new value is compared with that, and the hash only confirms that the stored value is the one that was read. A
-//! hash decides alone only about a value that another write has replaced or removed.
+//! A value that the client has read is *intact* if it is still stored. Hashes can collide, so a sent value is compared
+//! with the intact value itself, and the hash only confirms that the client was shown that value. The hash alone
+//! decides only if another write has replaced or removed the value.
 //!
 //! Hashes come in two widths: *short* ones of 32 bits before cluster version 9, and *long* ones of 64 bits from then
-//! on. A hash normally ignores how a value is spelled (`9.9` or `9.90`). Short hashes may also be *literal* ones, which
-//! do not, because nodes of release 0.2 use those.
+//! on. A hash normally ignores how a value is spelled (`9.9` or `9.90`). Nodes of release 0.2 hash the exact spelling
+//! instead, so a short hash may also be such a *literal* hash.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -24,10 +24,11 @@ pub(super) const HASHES_MAX: usize = 256;
 /// How many long hashes a token may have even if there is no room for them. With larger groups, too many values would
 /// stay `Unknown`, and their writes would be refused.
 const HASHES_MIN: usize = 32;
-/// For how many undecided values of one group every combination is tried, to find the unchanged ones.
+/// To find which `Unknown` values of a group are unchanged, every combination of up to this many is tried.
 const DOUBTS_MAX: usize = 6;
 
-/// Short hashes begin with their count. Long ones begin with one of these numbers, which no such count reaches.
+/// An encoded list of short hashes begins with its length. A list of long hashes begins with one of these markers,
+/// which are above every valid length.
 const LONG_OF_VALUES: u64 = HASHES_MAX as u64 + 1;
 const LONG_OF_GROUPS: u64 = HASHES_MAX as u64 + 2;
 
@@ -129,7 +130,7 @@ pub(super) struct Hashes {
 }
 
 impl Hashes {
-    /// The hashes that nodes of earlier releases can read.
+    /// The hashes for a cluster below version 9.
     pub(super) fn short(nodes: &[ShownNode<'_>]) -> Self {
         let values = leaves(nodes).count();
         if values >= HASHES_MAX {
@@ -137,7 +138,7 @@ impl Hashes {
         }
 
         // Nodes of release 0.2 look for the literal hashes, so those are added where they differ. The count must stay
-        // below `HASHES_MAX`, which would mean groups.
+        // below `HASHES_MAX`, because `read` takes that count to mean grouped hashes.
         let mut all: Vec<u64> = leaves(nodes).map(hash).collect();
         for (index, leaf) in leaves(nodes).enumerate() {
             let literal = literal_hash(leaf);
@@ -230,15 +231,16 @@ impl Hashes {
 
     /// Compares when each value has its own hash.
     ///
-    /// An intact value counts only if its hash is among these, because it need not be the value that the client was
+    /// An intact value is used only if the token has its hash, because it need not be the value that the client was
     /// shown:
     ///
     /// 1. Ann reads `"a"`, which hides the concurrent `"b"`.
     /// 2. Bob removes only `"a"`, so `"b"` is the intact value.
     /// 3. If the `"a"` in Ann's PUT were compared with `"b"`, it would count as her change, and come back.
     fn compare_values(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>]) -> Vec<ValueChange> {
-        // A hash does not say which field it belongs to. So the hashes of intact values are crossed off, and cannot
-        // vouch for the new value of another field. The remaining hashes are of values that are gone.
+        // A hash does not say which field it belongs to. So the hashes of intact values are removed from the list.
+        // Otherwise another field's new value could collide with one, and count as unchanged. The remaining hashes are
+        // of values that are gone.
         let mut of_gone_values = self.all.clone();
         let mut confirmed = Vec::new();
         for leaf in leaves(intact) {
@@ -293,10 +295,10 @@ impl Hashes {
             let undecided =
                 Vec::from_iter(members.iter().copied().filter(|index| changes[*index] == ValueChange::Unknown));
 
-            // Without the intact values, the sum stands for the values that were replaced meanwhile. If some of the
-            // undecided values add up to that, they are unchanged, and the others are new. For example, the sum is 12
-            // and the intact values make 5. Of two undecided values with the hashes 7 and 4, the first is then
-            // unchanged.
+            // The token's sum, minus the hashes of the intact values, is the sum of the values that were replaced since
+            // the read. If some of the undecided values add up to that, they are unchanged, and the others are new. For
+            // example, the token has 12 and the intact values make 5, which leaves 7. Of two undecided values with the
+            // hashes 7 and 4, the first is unchanged.
             let unchanged = functions.iter().zip(&intact_sums).find_map(|(hash, intact_sums)| {
                 let sum_of_replaced = seen_sum.wrapping_sub(intact_sums[group]);
                 self.subset_with_sum(&hashes_of(&undecided, *hash), sum_of_replaced)
@@ -319,8 +321,8 @@ impl Hashes {
         }
     }
 
-    /// Finds some of these hashes that add up to the sum. It tries none, then all, then every combination of the first
-    /// few.
+    /// Finds a subset of the hashes that adds up to `sum`. It tries the empty set, then all hashes, then every
+    /// combination of the first `DOUBTS_MAX`.
     fn subset_with_sum(&self, hashes: &[u64], sum: u64) -> Option<Subset> {
         let combinations = 1 << hashes.len().min(DOUBTS_MAX);
         let mut candidates = [Subset::Bits(0), Subset::All].into_iter().chain((1..combinations).map(Subset::Bits));
