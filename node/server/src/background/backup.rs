@@ -8,14 +8,13 @@
 //! This file defines [`Backups`], which the HTTP server calls, and the requests that nodes send each other. It also
 //! chooses the source of each page. The submodules do the rest:
 //!
-//! - `source` catches up and reads pages. `survey` catches up in many partitions at once.
+//! - `source` catches up and reads pages. `survey` runs *surveys*, which catch up in many partitions at once.
 //! - `gaps` finds the regions that are out of reach. Requests list them as `without`, and their members are not asked.
-//! - `snapshot`, `marks` and `hold` keep a backup from containing half of a transaction, or detect that it may.
+//! - `snapshot` takes a *snapshot* of the linearizable buckets at a moment when no transaction is half done.
+//! - `hold` delays transactions during a *hold*. `marks` reads *marks*, counters that show if a transaction has run.
 //! - `last` records the last complete backup, `progress` follows a running one, and `check` reports problems.
 //!
-//! Requests also name these things. A *snapshot* is the state of all linearizable buckets at a moment when no
-//! transaction is half done. A *hold* makes new transactions wait. A member's *mark* changes whenever it stores an
-//! intent. Each `own_…` method is defined in a submodule, and serves a request from this node's own data.
+//! Each `own_…` method is defined in a submodule, and serves a request from this node's own data.
 
 mod check;
 mod gaps;
@@ -140,9 +139,9 @@ pub(crate) enum BackupRequest {
     /// Asks for the hints of a partition. The response is an `Option<HintedRows>`.
     Hints(PartitionId, Option<HintCursor>),
     /// Sends the sender's record of the last complete backup, and asks for the receiver's. The response is an
-    /// `Option<Noted>`.
+    /// `Option<LegacyLastBackup>`. Used below cluster version 10.
     Last(Option<LegacyLastBackup>),
-    /// Asks a replica to catch up in these partitions. The response is a `Vec<Option<Surveyed>>`. Since cluster
+    /// Asks a replica to catch up in these partitions. The response is a `Vec<Option<PartitionSurvey>>`. Since cluster
     /// version 8.
     Survey(Vec<PartitionId>),
     /// Asks for the hints of several partitions. The cursor is in the first one. The response is an
@@ -158,10 +157,10 @@ pub(crate) enum BackupRequest {
     /// Asks for the holds in force. The response is a `Vec<(u64, Duration)>` with the time that each has left. Since
     /// cluster version 9.
     Holds,
-    /// Like `LastBackupRecord`, but the response is an `Option<Last>`. Since cluster version 10.
+    /// Like `Last`, but both records also say whether the backup is consistent. Since cluster version 10.
     LastWithConsistency(Option<LastBackupRecord>),
-    /// Asks for a step of the snapshot with this id. The response is an `Option<Standing>`. Since release 0.5.0, like
-    /// those below.
+    /// Asks for a step of the snapshot with this id. The response is an `Option<TransactionActivity>`. This variant and
+    /// those below exist since release 0.5.0.
     Snapshot(u64, SnapshotStep),
     /// Like `PageWithout`, with the registers of the snapshot with this id.
     PageOfSnapshot(PartitionId, PageRequest, Vec<String>, u64),
@@ -275,13 +274,14 @@ impl Backups {
         started.unwrap_or_default() as f64
     }
 
-    /// The part of a running backup that goes through this node.
+    /// The progress of a running backup, counted from the page requests that this node has received.
     pub(crate) fn share(&self) -> Option<BackupShare> {
         self.requested.lock().share(self.parts.clock.now())
     }
 
-    /// Whether a page or a survey that has taken this long is still worth waiting for. Such work waits only for this
-    /// node's disk, and for transfers that time out when they make no progress.
+    /// Whether a page or a survey that has taken this long is still worth waiting for. Such work can hang only on this
+    /// node's disk, since its transfers have timeouts. So it is given up if this node is *stuck*: completes no write in
+    /// time.
     pub fn is_at_work(&self, waited: Duration) -> bool {
         waited < WORK_MAX && self.view().is_ok_and(|view| !view.is_stuck(view.this()))
     }
@@ -327,7 +327,7 @@ impl Backups {
         self.requested.lock().note(partition, self.parts.clock.now());
         let sources = self.sources(&view, partition, &request.without);
 
-        // A replica that the request names has already caught up. But it may have gone since the survey.
+        // A request names a source that has already caught up. Ignore the name if that replica is no longer usable.
         request.source = request.source.filter(|source| sources.contains(&NodeId(*source)));
         if let Some(source) = request.source {
             match self.page_from(&view, NodeId(source), partition, request.clone()).await {
@@ -460,8 +460,7 @@ impl Backups {
             BackupRequest::Snapshot(id, step) => encode(&self.run_snapshot_step(id, step).await),
             BackupRequest::SnapshotRows(id, wanted) => encode(&self.own_snapshot_rows(id, wanted).await),
 
-            // `LegacyLastBackup` is the older form of `LastBackupRecord`. `merge_last` keeps the later of the two nodes' records, and returns
-            // it.
+            // `merge_last` keeps the later of the two nodes' records, and returns it.
             BackupRequest::Last(noted) => {
                 let latest = self.merge_last(noted.map(LastBackupRecord::from)).await;
                 encode(&latest.map(LastBackupRecord::into_noted))

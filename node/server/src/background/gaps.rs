@@ -1,9 +1,9 @@
 //! Tells all members about the gaps in change feeds that this node has found.
 //!
-//! After a loss of data, a bucket's change feed may no longer be valid up to some *stamp*, a position in the feed that
-//! is derived from the clock. The node that finds such a gap records it on its own disk (`catalogue/gaps.rs`). That
-//! node may be down when a client resumes the feed, so the loop here copies the gap into the bucket's entry in the
-//! catalogue, which every member has.
+//! After a loss of data, a bucket's change feed may be wrong up to some *stamp*, a position in the feed that is derived
+//! from the clock. That is a *gap*: a client must not resume the feed from before it. The node that finds such a gap
+//! records it on its own disk (`catalogue/gaps.rs`). That node may be down when a client resumes the feed, so the loop
+//! here copies the gap into the bucket's entry in the catalogue, which every member has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: Arc<Store>, worker: Worker) {
     loop {
         let reading_store = store.clone();
-        // The stamp of each bucket's gap, unless the catalogue already covers it.
+        // Maps each bucket with a gap to the gap's stamp. Gaps that the catalogue already covers are left out.
         let Ok(mut gaps) = spawn_blocking(move || reading_store.change_feed().unshared_gaps()).await else { return };
 
         if gaps.is_empty() {
@@ -41,8 +41,8 @@ pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: 
 
         if !gaps.is_empty() {
             let _job = worker.job();
-            // Parsing a bucket's entry needs the cluster's defaults. `edit` proposes the closure's writes to the
-            // voters.
+            // Parsing a bucket's entry needs the default bucket properties, which `chosen` and `of` look up. `edit`
+            // proposes the closure's writes to the voters.
             let defaults = buckets.chosen();
 
             let edit = membership.edit(move |entries, writes| {

@@ -7,8 +7,8 @@
 //! it. If the hint cannot wait for the target, it goes to another replica of the key, and anti-entropy repairs the
 //! target from there. A hint is never dropped, because it may be the only copy of an acknowledged write.
 //!
-//! Apart from delivery, `oldest` at the end of this file answers a question that other nodes ask before they reap
-//! tombstones.
+//! A hint cannot wait if it is too old, if its target is no longer a replica, or if this node may soon be gone: it is
+//! leaving the cluster, or is *drained* (being prepared for a stop).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,7 +129,8 @@ impl HintDelivery {
         let published = self.membership.now();
         let Some(view) = &published.view else { return Vec::new() };
 
-        // The cluster has gone on without this node's data. Its hints could bring back values that were deleted since.
+        // The cluster has removed this node and carries on without its data. This node's hints could bring back values
+        // that were deleted since.
         if published.are_hints_given_up {
             return Vec::new();
         }
@@ -152,7 +153,8 @@ impl HintDelivery {
         handoff.begin_due(&targets, self.clock.now())
     }
 
-    /// Whether hints may wait here for a target that is not up. Both nodes must be going to stay.
+    /// Whether hints may wait here for a target that is not up. The target must still be a member, and this node must
+    /// be neither leaving nor drained.
     fn may_keep_hints_for(&self, view: &View, target: NodeId) -> bool {
         let is_target_a_member = view.topology().member(target).is_some();
         is_target_a_member && !is_leaving(view) && !self.membership.drain.is_drained()
@@ -352,7 +354,8 @@ fn send_result(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
     }
 }
 
-/// Tells a node that wants to remove a tombstone the age of this node's oldest hint in the partition.
+/// Tells a node that wants to reap tombstones the age of this node's oldest hint in the partition. Reaping must wait
+/// for old hints, which could bring deleted values back.
 pub(crate) fn oldest(store: &Store, request: OldestHint) -> OldestHintAge {
     let age_ms = |oldest_us| store.clock().now_us().saturating_sub(oldest_us) / 1_000 + 1;
     OldestHintAge { age_ms: store.hints().oldest(request.partition).map(age_ms) }

@@ -4,15 +4,12 @@
 //! A handover has three steps, and reports its progress to the [`DrainState`]:
 //!
 //! 1. It waits until hinted handoff has delivered the hints that may be the only copies of their writes.
-//! 2. It waits until this node's late writes (see `late_writes.rs`) have been moved to their bucket.
+//! 2. It waits until this node's *late writes* have been moved to the bucket `rondo.late-writes`. These are writes that
+//!    were acknowledged by a node that had missed a change of their bucket's mode.
 //! 3. It pushes each partition to one other replica.
 //!
 //! One pass is enough, even while clients keep writing. From the start of the drain, the node acknowledges no write
 //! without a second copy (C30), and takes no further hints.
-//!
-//! A *late write* was acknowledged by a node that had missed a change of its bucket's mode. It no longer fits that
-//! bucket, so a background worker moves it to `rondo.late-writes`. A hint's *target* is the replica that it is kept
-//! for.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -67,6 +64,7 @@ pub(crate) async fn run(drain: Arc<DrainState>, anti_entropy: Arc<AntiEntropy>, 
 /// Whether a hint may be the only copy of its write. If not, this node also stores the write as a replica, and hands it
 /// over with its partition. Waits for the disk.
 pub(super) fn may_be_only_copy(store: &Store, view: &View, buckets: &Buckets, hint: &Hint) -> bool {
+    // The bucket's present N, which the view derives from the N with which the bucket began.
     let n = view.replication(hint.key.bucket(), buckets.first_n(hint.key.bucket()));
     if !view.replicas(hint.key.token(), n).contains(&view.this()) {
         return true;
@@ -82,6 +80,7 @@ pub(super) fn may_be_only_copy(store: &Store, view: &View, buckets: &Buckets, hi
 /// The handover of one drain.
 struct HandoverJob<'a> {
     drain: &'a DrainState,
+    /// Identifies the drain, so that a report cannot be taken for that of a later drain.
     number: DrainNumber,
     anti_entropy: &'a Arc<AntiEntropy>,
 }
@@ -115,7 +114,8 @@ impl HandoverJob<'_> {
 
     /// Waits until handoff has delivered the hints that may be the only copies of their writes.
     async fn await_hints(&self) {
-        // The targets are unknown for as long as some hints cannot be read.
+        // The *targets* are the replicas for which this node keeps hints. They are unknown for as long as some hints
+        // cannot be read.
         let targets = loop {
             if let Some(targets) = self.anti_entropy.store().hints().targets() {
                 break targets;
@@ -160,7 +160,7 @@ impl HandoverJob<'_> {
         checking.await.unwrap_or(HintPageCheck::MustWait)
     }
 
-    /// Waits until `late_writes.rs` has moved all late writes of this node to their bucket.
+    /// Waits until `late_writes.rs` has moved all late writes of this node to `rondo.late-writes`.
     async fn await_late_writes(&self) {
         loop {
             let store = self.anti_entropy.store().clone();
@@ -185,8 +185,8 @@ impl HandoverJob<'_> {
                 let mut left = self.shared_ranges(&view);
                 left.retain(|range| !copied.contains(range));
 
-                // `Refused` reports that no other replica has taken the partitions. After a failed attempt, it stays on
-                // display until a copy succeeds.
+                // Show the progress, but only on the first attempt. After a failure, the status stays `Refused` (no
+                // other replica has taken the partitions) until a copy succeeds.
                 if !has_failed {
                     self.report(Handover::Partitions { left: partitions_in(&left) });
                 }

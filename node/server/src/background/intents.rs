@@ -24,7 +24,8 @@ use crate::request::transaction::{CallContext, Caller};
 
 /// The pause between two sweeps.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The sweeper gives a coordinator this much longer than a blocked request would, because no client is waiting.
+/// A request that meets an intent waits for some time (`patience`), and then aborts the transaction. The sweeper waits
+/// this much longer, because no client is waiting for it.
 const GRACE: Duration = Duration::from_secs(2);
 /// An intent that stays for this long is reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(10);
 const INTENTS_MAX: usize = 10_000;
 /// The maximum number of intents that are resolved at the same time.
 const AT_ONCE: usize = 64;
-/// The time limit for resolving an intent, on top of the time for which a blocked request waits for the coordinator.
+/// The time limit for resolving an intent, on top of `patience`.
 const RESOLVING_MAX: Duration = Duration::from_secs(1);
 
 /// Identifies an intent. The serial tells it from all other intents that its key has ever had.
@@ -70,7 +71,7 @@ impl Sweeper {
             return false;
         }
 
-        // Only linearizable buckets get new intents.
+        // Only linearizable buckets get new intents. `register_factors` is empty if there is no such bucket.
         !self.first_seen.is_empty() || !self.driver.buckets.register_factors().is_empty()
     }
 
@@ -147,7 +148,6 @@ fn is_replica_of(driver: &Driver, key: &Key) -> bool {
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: IntentSerial, deadline: Now) -> bool {
     // The local copy may be out of date, or have a version that no majority has accepted, so the key is read from its
     // leader first. With `Caller::Restore`, that works even in a bucket that refuses clients because it has lost data.
-    // `errand` has the deadline of the calls below, and says whose rules they follow.
     let mut errand = CallContext { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
     let Ok(RegisterAnswer::Read(read)) = driver.call(RegisterCall::read(key), &errand).await else { return false };
 
@@ -157,8 +157,9 @@ async fn resolve(driver: &Arc<Driver>, key: &Key, serial: IntentSerial, deadline
         return driver.clone().settle(key.clone(), 0).await.is_ok();
     };
 
-    // The primary is the intent that records the transaction's decision. If it is missing, a restore would take it for
-    // gone. The sweeper must instead follow the rules for clients.
+    // The primary is the intent that records the transaction's decision. In a bucket that has lost data,
+    // `Caller::Restore` would treat a missing primary as already removed, although it may only be lost. With
+    // `Caller::Client`, the call fails instead.
     errand.caller = Caller::Client;
     reached("intents swept");
 

@@ -56,8 +56,9 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) 
         for (bucket, keys) in moved {
             let keys = counted(keys, "key", "keys");
 
-            // This wording must stay. Nodes of all releases find the bucket's name between "keys of" and `LATE_WRITES`
-            // (" from before its mode changed"), in order to hide it from access tokens for other buckets.
+            // This wording must stay. Nodes of all releases parse the bucket's name out of it, between "keys of" and
+            // `LATE_WRITES` (" from before its mode changed"), to hide that name from clients without access to the
+            // bucket.
             let detail = format!("writes to keys of {bucket}{LATE_WRITES} are now in {LATE_WRITES_BUCKET} ({keys})");
             tracing::warn!("{detail}");
             history.note_own(EventKind::Refused, &detail);
@@ -99,7 +100,7 @@ async fn move_all(driver: &Arc<Driver>, worker: &Worker) -> MoveReport {
     }
 }
 
-/// Writes each live version of a key to the new bucket, and then forgets the late write. `None` if a step fails.
+/// Writes each live version of a key to `rondo.late-writes`, and then forgets the late write. `None` if a step fails.
 async fn move_one(driver: &Arc<Driver>, late: &LateWrite) -> Option<()> {
     // `pop` removes whole characters, so the shortened name is still valid UTF-8.
     let mut name = format!("{}/{}", late.key.bucket(), late.key.key());
@@ -122,9 +123,9 @@ async fn move_one(driver: &Arc<Driver>, late: &LateWrite) -> Option<()> {
 
 /// Builds the write that adds `version` to `key` as a sibling, and replaces nothing.
 fn write_request(driver: &Driver, key: Key, version: &Sibling, now_us: u64) -> WriteRequest {
-    // Several nodes may have the same late write. Each derives the same id from the version's dot, so that together
-    // they leave only one sibling. The id's top bit stays clear, because that bit marks an id from an
-    // `Idempotency-Key`.
+    // Several nodes may have the same late write. Each derives the same write id from the version's dot, so the
+    // replicas treat their writes as retries of one another, and keep only one sibling. The id's top bit stays clear,
+    // because that bit marks an id from an `Idempotency-Key`.
     let dot_hash = xxh3_64_with_seed(&version.dot.counter.to_le_bytes(), version.dot.actor.0);
     let write_id = NonZeroU64::MIN | (dot_hash >> 1);
 

@@ -41,6 +41,7 @@ pub(super) async fn fetch(
             continue;
         }
 
+        // The bucket's present N, which the view derives from the N with which the bucket began.
         let n = view.replication(key.bucket(), bucket.first_n());
         if view.replicas(key.token(), n).contains(&view.this()) {
             // A node that is already a replica of the key receives only a write that it had missed. A follower of its

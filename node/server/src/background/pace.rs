@@ -1,9 +1,10 @@
 //! Slows background work down while it would delay clients.
 //!
-//! Repairs, refills, transfers, backups and the scrub all work in *pages* of rows, and call the node's one [`BackgroundThrottle`]
-//! before each page. The [`Throttle`] (`antientropy/src/throttle.rs`) computes the length of that pause from the
-//! latency of client requests. If the page comes from another node, that node's responses say which pause it wants for
-//! its own clients. That is the `peers_pause` of the methods here, and the longer of the two pauses applies.
+//! Repairs, refills, transfers, backups and the scrub all work in *pages* of rows, and call the node's one
+//! [`BackgroundThrottle`] before each page. The [`Throttle`] (`antientropy/src/throttle.rs`) computes the length of
+//! that pause from the latency of client requests. If the page comes from another node, that node's responses say which
+//! pause it wants for its own clients. That is the `peers_pause` of the methods here, and the longer of the two pauses
+//! applies.
 
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use parking_lot::Mutex;
 use rondo_antientropy::{AntiEntropyOptions, Throttle};
 use tokio::time::sleep;
 
-/// Held during the pause before a page.
+/// A queue of jobs. The job that holds the lock is pausing before its next page.
 type PauseLock = tokio::sync::Mutex<()>;
 
-/// Makes the jobs of this node pause one after another. If they paused side by side, their pages would arrive at the
-/// same moment, and clients would wait for all of them.
+/// The node's throttle for background work. Jobs queue up and pause one after another. If they paused side by side,
+/// their pages would arrive at the same moment, and clients would wait for all of them.
 pub(crate) struct BackgroundThrottle {
     throttle: Mutex<Throttle>,
     /// The queue for the pages of partition transfers.
@@ -49,13 +50,13 @@ impl BackgroundThrottle {
         self.throttle.lock().pause()
     }
 
-    /// Whether neither this node nor the source has clients to protect, as far as this node knows.
+    /// Whether work may run at full speed: this node has no clients, and neither it nor the peer wants a pause.
     pub(crate) fn is_free(&self, peers_pause: Duration) -> bool {
         let throttle = self.throttle.lock();
         !throttle.has_clients() && throttle.pause_with(peers_pause).is_zero()
     }
 
-    /// Waits before a page of a partition transfer, for as long as this node and the source want.
+    /// Waits before a page of a partition transfer, for as long as this node and the peer want.
     pub(crate) async fn before_copy(&self, peers_pause: Duration) {
         wait(&self.copies, || self.throttle.lock().copy_pause_with(peers_pause)).await;
     }

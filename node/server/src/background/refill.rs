@@ -2,14 +2,16 @@
 //!
 //! The store marks the affected partitions as *untrusted*, and their reads do not count towards a quorum. A partition
 //! is trusted again after a round of anti-entropy with each of its other replicas, called its *sources*. While the
-//! sources in another region are away, it can be trusted *partly*: for the buckets whose N is so small that they have
-//! no replica there (A1).
+//! sources in another region are away, it can be trusted *partly* (A1). If only the fourth and fifth replica are in
+//! that region, for example, it is trusted for the buckets with an N of up to 3.
 //!
 //! `lifecycle/join.rs` calls [`run`]. The state machine [`Refill`] chooses the rounds, and says when to trust.
 //!
-//! A refill also has two side effects before it trusts a partition. If too many replicas have lost writes together, it
-//! records a gap in the change feeds, to tell their readers. And it has the leaders of linearizable buckets elected
-//! anew, because this node's votes must not count before that.
+//! Two things happen before a partition is trusted:
+//!
+//! - If too many replicas have lost writes together, a gap is recorded in the change feeds, to tell their readers.
+//! - Linearizable buckets elect new leaders. This node may have forgotten its promises in earlier elections, so its
+//!   votes must not count before that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +33,7 @@ use crate::time::Clock;
 /// storage engine that was moved aside has not been read yet.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// For each partition, the sources that have lost writes too.
+/// For each partition, the sources that may have lost writes too: their `PartitionSyncStatus` is not `Complete`.
 type IncompleteSources = BTreeMap<PartitionId, BTreeSet<NodeId>>;
 
 /// A round that has ended.
@@ -81,8 +83,8 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
     let mut incomplete = IncompleteSources::new();
 
     loop {
-        // Other members may have decided on a different topology. A refill would then make this node part of a second
-        // majority, so it waits until there is one topology again (G26).
+        // If this node has voted with an outdated disk, two groups of members may have decided on different topologies.
+        // A refill would then make this node part of a second majority, so it waits until there is one again (G26).
         if anti_entropy.may_have_forked() {
             reached("refills that waited for one topology");
             return Ok(());
@@ -95,8 +97,8 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
             && !awaits_earlier_refills
         {
             store_checked_at = clock.now();
-            // Drop the partitions whose partial trust the store has withdrawn, and then add every untrusted partition
-            // that the refill lacks.
+            // `follow_store` drops the partitions whose partial trust the store has withdrawn. `take_up` then adds
+            // every untrusted partition that the refill lacks.
             refill.follow_store(&store.recovery().partly_trusted());
             refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
@@ -172,7 +174,7 @@ async fn note_feed_gaps(
         }
         disks.push(view.this());
 
-        // The buckets for which the partition is already trusted were evaluated at that time.
+        // Buckets with an N of up to `n_trusted` were already checked for gaps when the partition was trusted partly.
         let n_trusted = partly_trusted.get(&partition).copied().unwrap_or(0);
         let replicas = usize::from(n_trusted) + 1..=usize::from(n_max);
 
@@ -186,6 +188,7 @@ async fn note_feed_gaps(
 }
 
 /// Durably marks refilled partitions as trusted. Those whose linearizable buckets cannot elect a leader stay untrusted.
+/// `worst_source_status` says how complete the least complete source was.
 async fn trust(
     store: &Arc<Store>,
     anti_entropy: &AntiEntropy,

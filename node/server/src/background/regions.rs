@@ -1,9 +1,9 @@
-//! Keeps track of two things that a node needs to know when a region becomes unavailable: which buckets have data
-//! there, and whether this node can reach the region. Health checks, the status and backups read the results.
+//! Polls the regions, to know which of them this node can reach, and which buckets have data in each. Health checks,
+//! the status and backups read the results.
 //!
-//! Gossip tells neither, because it considers a member up as long as a third region can reach it. So once a second,
-//! this node polls one member of each region for its *holdings*, the names of the buckets on its disk. A cluster
-//! without regions does not poll.
+//! Gossip tells neither: it does not carry that list, and it considers a member up as long as a third region can reach
+//! it. So once a second, this node polls one member of each region for its *holdings*, the names of the buckets on its
+//! disk. A cluster without regions does not poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -108,6 +108,7 @@ impl RegionWatch {
         let store = self.store.clone();
         let names = spawn_blocking(move || store.buckets().names(None, BUCKETS_MAX)).await;
 
+        // `has_more` marks the list as incomplete: it was cut off, or could not be read.
         let holdings = match names {
             Ok(Ok(buckets)) => Holdings { has_more: buckets.len() == BUCKETS_MAX, buckets },
             _ => Holdings { has_more: true, buckets: Vec::new() },

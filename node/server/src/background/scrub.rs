@@ -2,9 +2,9 @@
 //! reads, while other replicas still have them.
 //!
 //! The tables are the storage engine's SSTables. A *pass* has two phases. The *erasure* removes deleted, expired and
-//! overwritten values from the files. The check then reads and verifies every table, and the store repairs any damage.
-//! Both phases advance in small steps, and the state machine [`Scrub`] (`antientropy/src/scrub.rs`) decides when each
-//! step is due.
+//! overwritten values from the files. The *check* then reads and verifies every table, and the store repairs any
+//! damage. Both phases advance in small steps, and the state machine [`Scrub`] (`antientropy/src/scrub.rs`) decides
+//! when each step is due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,6 +45,7 @@ pub struct Scrubber {
     clock: Clock,
     /// Delays background work while it would slow clients down.
     pace: Arc<BackgroundThrottle>,
+    /// Schedules the steps.
     machine: Mutex<Scrub>,
     /// Wakes the loop when an operator requests a pass.
     requested: Notify,
@@ -58,17 +59,17 @@ pub struct Scrubber {
 /// Progress of the scrub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubStatus {
-    /// Whether it reads without pauses, because a scrub was requested.
+    /// Whether an operator has requested the current pass, which then runs without its scheduled pauses.
     pub is_requested: bool,
     /// End of the last complete pass, µs since 1970.
     pub last_complete_us: Option<u64>,
     /// No file has a value that this node had deleted or replaced by this time, µs since 1970.
     pub erased_before_us: Option<u64>,
-    /// Why the last erasure since the start was incomplete, if it was.
+    /// Why the last erasure was incomplete, if it was. A restart clears this.
     pub erasure_error: Option<String>,
-    /// Bytes checked since the start.
+    /// Bytes checked since this process started.
     pub checked_bytes: u64,
-    /// Bytes left in the current pass. `None` if none has begun since the start.
+    /// Bytes left in the current pass. `None` if none has begun since this process started.
     pub left_bytes: Option<u64>,
 }
 

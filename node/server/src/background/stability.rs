@@ -3,18 +3,15 @@
 //! A *dead row*, the row of a deleted or expired object, can be removed only once every replica has seen it. The first
 //! replica of each partition *leads* the agreement on that, and makes one *attempt* in every interval:
 //!
-//! 1. It asks every member for its highest write counter, and whether it keeps hints.
+//! 1. It asks every member for the counter of its latest write (the highest dot), and whether it keeps hints.
 //! 2. It waits for the rest of the interval, so that earlier requests finish, and asks again.
-//! 3. It has each pair of replicas run a complete round of anti-entropy.
+//! 3. It has each pair of replicas run a *complete* round of anti-entropy, which fetches everything that the other
+//!    replica has. Every replica has now seen all writes up to those counters.
 //! 4. It tells the replicas to add the counters to their stable context. The partition is now *settled*, and the store
 //!    reaps the dead rows that the stable context covers.
 //!
 //! The state machine [`Stability`] (`antientropy/src/stability.rs`) decides these steps, and this file sends its
 //! requests. `stability/member.rs` serves them. `stability/queries.rs` answers related questions for client requests.
-//!
-//! A *complete* round fetches everything that the other replica has. A `ReapingDelay` is the reason why a member holds an
-//! attempt up: for example, it does not answer, keeps a hint or has restarted. A member is *away* if this node does not
-//! consider it up.
 
 mod member;
 mod queries;
@@ -35,8 +32,8 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::base::workers::Worker;
 use crate::time::Clock;
 
-/// A member that is up is reported as a delay only after this many spoiled attempts in a row, because every restart
-/// spoils one or two.
+/// An attempt is *spoiled* if it was delayed only by members that are up. Such members are reported only after this
+/// many spoiled attempts in a row, because every restart spoils one or two.
 const SPOILED_MIN: u32 = 3;
 
 /// The progress of reaping, in the partitions of which this node is the first replica.
@@ -44,14 +41,14 @@ const SPOILED_MIN: u32 = 3;
 pub struct ReapingStatus {
     /// When all of these partitions were last settled, counted from the start of the process. `None` if never.
     pub settled: Option<Duration>,
-    /// The members that dead rows have to wait for.
+    /// The members that delay reaping, each with the reason: for example, it does not respond, or keeps a hint.
     pub delays: BTreeMap<NodeId, ReapingDelay>,
     /// The number of attempts in a row that were *spoiled*: delayed only by members that were up.
     spoiled: u32,
 }
 
 impl ReapingStatus {
-    /// Records the delays of the latest attempt.
+    /// Records the delays of the latest attempt. `is_away` is true for a member that is not up.
     fn note(&mut self, delays: BTreeMap<NodeId, ReapingDelay>, is_away: impl Fn(NodeId) -> bool) {
         let is_spoiled = !delays.is_empty() && !delays.keys().copied().any(is_away);
         self.spoiled = if is_spoiled { self.spoiled.saturating_add(1) } else { 0 };

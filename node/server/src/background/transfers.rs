@@ -1,15 +1,11 @@
-//! Moves the data of partitions whose replicas change: copies the partitions that this node gains, and offers and then
-//! removes those that it loses.
+//! Moves the data of partitions whose replicas change.
 //!
-//! The state machine in `antientropy/src/transfer.rs` decides what is due. It lives in the [`TransferTable`], because
-//! the installation of a topology consults it too. [`TransferDriver::run`] asks it for each [`TransferAction`], and starts a task
-//! that carries the step out. The copy of a partition, or its offer to a current replica, is an [`Exchange`]: a smaller
-//! state machine for one partition and one peer.
+//! This node *copies* each partition that it gains. For a partition that it loses, it first *offers* a current replica
+//! the rows that the replica lacks, and then removes the rows. A copy or an offer is an [`Exchange`]: a small state
+//! machine for one partition and one peer.
 //!
-//! An *offer* gives a current replica the rows that it lacks, before this node removes them. The other steps *shed* the
-//! rows of buckets for which this node is no longer a replica, in a partition that it keeps, and *distrust* a copy that
-//! may be incomplete, which marks it for a refill. A topology is *installed* once all operations that this node
-//! accepted under an older one have finished.
+//! A larger state machine, `self.table.machine` (`antientropy/src/transfer.rs`), decides which [`TransferAction`] is
+//! due. [`TransferDriver::run`] starts a task for each.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +39,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Carries out the transfers of this node. Each of its tasks has a clone.
 #[derive(Clone)]
 pub(crate) struct TransferDriver {
+    /// The state machine and the store, shared with the membership task. `table.step` changes the machine and wakes the
+    /// tasks that wait in `table.until`. `table.wake` makes `run` look for new work.
     pub(crate) table: Arc<TransferTable>,
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     pub(crate) membership: Membership,
@@ -60,11 +58,13 @@ impl TransferDriver {
             let now = self.table.clock.now();
             let published = self.membership.now().clone();
 
+            // A topology is *installed* once all operations that this node accepted under an older one have finished.
             // The state machine needs the view of the installed topology, and the published view can be ahead of it.
             let installed_view = published.view.as_ref().filter(|view| view.topology().epoch() == published.installed);
             let is_update_due = published.installed != updated_for || now >= next_update_at;
 
-            // If the cluster has gone on without this node's data, its rows may have been deleted since, and stay here.
+            // `is_given_up`: the cluster has removed this node and carries on without its data. Its rows must not be
+            // passed on then, because they could bring back keys that were deleted since.
             if let Some(view) = installed_view
                 && is_update_due
                 && !published.is_given_up
@@ -269,7 +269,7 @@ impl TransferDriver {
         // Partitions take turns, so that the engine gets the rows in key order and need not sort them.
         self.table.until(|machine| machine.has_turn(partition) || !machine.receives(partition, since)).await;
 
-        // If the copy was called off during the wait, these rows may have been deleted since (A7).
+        // Drop the page if the copy was cancelled during the wait: its keys may have been deleted since (A7).
         if !self.table.machine.lock().receives(partition, since) {
             return false;
         }

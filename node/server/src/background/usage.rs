@@ -5,13 +5,11 @@
 //! that it *leads*, which are those whose first live replica it is. So every partition is counted once.
 //!
 //! - `count` reads the rows for one count, and estimates the rest if there are too many.
-//! - `survey` makes better estimates for grouped buckets. A node with such buckets also runs a *survey* from time to
-//!   time, to find groups that are far too large.
+//! - `survey` makes better estimates for grouped buckets, whose keys do not spread evenly over partitions. A *survey*
+//!   samples the first rows of every small slice of the ring. It also runs from time to time, to find groups that are
+//!   far too large.
 //! - `largest` names the largest buckets while a disk is almost full.
 //! - [`quotas`] measures the buckets with a quota. They are the only ones that are measured all the time.
-//!
-//! A survey samples the first rows of every small slice of the ring, because groups do not spread evenly over
-//! partitions. It is unrelated to the survey of a backup.
 
 mod count;
 mod largest;
@@ -69,7 +67,7 @@ impl ControlMessage for UsageMessage {
     type Request = ();
     type Response = NodeUsage;
 
-    /// The stored bytes of the buckets follow the serialised struct, because releases before 0.5.0 do not know them.
+    /// Uses `NodeUsage::encode`, which appends a field that releases before 0.5.0 do not know.
     fn frame_response(usage: NodeUsage) -> Bytes {
         framed(Self::TAG, &usage.encode())
     }
@@ -91,8 +89,8 @@ pub(crate) struct NodeUsage {
 }
 
 impl NodeUsage {
-    /// Encodes the struct, and then a list with each bucket's `stored`. Release 0.4.0 does not know that field, and
-    /// ignores the list.
+    /// Encodes the struct, and then a list with each bucket's `stored`, the bytes that count towards a quota. Release
+    /// 0.4.0 does not know that field, and ignores the list.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let stored = Vec::from_iter(self.buckets.values().map(|usage| usage.stored));
         encode(&(self, stored))
@@ -287,7 +285,7 @@ impl UsageCounter {
     /// Counts this node's partitions, beginning with `next_partition`, which it advances for the following count.
     fn count_from(&self, next_partition: &mut PartitionId) -> Option<NodeUsage> {
         let partitions = self.led_partitions()?;
-        // A count falls back on these estimates only if it cannot read all rows.
+        // Estimates for the grouped buckets. The count uses them only if it cannot read all rows.
         let grouped_estimates = self.survey().unwrap_or_default().buckets;
 
         let count = PartitionsCount::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
@@ -296,8 +294,8 @@ impl UsageCounter {
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
     }
 
-    /// Counts what the buckets hold, on all nodes that respond within 5 s and are not frozen. Returns `None` until this
-    /// node serves requests.
+    /// Counts what the buckets hold, on all nodes that respond within 5 s. Returns `None` until this node serves
+    /// requests.
     pub async fn of_cluster(self: &Arc<Self>) -> Option<ClusterUsage> {
         let view = self.membership.now().view.clone()?;
         let is_down = |node: &NodeId| view.liveness(*node) == Liveness::Down;

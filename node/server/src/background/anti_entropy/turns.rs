@@ -1,8 +1,8 @@
-//! Limits the jobs that this node runs for a peer, and that continue even if the peer stops waiting for them.
+//! Limits how many anti-entropy jobs this node runs for each peer at the same time.
 //!
-//! A peer whose request times out sends it again. Without a limit, each retry would run beside the earlier attempts and
-//! slow them down further. With the limit, a retry waits for its turn, and costs nothing if its connection closes
-//! first.
+//! A job continues even if the peer's request times out, and the peer then sends the request again. Without a limit,
+//! each retry would run beside the earlier attempts and slow them down further. With the limit, a retry waits for its
+//! turn, and costs nothing if its connection closes first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ impl<K, const AT_ONCE: usize> Default for PerKey<K, AT_ONCE> {
 }
 
 impl<K: Ord, const AT_ONCE: usize> PerKey<K, AT_ONCE> {
-    /// Waits for a turn. The job must own the permit, because its caller can be cancelled.
+    /// Waits for a turn. Move the permit into the job: the request that started the job can be cancelled while the job
+    /// still runs, and must not free the turn then.
     pub(crate) async fn take(&self, key: K) -> OwnedSemaphorePermit {
         self.semaphore(key).acquire_owned().await.expect("invariant: the semaphore is never closed")
     }

@@ -1,13 +1,15 @@
-//! The health check for backups: reports a backup that has failed, is overdue or is not *consistent*, which means that
-//! it may contain half of a transaction.
+//! The health check for backups: reports a backup that has failed, is overdue, or is *inconsistent* (may contain half
+//! of a transaction).
 //!
 //! Some problems are visible only to a client with access to the stored backups, for example that their location
 //! belongs to another cluster. `rondo backup` and `rondo restore` report these to a node as a [`Finding`].
 //!
-//! The findings are `Restored` (the data is from another cluster's backup), `Foreign` (the location belongs to another
-//! cluster), `Plain` (an unencrypted backup was written beside encrypted ones) and `Inconsistent`. In `Backups`, `job`
-//! is the backup that this node writes itself, `last` is the record of the last complete one, and `requested` follows
-//! the progress of a running one.
+//! The findings are:
+//!
+//! - `Restored`: this cluster's data is from another cluster's backup.
+//! - `Foreign`: the backup location belongs to another cluster.
+//! - `Plain`: an unencrypted backup was written beside encrypted ones.
+//! - `Inconsistent`: the last backup may contain half of a transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +42,7 @@ impl Backups {
         }
     }
 
+    /// Reports that the last backup that this node wrote itself (`job`) has failed.
     fn failed_job(&self, this: &str) -> Option<Problem> {
         match *self.job.lock() {
             JobState::Failed(_) => Some(Problem::BackupFailed { member: this.into() }),
@@ -47,6 +50,7 @@ impl Backups {
         }
     }
 
+    /// Reports that the cluster's last complete backup (`last`) is inconsistent.
     fn inconsistent_backup(&self) -> Option<Problem> {
         match &*self.last.lock() {
             Some(last) if last.is_inconsistent => {
@@ -60,7 +64,7 @@ impl Backups {
         let finding = (*self.finding.lock())?;
 
         match finding {
-            // The restored cluster needs no backups, or already has one.
+            // The restored cluster needs no backups (`age_max` is zero), or already has one.
             Finding::Restored if self.parts.age_max.is_zero() || self.last.lock().is_some() => None,
             Finding::Restored => Some(Problem::NoBackupSinceRestore),
             Finding::Foreign => Some(Problem::BackupLocationForeign),
@@ -85,7 +89,8 @@ impl Backups {
             return None;
         }
 
-        // A new cluster has time for its first backup, unless one was begun and then interrupted.
+        // There is no complete backup yet. That is a problem once the cluster is older than `age_max`, or if a backup
+        // has requested rows from this node and then stopped.
         if last_started.is_zero() {
             let is_due = cluster_age > age_max || self.requested.lock().is_interrupted(uptime);
             return is_due.then_some(Problem::NoBackup);

@@ -20,14 +20,16 @@ pub(super) fn is_in(view: &View, regions: &[String], node: NodeId) -> bool {
     view.region(node).is_some_and(|own| regions.iter().any(|region| region == own))
 }
 
-/// The replicas of a partition in buckets with this N, `without` those in some regions.
+/// The replicas of a partition for buckets with this N, except those in the regions in `without`.
 pub(super) fn replicas(view: &View, partition: PartitionId, n: ReplicationFactor, without: &[String]) -> NodeList {
     let all = view.placement_of(partition, n).read_set();
     all.iter().copied().filter(|replica| !is_in(view, without, *replica)).collect()
 }
 
-/// The replicas that have the rows of every bucket that has replicas outside the regions in `without`. These are the
-/// replicas for the smallest N among those buckets. `factors` has the N of all buckets.
+/// The replicas from which one can copy all buckets of a partition, leaving out the regions in `without`.
+///
+/// The replicas for a smaller N are also replicas for every larger N. So the result is the list for the smallest N that
+/// has any replica left. `factors` has the N of all buckets.
 pub(super) fn common_replicas(
     view: &View,
     partition: PartitionId,
@@ -111,6 +113,7 @@ impl Backups {
                 gaps.absent_regions.push(region.into());
             }
             if may_miss_writes_of(view, region, n_max, is_unreachable) {
+                // The backup may lack the latest writes that this region has acknowledged.
                 gaps.latest_writes_of.push(region.into());
             }
         }
@@ -120,7 +123,7 @@ impl Backups {
 
     /// Adds the buckets that have a partition whose replicas are all in absent regions.
     fn with_missing_buckets(&self, view: &View, mut gaps: Gaps) -> Gaps {
-        // The buckets that the members have reported to have data.
+        // The names of the buckets on each member's disk, as that member last reported them.
         let known = self.parts.regions.data();
         let buckets = &self.parts.buckets;
         let mut missing = BTreeSet::new();
@@ -138,7 +141,7 @@ impl Backups {
                 }
             }
 
-            // If this node's knowledge is incomplete, any bucket with these quorums may have data.
+            // If too few of their replicas have reported, any bucket with these quorums may have data.
             if !known.covers(view, quorums) {
                 missing.extend(names);
             }

@@ -24,9 +24,10 @@ use tokio::task::JoinSet;
 use super::{BackupRequest, Backups, others};
 use crate::time::Clock;
 
-/// Maximum number of holds. A further backup relies on the existing ones.
+/// Maximum number of holds. A further one is ignored, as the existing holds already make transactions wait.
 const HOLDS_MAX: usize = 16;
-/// Maximum number of transactions that wait. They count among the requests in flight, and must leave room for the others.
+/// Maximum number of transactions that wait. They count among the requests in flight, and must leave room for the
+/// others.
 const WAITING_MAX: usize = 512;
 /// How often a waiting transaction checks whether it may begin.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -145,7 +146,7 @@ impl TransactionHolds {
         }
     }
 
-    /// Changes a hold. Returns whether a transaction is still running.
+    /// Begins, renews or ends a hold, as requested. Returns whether a transaction is still running.
     pub(super) fn change(&self, hold: Hold) -> bool {
         match hold {
             Hold::Unchanged => {}
@@ -216,8 +217,8 @@ impl TransactionHolds {
 }
 
 impl Backups {
-    /// Waits while a snapshot is taken, but for at most half of the time until the deadline. A transaction that begins
-    /// during the pause only makes the backup try again.
+    /// Waits while a snapshot is taken, but for at most half of the time until the deadline. The transaction may then
+    /// begin despite the pause: at worst, the backup has to retry its snapshot.
     pub async fn wait_for_snapshot(&self, deadline: Now) {
         let TransactionHolds { clock, state, .. } = &*self.holds;
         let until = clock.now() + deadline.saturating_sub(clock.now()) / 2;
@@ -231,6 +232,7 @@ impl Backups {
     pub async fn admit_transaction(self: &Arc<Self>, deadline: Now) -> Option<CountedTransaction> {
         // A node that has just started does not hear of a hold before its next renewal. So the first transaction asks
         // the other members.
+        // The requests run on the `control` thread, which owns the connections to other nodes.
         let learning = || async { drop(self.control.spawn(rondo_host::task(self.clone().learn_holds())).await) };
         self.holds.learnt.get_or_init(learning).await;
 

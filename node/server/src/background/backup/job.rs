@@ -1,14 +1,11 @@
-//! A backup that a node writes itself, instead of `rondo backup`, and the listing of such backups.
+//! Lets a node write a backup itself, as an alternative to `rondo backup`, and lists the stored backups.
 //!
 //! A client starts the job through the HTTP API. It runs the same `rondo_backup::copy` as the command line, on a thread
 //! of its own, with [`LocalSource`] in place of HTTP requests. The backup always goes to the `backup_target` in the
 //! node's settings. A client cannot name another target, because it could then write anywhere with the node's
 //! permissions.
 //!
-//! The copy fetches each partition in *pages* of rows. It returns a *manifest*, which describes the stored backup and
-//! its *gaps*: what it lacks because regions were out of reach. A *finding* is a problem that it notices with the
-//! stored backups, which this node then shows in its health checks. A backup is *consistent* if it cannot contain half
-//! of a transaction.
+//! A backup is *consistent* if it cannot contain half of a transaction.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -143,6 +140,7 @@ impl Backups {
         // The verifier checks the earlier backups in the target. `drop` ignores its progress reports.
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
         let source = LocalSource { backups: self, finding: Cell::default() };
+        // The manifest describes the stored backup, including its `gaps`: what it lacks because regions were away.
         let manifest = copy(&source, &mut verifier, options).await?;
 
         for sentence in manifest.of_transactions().iter() {
@@ -156,14 +154,15 @@ impl Backups {
             tracing::warn!("{warning}");
         }
 
-        // Recording a new backup clears the findings, so this backup's own finding is reported afterwards.
+        // Record this backup as the last complete one. That clears the *findings*, the problems with stored backups
+        // that the health check shows, so this backup's own finding is reported afterwards.
         let is_inconsistent = manifest.may_split_transactions();
         self.store_if_newer(LastBackupRecord { backup: manifest.note(target.into()), by, is_inconsistent }).await;
         if let Some(finding) = source.finding.get() {
             self.report(finding).await;
         }
 
-        // The backup is complete, even if this node stops before it has told the other members.
+        // Send the record to the other members. The backup is complete even if this node stops before that.
         self.exchange_last_on_control_thread().await;
 
         if must_be_consistent && is_inconsistent {
@@ -217,7 +216,7 @@ impl Backups {
             }
         }
 
-        // The number of recoveries that the cluster's topology has been through.
+        // The number of disaster recoveries that the cluster has been through.
         let recoveries = self.view().map_or(0, |view| view.topology().epoch().recovery());
         Definitions { buckets, tokens: Some(tokens), gaps, recoveries }
     }
@@ -244,14 +243,15 @@ impl Backups {
 /// Gives the copy access to the cluster through this node.
 struct LocalSource<'a> {
     backups: &'a Arc<Backups>,
-    /// The problem that the copy has found with the stored backups.
+    /// A problem that the copy has found with the stored backups, for this node's health check.
     finding: Cell<Option<Finding>>,
 }
 
 impl Source for LocalSource<'_> {
     type Error = BackupJobError;
 
-    /// Returns a page, with retries. The unused parameter numbers the partitions that are read at the same time.
+    /// Returns a page of a partition's rows, with retries. The unused parameter numbers the partitions that are read at
+    /// the same time.
     async fn page(&self, _: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, BackupJobError> {
         let began = tokio::time::Instant::now();
         let mut is_first_attempt = true;

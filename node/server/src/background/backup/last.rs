@@ -1,10 +1,11 @@
-//! The record of the last complete backup, and of whether that backup is consistent.
+//! Stores the record of the last complete backup, and spreads it to all members.
 //!
-//! Every member stores the record, so that any of them can report an overdue backup. The writer of a backup tells one
-//! member, which exchanges records with all others. In an exchange, the record of the later backup wins.
+//! Every member stores the record, so that any of them can report an overdue backup. `rondo backup` reports a finished
+//! backup to one member (or a member writes the backup itself). That member exchanges records with all others. In an
+//! exchange, the record of the later backup wins.
 //!
-//! A backup is *consistent* if it has all of each transaction or nothing of it. Its *writer* is `rondo backup`, or a
-//! node that writes the backup itself. The record is kept in `Backups::last`, and in `FILE` in the data directory.
+//! The record also says whether the backup is *consistent*: has all of each transaction or nothing of it. It is kept in
+//! memory as `self.last`, and in `FILE` in the data directory.
 
 use std::sync::Arc;
 
@@ -30,8 +31,8 @@ pub(crate) struct LastBackupRecord {
     pub(super) is_inconsistent: bool,
 }
 
-/// The form in which members exchange [`LastBackupRecord`] below cluster version 10 (`BACKUP_CONSISTENCY`): the backup, and who
-/// reported it.
+/// The form in which members exchange [`LastBackupRecord`] below cluster version 10 (`BACKUP_CONSISTENCY`): the backup,
+/// and who reported it.
 pub(crate) type LegacyLastBackup = (FinishedBackup, String);
 
 impl Backups {
@@ -144,6 +145,7 @@ impl LastBackupRecord {
         (&self.backup.started, self.is_inconsistent) > (&other.backup.started, other.is_inconsistent)
     }
 
+    /// Converts to the older form, which cannot say that a backup is inconsistent.
     pub(super) fn into_noted(self) -> LegacyLastBackup {
         (self.backup, self.by)
     }

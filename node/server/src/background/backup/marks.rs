@@ -2,10 +2,10 @@
 //! (B8).
 //!
 //! A transaction first stores an *intent* in each of its keys, and resolves the intents after its commit. Each member
-//! reports two facts about the intents that change keys:
+//! reports two facts about its intents, ignoring those of transactions that only read or check keys:
 //!
-//! - Its *mark* is a number that changes whenever the member stores such an intent.
-//! - It is *quiet* if it has no such intent now.
+//! - Its *mark* is a number that changes whenever the member stores an intent.
+//! - It is *quiet* if it has no intent now.
 //!
 //! The program that writes a backup compares the marks from before and after its copy. A mark that has changed shows
 //! that a transaction has run in between. The same request can renew or end a *hold*, which makes new transactions wait
@@ -39,8 +39,8 @@ pub(crate) struct OwnMark {
 }
 
 impl Backups {
-    /// Changes the hold on all members that respond, and returns their marks. `None` if the cluster version has no
-    /// transactions.
+    /// Returns the marks of all members that respond, after each has renewed or ended the request's hold, if any.
+    /// `None` if the cluster version has no transactions.
     pub async fn marks(self: &Arc<Self>, request: MarksRequest) -> Result<Option<Marks>, BackupError> {
         let marks = self.control.spawn(rondo_host::task(self.clone().collect_marks(request)));
         // Without a result, this node is stopping.
@@ -69,7 +69,7 @@ impl Backups {
             marks.insert(view.this(), own);
         }
 
-        // A member counts if it has responded. If the request lists members, it must also be one of them.
+        // A member counts if it has responded. If the request lists members (`among`), it must also be one of them.
         let is_listed = |node: NodeId| among.as_ref().is_none_or(|listed| listed.contains(&node.0));
         let counts = |node: NodeId| marks.contains_key(&node) && is_listed(node);
 
@@ -102,7 +102,8 @@ impl Backups {
         let buckets = self.parts.buckets.clone();
 
         let reading = spawn_blocking(move || {
-            // Read the mark first. Otherwise it could already include a commit that the search for intents has missed.
+            // Read the mark first. In the other order, an intent stored between the two reads would go unnoticed: the
+            // search would miss it, and the mark would not change again.
             let mark = store.registers().mark().ok()?;
             if runs_transaction {
                 return Some(OwnMark { mark, is_quiet: false });

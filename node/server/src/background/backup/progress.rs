@@ -39,7 +39,8 @@ impl RequestedPartitions {
         !self.partitions.is_empty() && !self.is_running(now)
     }
 
-    /// The part of the running backup that has gone through this node. `None` if no backup is running.
+    /// How many partitions the running backup has requested from this node, and since when. `None` if no backup is
+    /// running.
     pub(super) fn share(&self, now: Now) -> Option<BackupShare> {
         if !self.is_running(now) {
             return None;

@@ -1,4 +1,4 @@
-//! One member's part of a snapshot of all linearizable buckets.
+//! Takes, keeps and drops this member's part of a snapshot of all linearizable buckets.
 //!
 //! A backup copies these buckets from a snapshot, so that it has all of a transaction or nothing of it (B9). The member
 //! that the backup asks finds a moment at which no transaction is half done (`snapshot/taking.rs`). It does so by
@@ -37,14 +37,15 @@ const UNCONFIRMED_TTL: Duration = Duration::from_secs(5);
 /// How often a member checks whether it should drop a snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a member is asked to do about a snapshot. The response is an `Option<Standing>`. This is a wire format.
+/// What a member is asked to do about a snapshot. The response is an `Option<TransactionActivity>`. This is a wire
+/// format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SnapshotStep {
     /// Change nothing, and only report the member's [`TransactionActivity`].
     Look,
     /// Pause transactions that write.
     Pause,
-    /// Take the snapshot, in place of an earlier one with this id.
+    /// Take the member's part. A retry replaces the earlier part with this id.
     Take,
     /// End the pause, and serve rows from the snapshot.
     Confirm,
@@ -71,8 +72,8 @@ pub(super) struct SnapshotPart {
     /// The replicas at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
     view: Arc<View>,
     /// The [stamp of the last conversion](crate::Buckets::last_conversion_us) at that time. A conversion changes the
-    /// mode of a bucket that has data. A later one makes the part useless, because it replaces all registers of its
-    /// bucket.
+    /// mode of a bucket that has data. A later conversion makes the part useless, because it replaces all registers of
+    /// its bucket.
     converted_us: Option<u64>,
 }
 
@@ -82,7 +83,8 @@ pub(super) struct Snapshots(BTreeMap<u64, HeldPart>);
 
 struct HeldPart {
     part: Arc<SnapshotPart>,
-    /// A request to take a snapshot can arrive late, when transactions run again. Such a snapshot is never confirmed.
+    /// Only a confirmed part is read. A `Take` can arrive late, when transactions run again, so that its part may have
+    /// half of one. No `Confirm` follows such a `Take`.
     is_confirmed: bool,
     /// When the part is dropped, unless it is renewed.
     until: Now,
@@ -125,14 +127,16 @@ impl Backups {
         self.transaction_status().await
     }
 
-    /// `None` if this member may lack writes that it has acknowledged, or cannot read its store.
+    /// Reports what this member has seen of transactions. `None` if it may lack writes that it has acknowledged, or
+    /// cannot read its store.
     async fn transaction_status(&self) -> Option<TransactionActivity> {
         let store = self.parts.store.clone();
         let buckets = self.parts.buckets.clone();
         let view = self.view().ok()?;
 
         let reading = spawn_blocking(move || {
-            // Read the mark first. Otherwise it could already include a commit that the search for intents has missed.
+            // Read the mark first. In the other order, an intent stored between the two reads would go unnoticed: the
+            // search would miss it, and the mark would not change again.
             let mark = store.registers().mark().ok()?;
             let is_quiet = is_quiet(&store, &buckets, &view).ok()?;
 
@@ -177,7 +181,8 @@ impl Backups {
         Some(())
     }
 
-    /// Drops a snapshot that was not renewed, or whose space the disk needs. Clients' writes matter more than the backup.
+    /// Drops a snapshot that was not renewed, or whose space the disk needs. Clients' writes matter more than the
+    /// backup.
     async fn drop_when_due(self: Arc<Self>, id: u64) {
         let is_kept = |held: &HeldPart| self.parts.clock.now() < held.until && !held.part.registers.needs_its_space();
         while self.snapshots.lock().0.get(&id).is_some_and(is_kept) {

@@ -1,23 +1,21 @@
-//! The *source* of a partition: the replica from which a backup copies it, in pages of rows.
+//! Reads the pages of rows that a backup copies from this node, as the *source* replica of a partition.
 //!
 //! Before the first page, the source *catches up* (`source/catch_up.rs`). It fetches the rows of the other replicas and
 //! the hints that are kept for them, so that it has every write that a majority has acknowledged. It keeps no state
 //! between pages, so another replica can continue. This file reads the pages of rows, and also the pages of hints that
 //! any member sends to a source.
 //!
-//! A row is a row key and an envelope. A row key begins with its token, so a partition is one range of row keys.
-//! `without` names the regions that the backup leaves out, because they are out of reach.
+//! A row key begins with its token, so a partition is one range of row keys. Throughout, `without` names the regions
+//! that the backup leaves out, because they are out of reach.
 //!
 //! Three things change what a page contains:
 //!
 //! - An incremental backup lists the rows that it already has, as `known`. The page only names those.
-//! - A request can name a *snapshot* of the linearizable buckets. Their rows are then *rewound* to that moment, with
-//!   the help of this node's *part* of the snapshot.
+//! - A request can name a *snapshot* of the linearizable buckets. Their rows are then *rewound*: replaced with their
+//!   versions in the snapshot. This node's own state at that moment is its *part*.
 //! - Intents, the provisional changes of transactions, are removed.
 //!
-//! A *conversion* changes the mode of a bucket that has data, by way of a temporary *staging bucket*. No page is sent
-//! meanwhile. Errors of that kind are made by `interrupted`: this replica cannot send now, but the backup may continue
-//! later or with another replica.
+//! An `interrupted` error says that this replica cannot send now, but the backup may continue later or elsewhere.
 
 mod catch_up;
 
@@ -46,8 +44,8 @@ use crate::catalogue::buckets::Buckets;
 const ROWS_MAX: usize = 4_096;
 /// Size of the rows after which a page ends, in bytes. The last row may exceed it.
 pub(super) const BYTES_MAX: usize = 512 << 10;
-/// Why a node sends no rows during a conversion. The bucket then lacks keys, and a backup without them would look
-/// complete.
+/// The error during a *conversion*, which changes a bucket's mode by moving its keys through a temporary *staging
+/// bucket*. The bucket lacks keys meanwhile, and a backup without them would look complete.
 const CONVERTING: &str = "sends no rows while a bucket is being converted (see `rondo status`)";
 
 /// Where the next page of hints begins: the node that they are kept for, and the last row.
@@ -117,6 +115,7 @@ impl Backups {
         if request.source.is_none() {
             self.check_servable(&view, partition, without)?;
 
+            // `synced` has the replicas whose writes were fetched. They must overlap every majority.
             let synced = self.catch_up(&view, &[partition], without).await?;
             self.check_replicas(&view, partition, &synced[&partition], without)?;
             if snapshot.is_some() {
@@ -231,8 +230,9 @@ impl Backups {
     }
 }
 
-/// Whether this node is a replica of a row's key. It is not for a bucket that lives only in an absent region, and a
-/// copy of such a row would miss deletes here. A row key that cannot be decoded counts as this node's.
+/// Whether this node is a replica of a row's key. It may have other rows too, such as those of a bucket that lives only
+/// in an absent region. They may be stale, because this node receives no deletes for them. A row key that cannot be
+/// decoded counts as this node's.
 pub(super) fn is_replica_of_row(buckets: &Buckets, view: &View, row: &Bytes) -> bool {
     let Ok(key) = Key::from_row(row.clone()) else { return true };
 
@@ -306,7 +306,8 @@ fn to_page(
             None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
         }
 
-        // An intent is a transaction's provisional change. The page says whether it has met a committed one.
+        // An intent is a transaction's provisional change. The page tells the backup if any row has a committed intent,
+        // whose transaction may be only half applied.
         has_commit |= object.intent().is_some_and(|intent| intent.is_committed());
 
         // No restore needs an intent, and earlier releases could not read the row.

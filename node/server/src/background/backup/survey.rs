@@ -1,4 +1,4 @@
-//! Surveys, with which the writer of a backup prepares many partitions at once.
+//! Runs *surveys*, which prepare many partitions at once before a backup copies them page by page.
 //!
 //! A partition is copied from one replica, its *source*. The source must first *catch up*, that is, fetch what the
 //! other replicas have. In a survey, each source catches up in all of its partitions together, and returns their Merkle
@@ -7,9 +7,7 @@
 //!
 //! The node that receives the request ([`Backups::survey`]) splits it among the sources ([`Backups::own_survey`]).
 //!
-//! The *writer* is `rondo backup`, or a node that writes a backup itself. It copies each partition in *pages* of rows.
-//! A result, `PartitionSurvey`, names the source and gives the Merkle root as `digest`. `without` lists the regions that the
-//! backup leaves out, because they are out of reach.
+//! Throughout, `without` lists the regions that the backup leaves out, because they are out of reach.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +27,8 @@ pub(super) fn has_surveys(view: &View) -> bool {
 }
 
 impl Backups {
-    /// Returns a result for each partition, or `None` where no replica has caught up. A request for a page of such a
-    /// partition tries all replicas, and says what is wrong.
+    /// Returns the source and the Merkle root (`digest`) of each partition, or `None` where no replica has caught up.
+    /// The backup then requests that partition's pages anyway, which tries all replicas and reports the error.
     pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<PartitionSurvey>>, BackupError> {
         let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(request)));
         // Without a result, this node is stopping.
@@ -109,8 +107,8 @@ impl Backups {
         // A survey counts against the limit on pages that are read at the same time.
         let _permit = self.pages.try_acquire().ok()?;
 
-        // A bucket lacks keys while it is being converted to another mode. So no conversion may be running now, in
-        // which case this timestamp is `None`. Nor may one begin before the digests are taken, which would change it.
+        // Give up during a conversion, because a bucket lacks keys while it is being converted to another mode. This
+        // timestamp is `None` then, and changes with each conversion, so it is compared again below.
         let converted_us = self.parts.buckets.last_conversion_us()?;
 
         // This node can serve a partition if it is a replica for every bucket, and is not waiting for a refill. After
@@ -142,7 +140,8 @@ impl Backups {
 
 /// The Merkle roots of ascending partitions. A root is `None` if it is not known.
 ///
-/// A backup requests no page of a partition whose root is 0, so the engine must confirm that the partition is empty.
+/// A backup requests no page of a partition whose root is 0, which means that it is empty. A wrong 0 would drop the
+/// partition from the backup, so a scan of the engine must confirm it.
 fn merkle_roots(
     store: &Store,
     view: &View,

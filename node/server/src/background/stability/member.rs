@@ -1,11 +1,12 @@
-//! A member's side of the agreement that precedes reaping.
+//! Serves the requests with which replicas agree on the tombstones that can be reaped.
 //!
 //! Before tombstones are removed, a partition's first replica (the *leader*) makes sure that every replica has seen
 //! them. It sends three kinds of requests, which `anti_entropy/answers.rs` passes to the methods here:
 //!
-//! 1. [`member_report`](AntiEntropy::member_report): how far has this member numbered its writes, and does it keep hints?
+//! 1. [`member_report`](AntiEntropy::member_report): what is this member's latest write counter, and does it keep
+//!    hints?
 //! 2. [`complete_round`](AntiEntropy::complete_round): fetch everything that another replica has.
-//! 3. [`join_stable`](AntiEntropy::join_stable): record that all replicas have seen the writes up to those numbers.
+//! 3. [`join_stable`](AntiEntropy::join_stable): record that all replicas have seen the writes up to those counters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,10 +39,10 @@ impl AntiEntropy {
         }
 
         let now_us = SystemClock.now_us();
-        // The peers with which a page of a repair has been in flight for a long time. Like a hint, that delays reaping.
-        // `on_disk` runs the closure on a blocking thread, and `pair` gives it the store and the keys shared with
-        // `from`.
+        // The peers with which a page of a repair has been in flight for a long time. Like a hint, such a page could
+        // bring a deleted value back, so it delays reaping.
         let slow_repairs = self.slow_repairs();
+        // This runs on a blocking thread. `pair` has the store, and knows the keys that are shared with `from`.
         self.on_disk(view, from, move |pair| {
             stability::member_report(pair, &partitions, counters, now_us, &slow_repairs)
         })
@@ -57,6 +58,7 @@ impl AntiEntropy {
         partitions: Vec<PartitionId>,
     ) -> bool {
         let anti_entropy = self.clone();
+        // Only one round with `peer` runs for `from` at a time, so a retry waits for the earlier attempt.
         let permit = self.job_limits.complete_rounds.take((from, peer)).await;
 
         // The round is a task of its own, so it goes on if the leader stops waiting. The next one then has less to do.
@@ -74,7 +76,8 @@ impl AntiEntropy {
     /// `replication` is the leader's value of [`replication`](Self::replication), a hash of the N of all buckets. The
     /// contexts are valid only for that value, because a bucket with a different N has different replicas.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
-        // The store needs a moment from before the check, so that it can notice a change that follows the check.
+        // A bucket's N can still change after the check below, and the store then resets its stable contexts. `moment`
+        // counts those resets, and `join` fails if there has been one since.
         let before_check = self.store().stability().moment();
         if self.replication() != replication {
             return false;

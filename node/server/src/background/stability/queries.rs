@@ -1,11 +1,11 @@
-//! Asks other nodes about the writes in a client's context that no row shows.
+//! Finds out why a write that a client's context names is missing from the key's replicas.
 //!
-//! A client's context can name a write that none of the key's rows contains. Either the row has been reaped, or the
-//! write has not reached the replicas yet. `service/objects.rs` tells these cases apart with the two queries here. They
-//! are called on a worker thread, and run their requests on the control thread, which owns the connections.
+//! Either the write's row has been reaped, or the write has not reached the replicas yet, or it is lost.
+//! `service/objects.rs` tells these cases apart with the two queries here. They are called on a worker thread, and run
+//! their requests on the control thread, which owns the connections.
 //!
-//! `unsettled` leaves out the writes that may have been reaped. `instances_at_rest` tells whether a write can still
-//! arrive.
+//! `unsettled` removes from the context the writes that may have been reaped. `instances_at_rest` tells whether one of
+//! the remaining writes can still arrive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,8 +62,8 @@ impl AntiEntropy {
         None
     }
 
-    /// Returns the storage instances under which the members write now. No further write of this key can reach the
-    /// replicas from any other instance, so such a write is lost if none of them has it.
+    /// Returns the storage instances under which the members write now. Any other instance has ended, and has no write
+    /// of this key still on its way. So a write of such an instance is lost if no replica has it.
     ///
     /// Returns `None` if that is not certain, because a member keeps a hint in the key's partition or does not respond.
     pub(crate) async fn instances_at_rest(self: &Arc<Self>, key: Key) -> Option<BTreeSet<ActorId>> {

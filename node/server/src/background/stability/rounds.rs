@@ -3,8 +3,8 @@
 //! In a *complete* round, a replica fetches everything that another one has. A partition's first replica (the *leader*)
 //! asks each replica, including itself, to run such rounds. No fixed time limit suits them. While clients write and
 //! values expire, the replicas differ in most leaves of their Merkle trees, so a round reads most of the data, which
-//! can take minutes. The leader's own rounds cover the same partitions, so their duration shows how long the others
-//! need.
+//! can take minutes. The leader's own rounds cover the same partitions, so the time limit for the other replicas is
+//! derived from their duration.
 
 use std::time::Duration;
 

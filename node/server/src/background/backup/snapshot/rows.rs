@@ -1,16 +1,17 @@
 //! Rewinds a page of a backup: replaces its registers with the versions that they had in a snapshot (B9).
 //!
-//! Each member holds its own *part* of the snapshot, which is its store at that moment. A part can lack a write that a
-//! majority already had. The replica that sends the page has caught up with the others since then, so there are two
-//! cases for each register:
+//! A *page* is a range of one partition's rows, which a replica sends to a backup in one response. A *snapshot* is the
+//! state of all registers at a moment when no transaction was half done. Each member holds its own *part* of it: its
+//! store at that moment.
+//!
+//! One part alone can lack a write that a majority already had. But the replica that sends the page has since fetched
+//! the writes of the other replicas, so there are two cases for each register:
 //!
 //! - Its current row equals the row in the replica's own part. Then no majority had a later version, and the row stays.
 //! - The row has changed. The own part may have lagged behind, so the replica asks the other replicas for the row in
 //!   their parts, and merges the versions.
 //!
-//! A *page* is a run of one partition's rows, which a replica sends to a backup in one response. It arrives here as a
-//! `ScannedPage`, with the current rows. `end_before` shortens it, and leaves the rest to the next page. This file has
-//! both sides: `rewind_to_snapshot` asks, and `own_snapshot_rows` responds on the other replicas.
+//! This file has both sides: `rewind_to_snapshot` asks, and `own_snapshot_rows` responds on the other replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ struct ChangedRegister {
 #[derive(Default)]
 struct ChangedRegisters {
     rows: Vec<ChangedRegister>,
-    /// One list for each N among their buckets.
+    /// One list of replicas for each N among the buckets of `rows`.
     replicas: BTreeSet<NodeList>,
 }
 
@@ -84,7 +85,8 @@ impl Backups {
         registers.map(|quorums| quorums.placement(view, partition).read_set().into()).collect()
     }
 
-    /// Returns the page with its registers as the snapshot has them. The page ends earlier if those are larger.
+    /// Takes a page with the current rows, and returns it with its registers as the snapshot has them. If the old
+    /// versions are too large, `end_before` cuts the page short and leaves the rest to the next page.
     pub(in crate::background::backup) async fn rewind_to_snapshot(
         self: &Arc<Self>,
         id: u64,
@@ -96,6 +98,7 @@ impl Backups {
         let buckets = self.parts.buckets.clone();
 
         let comparing = spawn_blocking(move || {
+            // An unreadable part counts as lost, so that the backup turns to another replica.
             let changed = part.changed_registers(&buckets, &mut scanned).map_err(|_| BackupError::SnapshotLost)?;
             Ok::<_, BackupError>((changed, scanned))
         });

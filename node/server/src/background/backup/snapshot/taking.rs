@@ -6,11 +6,12 @@
 //! keys. Its *mark* is a number that changes whenever it stores such an intent.
 //!
 //! The members pause new transactions, but that proves nothing: a member that is cut off does not know of the pause.
-//! The proof takes three *rounds*. In each, this node sends one step to all members and waits for their responses:
+//! So this node checks in three *rounds* that no transaction was half done. In each, it sends one step to all members
+//! and waits for their responses:
 //!
-//! 1. Each member reports its mark, and whether it is quiet.
-//! 2. Each member takes its snapshot.
-//! 3. Each member reports its mark again.
+//! 1. `Pause` (or `Look`, on a retry): each member reports its mark, and whether it is quiet.
+//! 2. `Take`: each member takes its snapshot.
+//! 3. `Look`: each member reports its mark again.
 //!
 //! A *witness* is a member that was quiet, and whose mark has not changed. The snapshot is valid if every majority of
 //! replicas includes a witness. A majority stores each commit, so some witness stores it at one of these times:
@@ -21,9 +22,8 @@
 //! | between rounds 1 and 3 | This cannot happen, because its mark would have changed. |
 //! | after round 3 | Nothing. A majority has the intents before the commit is sent, so a witness would have had one. |
 //!
-//! The steps of the three rounds are `Pause` (or `Look`, when the round is repeated), `Take` and `Look`. A member
-//! responds to each with its `TransactionActivity`: its mark, whether it is quiet, and its epoch. `Confirm` then makes the
-//! snapshot readable. The backup's later requests to renew and release it also pass through this file.
+//! `Confirm` then makes the snapshot readable. The backup's later requests to renew and release it also pass through
+//! this file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ const ROUND_LIMIT: Duration = Duration::from_millis(500);
 /// How often the members are polled while transactions finish.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The members that still take part, with their latest responses.
+/// The members that still take part, each with its latest response: its mark, whether it is quiet, and its epoch.
 type Participants = BTreeMap<NodeId, TransactionActivity>;
 
 /// Why an attempt has failed.
@@ -75,8 +75,8 @@ impl Backups {
     async fn direct_snapshot(self: Arc<Self>, request: SnapshotRequest) -> Result<SnapshotAnswer, BackupError> {
         let view = self.view()?;
 
-        // Snapshots store nothing, so they need no finished upgrade. A member of release 0.4.0 does not respond, and
-        // takes no part.
+        // Snapshots have no cluster version of their own, because they write nothing to disk. A member of release 0.4.0
+        // does not respond to the steps, and takes no part.
         if view.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Ok(SnapshotAnswer::Unsupported);
         }
@@ -113,8 +113,8 @@ impl Backups {
 
 impl SnapshotAttempt {
     async fn run(self) -> SnapshotAnswer {
-        // A member that hangs makes a round last until its time limit. This round finds such members before any client
-        // has to wait.
+        // A member that hangs makes a round last until its time limit. This round finds such members before the pause
+        // begins, so that no client waits for them.
         let responsive = self.round(self.everyone(), SnapshotStep::Look).await;
         if let Err(failure) = self.check_members(&responsive) {
             return SnapshotAnswer::Failed(failure.to_string());
@@ -126,6 +126,7 @@ impl SnapshotAttempt {
                 SnapshotAnswer::Taken(Snapshot { id: self.id, holders: holders.keys().map(|node| node.0).collect() })
             }
             Err(failure) => {
+                // The exception list is empty, so every member ends its pause and drops its snapshot.
                 self.tell_all_but(&Participants::new(), SnapshotStep::Release);
                 SnapshotAnswer::Failed(failure.to_string())
             }
@@ -143,7 +144,7 @@ impl SnapshotAttempt {
         let taking = timeout(PAUSE_MAX, self.take(paused));
         let taken = taking.await.map_err(|_| SnapshotFailure::Unfinished)??;
 
-        // Both of these steps end the pause.
+        // End the pause everywhere: with `Confirm` on the members that have the snapshot, with `Release` on the others.
         self.tell_all_but(&taken, SnapshotStep::Release);
         let holders = self.round(taken.keys().copied(), SnapshotStep::Confirm).await;
         self.check_members(&holders)?;

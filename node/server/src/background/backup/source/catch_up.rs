@@ -29,8 +29,8 @@ impl Backups {
         let mut peers = others(view);
         peers.retain(|node| !is_in(view, without, *node));
 
-        // The hints come first. A hint that is delivered in the meantime is then among the rows of a replica, which are
-        // fetched below.
+        // The hints come first, so that a hint that is delivered meanwhile is found among its replica's rows below. In
+        // the other order, it could leave its holder before being read, and reach a replica that was already read.
         for &peer in &peers {
             self.merge_hints_from(view, peer, partitions).await?;
         }
@@ -74,9 +74,8 @@ impl Backups {
                 continue;
             }
 
-            // If the backup leaves out some of the replicas, it only needs the writes that a majority has acknowledged
-            // within each remaining region.
-            // `remaining` is the replicas outside the regions in `without`.
+            // If the regions in `without` have some of the replicas, the backup only needs the writes that a majority
+            // has acknowledged within each remaining region.
             let remaining = replicas(view, partition, n, without);
             let leaves_some_out = remaining.len() < all.len();
             let mut by_region = remaining.chunk_by(|one, other| view.region(*one) == view.region(*other));
@@ -90,7 +89,7 @@ impl Backups {
         Ok(())
     }
 
-    /// The error for a partition with too few synced replicas. It names the others.
+    /// The error for a partition with too few synced replicas. It names the replicas that are not synced.
     pub(in crate::background::backup) fn too_few_replicas(
         &self,
         view: &View,
