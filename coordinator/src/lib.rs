@@ -8,11 +8,6 @@
 //! A request begins by *planning*: it looks up the key's replicas in the current topology. It then *answers* the client
 //! as soon as enough replicas have replied, and may continue in the background with repairs and hints.
 //!
-//! Some words recur below. A node has *stalled* if it does not respond while others do, and the *failover delay* is how
-//! long a request waits for such a node. A replica is *prompt* if it keeps up with the others. A node's *pace* is the
-//! time that it currently takes to respond or to sync its disk. A node's *successor* is the next replica in the key's
-//! preference list.
-//!
 //! # Where to start reading
 //! Read [`Action`] and [`Event`] below, then `src/get.rs` and `src/put.rs`.
 //!
@@ -25,13 +20,19 @@
 //! - Transactions: `src/transaction.rs`. Each write leaves an intent. `src/transaction/resolution.rs` decides what
 //!   another request does when it finds one.
 //! - Listings and index queries: `src/list.rs` merges and filters pages from R replicas of each partition.
-//! - Slow and distant nodes: `src/timers.rs` and `src/pace.rs` decide how long to wait. `src/plan/leaders.rs` decides
-//!   from each node's fitness (`src/fitness.rs`) whether it is bypassed, and which replica takes over.
+//! - Slow and distant nodes: `src/timers.rs` and `src/pace.rs` decide how long to wait. A node's *pace* is the time
+//!   that it currently takes to respond or to sync its disk. `src/plan/leaders.rs` decides from each node's fitness
+//!   (`src/fitness.rs`) whether it is bypassed, and which replica takes over.
 //! - Messages between nodes: `src/message.rs`. Bucket properties: `src/bucket.rs`.
 //! - `src/visibility.rs` tells a watch when reads show a write. `src/staleness.rs` estimates how stale reads are.
 //!
 //! # Invariants
-//! A write asserts the invariants that follow from its own state. No assertion depends on what a peer or a client sends.
+//! Comments throughout the crate cite these by label. A write asserts the invariants that follow from its own state. No
+//! assertion depends on what a peer or a client sends.
+//!
+//! In C20 to C22, a node has *stalled* if it does not respond while others do, and the *failover delay* is how long a
+//! request waits for such a node. A replica is *prompt* if it keeps up with the others. A node's *successor* is the
+//! next replica in the key's preference list.
 //!
 //! - **C1** A client write has exactly one dot, unless its second round (`src/put/second_round.rs`) replaces that dot
 //!   with a later one. Only a replica coordinates a write. In a sloppy quorum, a fallback does if no replica can be
@@ -156,8 +157,8 @@ pub type Now = Duration;
 /// The driver returns exactly one event of the matching kind for each `Send`, `CatchUp`, `RequestPermission`,
 /// `HintHere`, `MergeHere`, `ReadHere` and `MayHedge`. For `UpdateHere` it returns `Updated`, and then `Durable` if the
 /// update was `Ok`. If this node's store refuses an operation because the partition has other replicas, the event is
-/// [`Event::Moved`] instead. The driver passes each event to the state machine together with the
-/// [step number](Self::step) of its action.
+/// [`Event::Moved`] instead. The driver passes each event to the state machine together with the [step
+/// number](Self::step) of its action, by which the state machine matches the event to that action.
 ///
 /// Every operation on a store, here or on another node, carries the epoch for which it was planned. The driver reads
 /// that epoch from the state machine's `planned` at the moment when the machine returns the action.
@@ -216,7 +217,8 @@ pub enum Action {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Run this read on behalf of a write, starting with [`Read::begin`]. The event is `CaughtUp`.
+    /// Run this read, by which a write learns what the other replicas hold, starting with [`Read::begin`]. The event is
+    /// `CaughtUp`.
     CatchUp(StepNumber, Box<Read>),
     /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition. The first
     /// such action gives the write a ticket, which orders it among competing writes. The write keeps the ticket while
@@ -297,7 +299,7 @@ pub enum Event {
     MergedHere(Result<(), StoreError>),
     /// `ReadHere` finished.
     ReadHere(StoredKey),
-    /// `ReadHere` was given up because the disk is slow.
+    /// The driver has given up `ReadHere`, because the disk is slow.
     NotReadHere,
     /// `Send` finished.
     Reply {
@@ -344,8 +346,8 @@ pub trait Replicas {
     /// Returns true if the node currently seems to answer none of this node's requests.
     fn is_silent(&self, node: NodeId) -> bool;
 
-    /// Finds out whether the replica `awaited` still responds, and measures the [pace] of this node and of the replicas
-    /// in `others`. Only nodes that have not been measured recently get a probe.
+    /// Finds out whether `awaited`, the replica that a request is waiting for, still responds, and measures the [pace]
+    /// of this node and of the replicas in `others`. Only nodes that have not been measured recently get a probe.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]);
 
     /// Returns the [pace] of the peer, or this node's own pace if this node is slower.

@@ -3,21 +3,26 @@
 //! [`List`] is the state machine. The driver in `node/server` carries out its [actions](ListAction), and feeds the
 //! results back as [events](ListEvent).
 //!
-//! Every partition is requested from as many replicas as R needs (`cover.rs`, `asking.rs`). Each node that is asked
-//! provides a *stream*: the keys that it holds of some partitions, in order, page by page (`stream.rs`). The streams
-//! are merged, and a key is *decided* once R replicas of its partition have reported everything up to it
-//! (`deciding.rs`). Keys beyond the end of the shortest page that is needed wait for the next page of that stream. If a
-//! replica is slow, another replica of its partitions is asked as well, for the keys that are not decided yet.
+//! Every partition is requested from as many replicas as R needs. The *cover* tracks which replicas those are
+//! (`cover.rs`). It groups partitions with the same replicas into *sections*, each with one quorum.
 //!
-//! Replicas send a summary of each object, in which lengths replace the values. So replicas that differ can be merged
-//! without another request.
+//! Each node that is asked provides a *stream*: the keys that it holds of some partitions, in order, page by page
+//! (`stream.rs`). The streams are merged, and a key is *decided* once R replicas of its partition have reported
+//! everything up to it (`deciding.rs`). Keys beyond the end of the shortest page that is needed wait for the next page
+//! of that stream. If a replica is slow, another replica of its partitions is asked as well, for the keys that are not
+//! decided yet.
 //!
-//! Pages have no deleted keys, so those cost nothing. If only some replicas report a key, the others may have deleted
-//! it, and are asked for what they hold of it.
+//! `advance` is the main step: it opens streams, decides keys, and then answers or requests pages (`asking.rs`).
 //!
-//! With a delimiter, keys that share a prefix up to the delimiter are shown as one *folder*. A folder is shown if one
-//! of its keys would be. So a replica sends only the first key of a folder that has a value there. If that key turns
-//! out to be deleted, the replica is asked for the following ones.
+//! Replicas send each object without its values, which is enough to merge copies that differ. Pages leave out deleted
+//! keys. So if only some replicas report a key, the others are asked whether they have a tombstone for it.
+//!
+//! If a partition moves, the listing continues with the new replicas, after the last key that is decided (C15).
+//!
+//! # Folders, queries and groups
+//!
+//! With a delimiter, keys that share a prefix up to the delimiter are shown as one *folder*. A replica sends only the
+//! first key of each folder, and is asked for the following keys if that key turns out to be deleted.
 //!
 //! A *query* of a secondary index is the same listing over *positions* in that index instead of keys. A position
 //! consists of the indexed values, followed by the key. A replica that reports nothing at a position may hold the key
@@ -27,13 +32,6 @@
 //! A listing within a group of keys covers only the group's partition. Its pages can have the values too, so that a
 //! dump needs no further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback stand
 //! in for the stream of a replica that fails or stays silent.
-//!
-//! A replica refuses a page if one of its partitions has other replicas than the listing knows. The listing then
-//! continues with the replicas of the newest topology, after the last key that is decided (C15).
-//!
-//! Partitions with the same replicas form a *section* of the *cover*, and share one quorum. `advance` is the main step:
-//! it opens streams, decides keys, and then answers or requests pages. Most methods that it calls are in the
-//! submodules.
 
 mod asking;
 mod cover;
@@ -139,13 +137,13 @@ pub struct List {
     /// Every key up to here is decided. A query goes back to its beginning if a replica that joins late reports a new
     /// key before this point.
     decided: Position,
-    /// What the replicas are asked for. It can select more than the request does.
+    /// The request's selection of keys, without the parts that replicas cannot apply.
     replica_selection: Selection,
     /// The keys and folders so far. `next` is the position after the last one.
     found: ListAnswer,
     /// Whether more keys and folders have been found than fit into the answer.
     has_surplus: bool,
-    /// In a query: the hits. They enter `found` in the end.
+    /// Set only in a query: the hits so far. They move into `found` when the listing answers.
     ranking: Option<Ranking>,
     /// The size of the envelopes in `found`.
     envelopes_bytes: usize,
@@ -192,6 +190,7 @@ impl List {
 
         let mut actions = ListActions::new();
         list.advance(now, &mut actions);
+        // In a listing of a group with values, this turns most first requests into requests for digests.
         list.ask_for_digests(&mut actions);
         (list, actions)
     }
@@ -205,6 +204,7 @@ impl List {
 
         match event {
             ListEvent::Page { stream, page } => {
+                // Keep a copy if this is the page with which other replicas' digests are compared.
                 self.keep_for_digests(stream, page.as_deref());
                 self.on_page(stream, page.map(|page| *page), now);
             }
@@ -236,8 +236,11 @@ impl List {
         let Some(pending) = self.streams.get(index).and_then(|stream| stream.pending.as_ref()) else { return };
         let Some(page) = page else { return self.fail_stream(index) };
 
+        // In a query, a page must also name the keys that writes have moved out of its range since the query began. If
+        // the replica does not remember that far back, it loses its vote.
         if pending.may_miss_moved_keys(&page, now) {
-            // After the deadline no page looks back far enough. The wake-up answers with the hits so far.
+            // Replicas are asked to look back only far enough for a page that arrives by the deadline. A later page is
+            // ignored, and the wake-up at the deadline answers with the hits so far.
             if now >= self.request.deadline {
                 return;
             }
@@ -328,8 +331,8 @@ impl List {
             return;
         }
 
-        // Fallbacks stand in only for replicas that would not answer a read. A replica that is building the index, or
-        // has forgotten the query's beginning, would answer one.
+        // A fallback replaces only a replica that a read could not use either. A replica that has failed because it is
+        // building the index, or no longer remembers the moved keys, still serves reads. It gets no fallback.
         if self.index_built_percent.is_none() && !self.is_too_old {
             let fallbacks = self.cover.replace_failed();
             self.open_streams(fallbacks);

@@ -37,8 +37,8 @@ pub enum ReplicaRequest {
         key: Key,
         /// The envelope to merge.
         object: Bytes,
-        /// The digest of the coordinator's row before the write. A replica that has the same row does not need to
-        /// decode its receipts. Only from cluster version 10 on.
+        /// The digest of the coordinator's row before the write. A replica whose row has this digest can merge faster,
+        /// without decoding the row's receipts. Only from cluster version 10 on.
         base: Option<u64>,
         /// The durability to wait for.
         durability: Durability,
@@ -63,10 +63,11 @@ pub enum ReplicaRequest {
     MayEvaluate {
         /// The key of the sender's write.
         key: Key,
-        /// The ticket of that write. Of two competing writes, the one with the lower ticket goes first.
+        /// The number that orders that write among others. Of two competing writes, the one with the lower ticket goes
+        /// first.
         ticket: Ticket,
     },
-    /// Coordinate this client's write. Sent by a node that may not coordinate it.
+    /// Coordinate this client's write. Sent by a node that must not do so itself, usually because it is not a replica.
     Forward(Box<ForwardedWrite>),
     /// List keys that the replica holds.
     List(Box<ListQuery>),
@@ -126,7 +127,7 @@ pub struct ListQuery {
     pub range: ListRange,
     /// The maximum number of rows. A replica may return fewer.
     pub rows_max: u32,
-    /// Only the listing of a group asks for a digest or for hints. That needs cluster version 9.
+    /// What to return. Only the listing of a group asks for a digest or for hints. That needs cluster version 9.
     pub want: ReplyContent,
 }
 
@@ -218,7 +219,7 @@ pub enum ReplicaReply {
     Refused(Refusal),
     /// The replica refused a merge or a read that was planned for other replicas. Nothing was done.
     Moved(Box<MovedReplicas>),
-    /// The reply to `Register`, if it is none of the above.
+    /// A reply that only a `Register` request can get.
     Register(RegisterReply),
 }
 

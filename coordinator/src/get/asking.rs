@@ -7,12 +7,10 @@
 //! - A replica is late. The read *hedges*, which means that it asks one more replica, if the driver allows that (C9).
 //! - R replies do not cover the context that the client has seen. The read asks all remaining nodes.
 //!
-//! A replica is late once it exceeds its usual latency. The *driver*, which runs the read, has a budget for hedges.
-//! `plan.quorum` is the tally of votes. It *wants* an unasked replica that is needed even if all those asked do vote,
-//! and it *could use* one that would help if they stay silent.
+//! A replica is late once it exceeds its usual latency. The driver has a budget for hedges.
 //!
-//! A read can also be the first step of a write (`before_write`). If such a read is *frugal*, it must not hold a large
-//! object. It asks other replicas only for digests, and fails as busy (`turn_away`) instead of fetching.
+//! `self.replicas` records what each replica has reported (`holds`) and which request it has yet to answer (`pending`).
+//! `self.merged` is the merge of the objects received so far, and `self.plan.quorum` is the tally of votes.
 
 use std::time::Duration;
 
@@ -38,8 +36,9 @@ impl Read {
     pub(super) fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
         for index in 0..self.replicas.len() {
             let replica = self.replicas[index];
-            // A spare replica is one that the read before a write asks although R does not need it. A fallback that has
-            // refused because the partition moved is asked again.
+            // `is_spare`: the read is the first step of a write, and for speed asks this replica beyond R. `wants`: the
+            // replica is unasked, and R needs it even if all that were asked do vote. `is_refused_fallback`: the
+            // fallback has refused because the partition moved, and is asked again.
             if self.is_spare(&replica) || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
                 self.ask(index, self.next_want(), now, actions);
             }
@@ -47,6 +46,8 @@ impl Read {
     }
 
     /// What to ask the next replica for. A digest is enough if the read has an object, or has already asked for one.
+    ///
+    /// A *frugal* read, which a batch runs before a write, must not hold a large object. It asks only for digests.
     fn next_want(&self) -> ReplyContent {
         let is_fetching = self.replicas.iter().any(|replica| replica.pending == PendingRequest::Object);
         if is_fetching || !self.merged.is_empty() || self.is_frugal {
@@ -70,8 +71,8 @@ impl Read {
         }
         let Some(late) = first_late else { return };
 
-        // No slow replica may delay a write, so the read before a write needs no permission. `widen` makes it ask all
-        // replicas.
+        // `before_write` is set if this read is the first step of a write. No slow replica may delay a write, so such a
+        // read needs no permission: `widen` makes it ask all replicas.
         if self.before_write == Some(ReplicasToAsk::Fastest) {
             self.widen();
         } else if self.can_hedge() {
@@ -81,6 +82,7 @@ impl Read {
 
     /// Returns true if a replica was not asked yet, or if an object that is known by its digest was not fetched yet.
     fn can_hedge(&self) -> bool {
+        // `could_use` holds for an unasked replica whose vote would help if the asked replicas stay silent.
         self.replicas.iter().any(|replica| self.plan.quorum.could_use(replica.node) || self.needs_fetch(replica))
     }
 
@@ -103,6 +105,7 @@ impl Read {
     /// asks the fallbacks, which may hold the missing write as a hint.
     pub(super) fn ask_all(&mut self, now: Now, actions: &mut Actions) {
         let fallbacks: SmallVec<NodeId, 4> = self.fallbacks.best_first().collect();
+        // Take them off the list of candidates, so that none is asked twice.
         self.fallbacks.exclude(&fallbacks);
         for node in fallbacks {
             self.ask_fallback(node, now, actions);
@@ -118,8 +121,8 @@ impl Read {
         self.fail_if_context_is_unreachable(now, actions);
     }
 
-    /// Fails the read once no reply is outstanding, or if it has waited long enough for replicas that are suspect or
-    /// down.
+    /// Fails the read if no reply can still bring the writes that the client has seen. Replicas that are suspect or
+    /// down get only a short time to reply.
     fn fail_if_context_is_unreachable(&mut self, now: Now, actions: &mut Actions) {
         let awaits_live_replica =
             self.replicas.iter().any(|replica| replica.is_waiting() && replica.liveness == Liveness::Up);
@@ -159,6 +162,7 @@ impl Read {
             }
 
             if self.is_frugal {
+                // The object may be large, so the read fails as busy instead of fetching it.
                 return self.turn_away(actions);
             }
             self.ask(index, ReplyContent::Object, now, actions);
@@ -187,6 +191,7 @@ impl Read {
             ReplyContent::Digest => PendingRequest::Digest,
         };
 
+        // After the client's answer, a request serves only read repair, and gets a timeout of its own.
         let deadline = if replica.liveness == Liveness::Down {
             self.request.deadline.min(now + self.timers.down_patience())
         } else if self.is_answered {
@@ -203,9 +208,9 @@ impl Read {
         let replica = &mut self.replicas[index];
         replica.pending = PendingRequest::Object;
 
-        // The latency of the peers is no measure here. A read from a healthy disk may well take longer than their reads
-        // from memory. So the store is late only after the failover delay, the time for which a request waits for a
-        // stalled node.
+        // The peers' latency does not apply here: a read from a healthy disk may take longer than their reads from
+        // memory. So the store is late only after the failover delay, the time for which a request waits for a node
+        // that has stopped responding.
         replica.late_at = match self.timers.failover_delay(&self.plan.scope.view) {
             Some(delay) => now + delay,
             None => Now::MAX,

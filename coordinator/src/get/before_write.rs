@@ -3,14 +3,15 @@
 //! Such a read repairs no replica, because the write carries the merged object to all of them.
 //!
 //! Any quorum tells the write what it needs, so most such reads ask only the fastest replicas. But no slow replica may
-//! delay a write. So once one is late, all others are asked, regardless of the budget for hedges (C9).
+//! delay a write. So once one is late, all others are asked. The budget that limits such extra requests (*hedges*) in
+//! ordinary reads does not apply (C9).
 //!
-//! A batch can have hundreds of writes in progress, its *extra lines*, which must not each hold a large old value in
-//! memory. So their reads are *frugal*: they take only digests from other replicas, and fail as busy if this node's
-//! object is large or does not match those digests. The batch then repeats the write as an ordinary request.
+//! A batch can have hundreds of writes in progress, which must not each hold a large old value in memory. So their
+//! reads are *frugal*: they take only digests from other replicas, and fail as busy if this node's object is large or
+//! does not match those digests. The batch then repeats the write as an ordinary request.
 //!
-//! The read for a conditional write is also marked as such. Each replica then records this node as an evaluator of the
-//! key, and names any others, so that they can wait for each other.
+//! The read for a conditional write is marked as such. Each replica then records that this node is evaluating a
+//! condition on the key, and names any other node that is doing so. Those nodes then take turns.
 
 use rondo_simulation::reached;
 use rondo_storage::Key;
@@ -37,7 +38,8 @@ impl Read {
         Self { before_write: Some(asks), ..self }
     }
 
-    /// Makes this a read by which the [evaluators](crate::evaluators) of its key learn of each other.
+    /// Marks this as the read for a conditional write, so that the key's [evaluators](crate::evaluators) learn of each
+    /// other.
     pub(crate) fn for_condition(self) -> Self {
         Self { is_for_condition: true, ..self }
     }
@@ -52,11 +54,12 @@ impl Read {
         Self { is_frugal: true, ..self }
     }
 
+    /// Whether the read is frugal, and the objects that it has received exceed the limit.
     pub(super) fn holds_too_much(&self) -> bool {
         self.is_frugal && self.merged.bytes() > FRUGAL_BYTES_MAX
     }
 
-    /// Ends a frugal read. It frees its objects now, because replies may stay outstanding for a long time.
+    /// Fails a frugal read as busy. Its objects are freed now, because the read lives on until its last reply arrives.
     pub(super) fn turn_away(&mut self, actions: &mut Actions) {
         self.merged = MergedReplies::default();
         self.answer(Err(Failure::Busy), actions);
@@ -76,7 +79,7 @@ impl Read {
             let latency = self.timers.patience(replica.read_p95);
 
             // Of equally fast replicas, a node prefers the one whose id follows its own, whatever the key is. So its
-            // reads share batches, and different nodes prefer different peers.
+            // reads go to the same peers and can be sent together, while different nodes prefer different peers.
             let id_distance = replica.node.0.wrapping_sub(this.0);
             (replica.node != this, replica.liveness, latency, id_distance)
         });

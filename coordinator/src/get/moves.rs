@@ -3,11 +3,11 @@
 //! A replica that has given up the partition refuses the read, and names the current replicas. The read continues with
 //! those. What was merged stays merged, and the votes of replicas that stay remain valid.
 //!
-//! A *resize*, which changes the bucket's N, is an exception. The replicas that stay copy data from the others during a
-//! resize, so their earlier replies may lack a write. All votes are then discarded.
+//! A *resize*, which changes the bucket's N, is an exception. During a resize, the replicas that stay copy writes from
+//! the others. A reply from before the resize may lack those writes. All votes are then discarded.
 //!
-//! `plan` has the replicas that serve reads (`read_set`) and the tally of votes (`quorum`). In the tally, `ask` records
-//! that a replica was asked, and `reopen` discards its vote so that it is asked again.
+//! `self.plan` has the replicas that serve reads (`read_set`) and the tally of votes (`quorum`). `self.replicas`
+//! records what each replica has reported (`holds`) and which request it has yet to answer (`pending`).
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
@@ -17,22 +17,23 @@ use crate::Now;
 use crate::message::MovedReplicas;
 
 impl Read {
-    /// Returns the epoch that the driver sends with every operation of this read. It changes when the read continues
-    /// with other replicas.
+    /// Returns the epoch of the topology from which the replicas were chosen. The driver sends it with every operation.
+    /// It changes when the read continues with other replicas.
     pub fn planned(&self) -> Epoch {
         self.plan.epoch
     }
 
     /// Handles a replica that has refused a request because the partition has other replicas.
     pub(super) fn on_moved(&mut self, from: NodeId, replicas: &MovedReplicas, now: Now) {
-        // After the answer, only a repair is lost. The partition's new replicas copy the data anyway.
+        // Once the client is answered or the deadline has passed, the move is not followed. At most a read repair is
+        // lost, and the partition's new replicas copy the data anyway.
         if self.is_answered || now >= self.request.deadline {
             return self.on_failed(from);
         }
 
         let old_n = self.plan.quorum.n();
-        // The plan switches to the reported replicas if they are newer. The result is true if the refused request was
-        // planned for older replicas than the plan now has.
+        // `follow` switches the plan to the reported replicas if they are newer. It returns true if the refused request
+        // was meant for older replicas than the plan now has, so that repeating the request can succeed.
         let can_repeat = self.plan.follow(replicas);
         if !can_repeat {
             return self.on_failed(from);
@@ -49,6 +50,7 @@ impl Read {
     fn adopt_planned_replicas(&mut self) {
         let plan = &self.plan;
         let planned_nodes: NodeList = plan.read_set.iter().map(|planned| planned.node).collect();
+        // A node that has become a replica must not be chosen as a fallback.
         self.fallbacks.exclude(&planned_nodes);
 
         self.replicas.retain(|replica| replica.is_fallback || plan.reads_from(replica.node));
@@ -69,6 +71,8 @@ impl Read {
 
             if replica.is_waiting() {
                 // A replica has one request at a time, so it is asked again only when its outdated reply has arrived.
+                // Until then the tally shows it as asked, but without a vote: `reopen` discards the vote, and `ask`
+                // sends nothing.
                 replica.is_outdated = true;
                 replica.holds = HeldCopy::NoReply;
                 self.plan.quorum.reopen(replica.node);

@@ -4,8 +4,9 @@
 //! includes. The digests show whether a replica's vote can count, and whether the replica differs from the merged
 //! object. After the client is answered, each replica that differs is sent the merged object.
 //!
-//! A replica can report its copy as *untrusted*, for example after damage. Such a copy is no vote. It is set aside, and
-//! is merged only if a trusted replica has the same digest, or after the answer.
+//! A replica can report its copy as *untrusted*, for example after damage. Such a copy does not count towards R, and is
+//! set aside. It enters the client's answer only if a trusted replica has the same digest. The repair after the answer
+//! always includes it.
 
 use bytes::Bytes;
 use rondo_storage::engine::Durability;
@@ -49,8 +50,8 @@ pub(crate) struct MergedReplies {
     object: Option<Box<Object>>,
     /// The digests of all copies that were merged, and of the results of those merges.
     included: SmallVec<u64, 4>,
-    /// Objects that their replicas do not trust, by digest. An answer includes one only if a vote has the same
-    /// digest.
+    /// Objects that their replicas do not trust, by digest. The client's answer includes such an object only if a
+    /// trusted replica has the same digest.
     untrusted: Vec<(u64, Bytes)>,
 }
 
@@ -100,8 +101,8 @@ impl MergedReplies {
         Some(digest)
     }
 
-    /// Merges the object with this digest if it was set aside. A trusted replica has the same copy, so it need not be
-    /// fetched.
+    /// Merges the object with this digest if it was set aside. Called when a trusted replica reports that digest, which
+    /// saves fetching the object from that replica.
     pub(crate) fn confirm(&mut self, digest: u64) {
         if let Some(index) = self.untrusted.iter().position(|(aside, _)| *aside == digest) {
             self.add(self.untrusted[index].1.clone(), Checksum::Unverified);
@@ -142,13 +143,14 @@ impl MergedReplies {
         self.envelopes().map(Bytes::len).sum()
     }
 
-    /// The size of the largest siblings that are held, if they count in the memory budget.
+    /// The size of the largest siblings that are held, or `None` if they are too small to count in the node's memory
+    /// budget.
     pub(crate) fn siblings_bytes(&self) -> Option<usize> {
         self.envelopes().filter_map(|envelope| counted_siblings_bytes(envelope)).max()
     }
 
-    /// Returns the merged object. The answer takes it without a copy. If a later reply differs, which is rare, the
-    /// object is decoded from the envelope again.
+    /// Moves the merged object out, so that the answer needs no copy. A second call, needed only if a later reply
+    /// differs, decodes the object from the envelope again.
     pub(crate) fn take_object(&mut self) -> Box<Object> {
         if let Some(object) = self.object.take() {
             return object;
@@ -168,7 +170,7 @@ impl MergedReplies {
         }
     }
 
-    /// Returns true if the replica's copy is included, so that its vote can count.
+    /// Returns true if the replica's copy is included, or if it holds nothing. Only then can its vote count.
     pub(crate) fn accounts_for(&self, holds: HeldCopy) -> bool {
         match holds {
             HeldCopy::Nothing => true,
@@ -209,6 +211,7 @@ impl Read {
         }
 
         for replica in &mut self.replicas {
+            // Only a replica that was asked, and has no request outstanding, is repaired.
             if replica.pending != PendingRequest::Nothing || replica.is_fallback {
                 continue;
             }
@@ -217,6 +220,7 @@ impl Read {
             replica.holds = HeldCopy::Digest(digest);
             replica.pending = PendingRequest::Repair;
 
+            // Step numbers match events to actions. A read needs none, because it has one request per node at a time.
             let step = StepNumber::default();
             let key = self.request.key.clone();
             let durability = Durability::Fsync;

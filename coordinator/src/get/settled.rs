@@ -6,8 +6,8 @@
 //! 2. That replica loses its disk before the repairs arrive, so the write is gone.
 //! 3. The client keeps the write for ever.
 //!
-//! So a [`SettledRead`] wraps an ordinary [`Read`]. If the replicas differ, it withholds the answer until the repairs
-//! have succeeded.
+//! So a [`SettledRead`] wraps an ordinary [`Read`]. If the replicas differ, it withholds the answer until read repair
+//! has brought the merged object to R of them. The answer is then *settled*.
 
 use rondo_ring::{Epoch, NodeId};
 
@@ -26,7 +26,7 @@ pub struct SettledRead {
 }
 
 impl SettledRead {
-    /// Takes over a read that has just started.
+    /// Wraps a read that has just started, together with its first actions.
     pub fn of((read, actions): (Read, Actions), now: Now) -> (Self, Actions) {
         let mut settled = Self { read, withheld: None };
         let actions = settled.settle(actions, now);
@@ -44,7 +44,8 @@ impl SettledRead {
         self.read.is_finished()
     }
 
-    /// Returns the epoch of the replicas that the read uses. The driver sends it with every operation.
+    /// Returns the epoch of the topology from which the read has chosen its replicas. The driver sends it with every
+    /// operation.
     pub fn planned(&self) -> Epoch {
         self.read.planned()
     }
@@ -54,6 +55,7 @@ impl SettledRead {
         let mut actions = Actions::new();
         for action in inner_actions {
             match action {
+                // An answer is unanimous if all replicas that voted hold the same copy. It is then already settled.
                 Action::AnswerRead(Ok(answer)) if !answer.is_unanimous => self.withhold(answer, now, &mut actions),
                 other => actions.push(other),
             }
@@ -74,6 +76,7 @@ impl SettledRead {
         let read = &mut self.read;
         for index in 0..read.replicas.len() {
             let ReplicaState { node, pending, .. } = read.replicas[index];
+            // `counts` leaves out the replicas in other sites if the quorum is local.
             if pending == PendingRequest::Unasked && read.plan.quorum.counts(node) {
                 read.ask(index, ReplyContent::Digest, now, actions);
             }
@@ -90,6 +93,7 @@ impl SettledRead {
             return RepairProgress::Settled;
         }
 
+        // No reply or repair is outstanding, so no further replica will get the object.
         if self.read.is_finished() {
             return RepairProgress::Failed(quorum.unavailable(Outcome::NotApplied));
         }

@@ -4,9 +4,8 @@
 //! it, so its reply says less than a replica's. In particular, fallbacks that have nothing do not show that the key is
 //! absent (C4).
 //!
-//! `plan.quorum` is the tally of votes. It *counts* a replica unless that is outside the site of a local quorum.
-//! `merged` is the merge of the replies, and *accounts for* a copy that it includes, or that is empty. A *hedge* is a
-//! request to one more replica than R needs, which ordinary reads may send only within a budget.
+//! `self.replicas` has the state of the replicas, and of the fallbacks that were asked. `self.merged` is the merge of
+//! their replies, and `self.plan.quorum` is the tally of votes.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
@@ -32,7 +31,8 @@ impl Read {
         //
         // 1. Ann reads a value that all replicas have.
         // 2. The replicas are cut off, and a fallback takes Bob's write.
-        // 3. That hint lacks Ann's value, so on its own it would show her a state without the value.
+        // 3. Ann reads again, and only that fallback replies. Its hint lacks her value, so her whole context must be
+        //    checked.
         if let Some(unsettled) = &self.request.unsettled
             && self.has_merged_a_replica()
         {
@@ -42,6 +42,7 @@ impl Read {
         self.merged.covers(context)
     }
 
+    /// Whether a real replica has replied, either with a copy that is now merged or that it holds nothing.
     fn has_merged_a_replica(&self) -> bool {
         self.replicas.iter().any(|replica| !replica.is_fallback && self.merged.accounts_for(replica.holds))
     }
@@ -55,6 +56,7 @@ impl Read {
             }
 
             let ReplicaState { node, is_fallback, .. } = self.replicas[index];
+            // `counts` is false for a replica outside the site of a local quorum.
             let needs_fallback = !is_fallback && self.plan.quorum.has_failed(node) && self.plan.quorum.counts(node);
             if !needs_fallback {
                 continue;
@@ -90,8 +92,10 @@ impl Read {
         awaits_replica && !replica_has_nothing
     }
 
-    /// Turns to other nodes if a sloppy read still lacks votes when its timer fires. It first asks all remaining
-    /// replicas, regardless of the budget for hedges. Later calls ask fallbacks for the replicas that stay silent.
+    /// Asks further nodes if a sloppy read still lacks votes when its timer (`pass_over_at`) fires.
+    ///
+    /// The first call asks all remaining replicas, regardless of the budget that limits extra requests (*hedges*) in
+    /// ordinary reads. Later calls ask fallbacks in place of the replicas that stay silent.
     pub(super) fn pass_over_silent(&mut self, now: Now, actions: &mut Actions) {
         let is_due = self.pass_over_at.is_some_and(|pass_over_at| now >= pass_over_at);
         if !is_due {
@@ -106,6 +110,7 @@ impl Read {
         for _ in 0..self.replicas.len() {
             self.ask_one_more(now, actions);
         }
+        // Request the objects known only by digest, even if a silent replica was already asked for the same object.
         self.fetch(now, FetchMode::Hedge, actions);
         let has_asked_more = actions.len() > actions_before;
 

@@ -11,8 +11,8 @@ use super::ReplicaState;
 use crate::Now;
 use crate::timers::Timers;
 
-/// One read in this many, a *probe read*, keeps the normal order. If the slow replica is late, that read *hedges*: it
-/// asks another replica too. One read in twenty may hedge, which is enough for all probe reads.
+/// One read in this many, a *probe read*, keeps the normal order. If the slow replica is then late, the read asks
+/// another replica too. The budget for such extra requests allows one read in twenty, which covers all probe reads.
 const PROBE_ONE_IN: u128 = 31;
 /// A replica is slow if its latency is more than this many times the latency of the fastest other replica.
 const SLOW_FACTOR: u32 = 4;
@@ -33,8 +33,8 @@ pub(super) fn move_last(this: NodeId, replicas: &mut [ReplicaState], timers: &Ti
     }
 }
 
-/// The 95th percentile of a peer's read latency, within the bounds that the timers set. `None` for this node, and for a
-/// peer that has not been measured.
+/// The 95th percentile of a peer's read latency, clamped to between 3 ms and the longest wait for a replica. `None` for
+/// this node, and for a peer that has not been measured.
 fn peer_latency(replica: &ReplicaState, this: NodeId, timers: &Timers) -> Option<Duration> {
     if replica.node == this {
         return None;

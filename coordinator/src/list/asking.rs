@@ -2,15 +2,12 @@
 //!
 //! The listing has a *stream* for each node that it asks: the keys that the node holds of some partitions, page by
 //! page. This file opens the streams, builds the request for each page, and turns to further nodes when a page is late.
-//! The [`Cover`](super::cover::Cover) chooses those nodes.
+//! `self.cover` chooses the nodes, for each *section*: a set of partitions with the same replicas.
 //!
-//! In a *query* of an index, a write can move a key from a page that is still to come to one that was already sent. So
-//! a replica is asked to *look back*, and to name the positions that keys have left since the query began (X7).
-//!
-//! A *position* is a place in the order of the listing: a key or, in a query, the indexed values followed by the key.
-//! Only a query has a `ranking`, which collects its matching keys, the *hits*. A *section* is a set of partitions with
-//! the same replicas. A key is *decided* once R replicas have reported up to it. With a delimiter, keys that share a
-//! prefix are shown as one *folder*.
+//! A *position* is a place in the order of the listing. Usually it is a key. In a *query* of an index, it is the
+//! indexed values followed by the key, so a write can move a key from a page that is still to come to a page that was
+//! already sent. A replica is therefore asked to *look back*: to name the positions that keys have left since the query
+//! began (X7).
 
 use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::index::Search;
@@ -40,8 +37,8 @@ impl List {
         }
     }
 
-    /// Makes the pages of stalled nodes count as late from now on, so that other replicas are asked (C20). `view` is
-    /// the newest view. Returns true if the listing needs a wake-up for that.
+    /// Makes the pending pages of nodes that have stopped responding count as late, so that other replicas are asked
+    /// (C20). `view` is the newest view. Returns true if the listing needs a wake-up for that.
     pub fn notice_stalls(&mut self, view: &View, now: Now) -> bool {
         let mut needs_wake_up = false;
         for stream in &mut self.streams {
@@ -58,7 +55,8 @@ impl List {
 
     /// Asks one more replica for each page that has become late.
     pub(super) fn hedge(&mut self, now: Now) {
-        // If replicas have sent digests of a first page that has not arrived, they are now asked for their own pages.
+        // In the listing of a group, one replica sends its first page and the others only digests. If that page has not
+        // arrived, the others are now asked for their own pages.
         self.stop_waiting_for_source();
 
         for index in 0..self.streams.len() {
@@ -69,6 +67,7 @@ impl List {
                 continue;
             }
 
+            // `None` marks the page as late, so that it causes only one extra request.
             pending.late_at = None;
             let replicas = self.cover.ask_one_more(&stream.sections);
             self.open_streams(replicas);
@@ -114,6 +113,7 @@ impl List {
 
     /// Returns the request for the next page of a stream, and notes in the stream that the page is pending.
     fn request_page(&mut self, index: usize, now: Now) -> ListAction {
+        // `reported` is the position up to which the replica has sent its keys.
         if self.streams[index].reported == Position::Start {
             self.streams[index].first_asked_at = now;
         }
@@ -132,8 +132,8 @@ impl List {
         {
             must_know_since = self.must_know_since(stream, search);
 
-            // The replica looks back from when the request arrives. That time is unknown, but a page is of no use after
-            // the deadline, so looking back from the deadline is always enough.
+            // The replica counts `look_back` from the unknown time at which the request arrives. A useful request
+            // arrives before the deadline, so `deadline - since` always reaches back to `since`.
             let look_back = match must_know_since {
                 Some(since) => deadline.saturating_sub(since),
                 None => Now::ZERO,
@@ -162,8 +162,9 @@ impl List {
     }
 
     fn page_begins_after(&self, stream: &ReplicaStream) -> Position {
-        // A listing skips the keys that are decided. But a replica that joins a query late must report from the
-        // beginning, because it may hold a key at another position than the other replicas (see `go_back_for`).
+        // A plain listing skips the keys that are `decided`, which R replicas have already reported. But a replica that
+        // joins a query late must report from the beginning, because it may hold a key at another position than the
+        // other replicas do. Only a query has a `ranking`, the sorted list of its matching keys (*hits*).
         let is_query = self.ranking.is_some();
         let skipped = if is_query { self.request.beginning() } else { self.decided.clone() };
         skipped.max(stream.reported.clone())
@@ -180,8 +181,8 @@ impl List {
     /// The time since which keys can have moved from the replica's next page to an earlier one. `None` if there can be
     /// no such key.
     fn must_know_since(&self, stream: &ReplicaStream, search: &Search) -> Option<Now> {
-        // If the query gives a value for every field of the index, the positions are the keys themselves, and cannot
-        // move.
+        // `terms` is the number of indexed values in a position. It is 0 if the query fixes the value of every field.
+        // The positions are then the keys themselves, and cannot move.
         if search.terms == 0 {
             return None;
         }
@@ -200,16 +201,18 @@ impl List {
     fn rows_wanted(&self, stream: &ReplicaStream) -> u32 {
         let found = match &self.ranking {
             None => self.found.entries(),
-            // The stream is catching up, and will report the hits so far again.
+            // The stream is behind the position up to which the ranking is complete, and will report those hits again.
             Some(ranking) if stream.reported < *ranking.through() => 0,
+            // The number of hits that are ready for the answer.
             Some(ranking) => ranking.reached(),
         };
 
         // One key beyond the limit shows whether another page follows.
         let mut rows = self.request.limit + 1 - found;
 
-        // Keys are spread evenly, so the stream is asked for its share of them, plus a quarter. That does not hold for
-        // a large folder, which has keys in every partition, or for a group, which has all of its keys in one.
+        // Keys are spread evenly, so the stream is asked for its share of them, plus a quarter. There are two
+        // exceptions. With a delimiter, the keys that share a prefix are one entry (a *folder*), which every stream may
+        // report. And a group has all of its keys in one partition.
         if self.replica_selection.delimiter.is_empty() && self.request.group().is_none() {
             let all_partitions = usize::from(self.cover.partition_count().get());
             // For example, a stream with half of the partitions is asked for 62 of 100 missing keys.
@@ -235,7 +238,8 @@ fn has_answered(streams: &[ReplicaStream], node: NodeId, section: SectionId) -> 
 pub(super) fn selection_for_replicas(request: &ListRequest, view: &View) -> Selection {
     let mut selection = request.selection.clone();
 
-    // Only the pages of a group have values. The pages of many partitions have far more rows than the answer.
+    // Only the pages of a group carry values. A listing of many partitions reads far more rows than it answers with, so
+    // most values would be sent in vain.
     if selection.with_values && request.group().is_none() {
         selection.with_values = false;
     }

@@ -1,14 +1,11 @@
 //! Chooses the nodes that a listing asks, so that every partition gets a read quorum.
 //!
-//! Many partitions have the same replicas, above all in a small cluster. The [`PartitionCover`] therefore divides the partitions
-//! into *sections* with the same replicas, and keeps one quorum for each section. A node that is asked for a section
-//! votes on all keys in it.
+//! Many partitions have the same replicas, especially in a small cluster. The [`PartitionCover`] therefore divides the
+//! partitions into *sections* with the same replicas, and keeps one quorum for each section. A node that is asked for a
+//! section votes on all keys in it.
 //!
 //! The cover only keeps track of who was asked and who has failed. The listing opens a stream of pages for each node
 //! that the cover selects.
-//!
-//! A section's `Quorum` *wants* an unasked replica that is needed even if all those asked do vote, and it *could use*
-//! one that would help if they stay silent. It *counts* every replica, except those outside the site of a local quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,9 +33,10 @@ struct Section {
     partitions: PartitionSet,
     /// The replicas, nearest first.
     replicas: SmallVec<NodeId, 7>,
-    /// Which replicas were asked or have failed. Votes are counted in a copy, because they change from key to key.
+    /// Which replicas were asked or have failed. It holds no votes: those differ from key to key, so the listing counts
+    /// them in a copy (see `tally`).
     quorum: Quorum,
-    /// The nodes that do not vote.
+    /// The nodes that have failed, or whose data in these partitions is not trusted.
     failed: SmallVec<NodeId, 2>,
     fallbacks: Fallbacks,
 }
@@ -63,6 +61,7 @@ impl Section {
 
     /// Whether a replica can still vote. Fallbacks alone cannot tell that a key has no value (C8).
     fn has_replica(&self) -> bool {
+        // `counts` is false for a replica outside the site of a local quorum.
         self.replicas.iter().any(|replica| self.quorum.counts(*replica) && !self.failed.contains(replica))
     }
 
@@ -112,6 +111,7 @@ impl PartitionCover {
     /// Takes all replicas from one view, so that a listing never mixes two layouts.
     pub(super) fn new(view: &Arc<View>, request: &ListRequest) -> Self {
         let partition_count = view.partitions();
+        // `n.before` and `n.after` differ only while the bucket's N is being changed.
         let n = view.replication(&request.bucket, request.n);
 
         // Fallbacks count only in the listing of a group of keys.
@@ -186,6 +186,7 @@ impl PartitionCover {
         let mut selected = SectionsByNode::new();
         for (id, section) in self.sections.iter_mut().enumerate() {
             for &node in &section.replicas {
+                // `wants`: the node is unasked, and R needs it even if all replicas that were asked do vote.
                 if section.quorum.wants(node) {
                     section.quorum.ask(node);
                     selected.entry(node).or_default().push(id);
@@ -200,6 +201,7 @@ impl PartitionCover {
         let mut selected = SectionsByNode::new();
         for &id in ids {
             let Section { replicas, quorum, .. } = &mut self.sections[id];
+            // `could_use`: the node is unasked, and its vote would help if the asked replicas stay silent.
             if let Some(&node) = replicas.iter().find(|&&node| quorum.could_use(node)) {
                 quorum.ask(node);
                 selected.entry(node).or_default().push(id);
@@ -235,6 +237,7 @@ impl PartitionCover {
             let silent =
                 replicas.filter(|&replica| section.is_silent(replica, |node| has_answered(node, id))).collect();
 
+            // `pass_over` assigns one more fallback to each silent replica, up to a limit.
             for (fallback, _) in section.fallbacks.pass_over(silent, &mut section.quorum) {
                 selected.entry(fallback).or_default().push(id);
             }
@@ -254,8 +257,10 @@ impl PartitionCover {
         }
     }
 
-    /// Moves the partitions of a section in which `node` is not trusted to a new section, where that node has no vote.
-    /// Returns the id of the new section, or `None` if the section has no such partitions.
+    /// Moves the `untrusted` partitions of a section to a new section, where `node` has no vote.
+    ///
+    /// These are the partitions in which that node may lack writes or has a damaged row. Returns the id of the new
+    /// section, or `None` if the section has no such partitions.
     pub(super) fn split(&mut self, id: SectionId, node: NodeId, untrusted: &PartitionSet) -> Option<SectionId> {
         let section = &mut self.sections[id];
 
@@ -287,8 +292,8 @@ impl PartitionCover {
         &self.sections[id].quorum
     }
 
-    /// Returns a copy of the section's quorum to count votes in. A section without partitions needs no votes, and has
-    /// none.
+    /// Returns a copy of the section's quorum to count votes in. Returns `None` for a section without partitions, which
+    /// needs no votes.
     pub(super) fn tally(&self, id: SectionId) -> Option<Quorum> {
         let section = &self.sections[id];
         if section.partitions.is_empty() { None } else { Some(section.quorum.clone()) }

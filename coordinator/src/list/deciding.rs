@@ -1,20 +1,16 @@
 //! Merges the replicas' streams of keys, and decides each key that R replicas have reported (C8).
 //!
-//! A replica *votes* on every key up to the end of its last page: it has either sent a row for the key, or has no value
-//! for it. To *decide* a key is to merge its rows and add the result to the answer, if it has a value. The listing
-//! calls [`List::decide`] after every event.
+//! A *stream* buffers the pages of one replica. The replica *votes* on every key up to the end of its last page: it has
+//! either sent a row for the key, or has no value for it. To *decide* a key is to merge its rows and add the result to
+//! the answer, if it has a value. The listing calls [`List::decide`] after every event.
 //!
 //! Pages leave out deleted keys. So if one replica reports a key and another does not, the key is *unclear* at the
 //! second replica, which may hold a newer tombstone. That replica is asked for the key by name before the key is
 //! decided.
 //!
-//! A *query* of an index works on positions in the index instead of keys. An index entry only *nominates* its key. The
-//! key is evaluated once, on its merged rows, and the result can have another position (X2, X3). In a plain listing, a
-//! position is simply a key.
-//!
-//! Only a query has a `ranking`, which collects and sorts its matching keys, the *hits*. With a delimiter, keys that
-//! share a prefix are shown as one *folder*, and a replica sends only the first key of each. The `cover` divides the
-//! partitions into *sections* with the same replicas, and each section needs its own quorum.
+//! The listing advances by *position*. In a plain listing, that is simply a key. In a *query* of an index, it is the
+//! indexed values followed by the key. There an index entry only *nominates* its key: the merged rows decide whether
+//! the key matches (is a *hit*), and at which position (X2, X3). Only a query has a `ranking`, which sorts its hits.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
@@ -54,8 +50,8 @@ impl List {
             // No stream has another row up to that point.
             self.mark_decided(decidable);
 
-            // This may have completed a folder whose remaining keys a stream had left out. That stream now votes
-            // further.
+            // With a delimiter, keys that share a prefix are shown as one *folder*. A replica sends only the first key
+            // of a folder, and votes no further until the folder is decided. That may just have happened.
             decidable = self.decidable();
             if decidable <= self.decided {
                 return;
@@ -65,6 +61,7 @@ impl List {
 
     /// Whether the answer has no room for further keys.
     pub(super) fn is_full(&self) -> bool {
+        // A plain listing is full once `add_key` has had no room for a key.
         let Some(ranking) = &self.ranking else { return self.has_surplus };
         // `reached` counts the hits up to `through`, the position up to which the ranking is complete.
         if ranking.reached() > self.request.limit {
@@ -82,8 +79,8 @@ impl List {
     /// that votes must have been heard from the beginning, or a key could be missed:
     ///
     /// 1. n1 has Ann's score of 20, n2 has an unfinished write of 80, and n3 lacks the key.
-    /// 2. n1 and n3 report the scores down to 50, and then n1 fails.
-    /// 3. n2 and n3 report the scores below 50, and neither nominates Ann.
+    /// 2. In a query by descending score, n1 and n3 report the scores down to 50, and then n1 fails.
+    /// 3. If n2 joined at 50, it would skip its entry at 80, and no replica would nominate Ann.
     pub(super) fn go_back_for(&mut self, stream: usize) {
         if mutant("ignores late nominations") {
             return;
@@ -234,13 +231,14 @@ impl List {
             return true;
         }
 
-        // A key that has no value in any stream is not shown, whatever the other replicas hold.
+        // A plain listing asks only if some stream has a live value of the key. Otherwise the key is not shown,
+        // whatever the other replicas hold.
         let now_us = self.request.now_us;
         self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(position))
     }
 
-    /// Notes in each stream the keys that its replica must be asked for. These include later keys than the next one, so
-    /// that one round trip is enough for a page.
+    /// Notes in each stream the keys that its replica must be asked for. All buffered keys are considered, not only the
+    /// next one, so that one round trip is enough for a page.
     fn note_unclear_keys(&mut self) {
         let candidates = self.candidates();
         let unclear_by_stream: Vec<Vec<String>> =
@@ -290,8 +288,9 @@ impl List {
 
     /// Returns the point up to which R replicas of every partition have reported.
     ///
-    /// The streams vote one after another, beginning with the one that has come furthest. The stream whose vote gives
-    /// the last section of the cover its quorum sets the point.
+    /// The `cover` groups partitions with the same replicas into *sections*, and each section needs its own quorum. The
+    /// streams vote one after another, beginning with the one that has come furthest. The stream whose vote completes
+    /// the last quorum sets the point. With one section, R = 2 and streams at "t", "m" and "c", the point is "m".
     fn decidable(&self) -> Position {
         // A section's tally is `None` once it needs no more votes.
         let mut tallies: Vec<Option<Quorum>> = (0..self.cover.len()).map(|section| self.cover.tally(section)).collect();

@@ -4,7 +4,8 @@
 //! of their first page. If a digest equals that of the source's page, the listing goes on as if that replica had sent
 //! the same page. Otherwise the replica is asked for the page itself. Later pages are always sent in full.
 //!
-//! A *stream* is the sequence of pages from one replica. Its `pending` field holds the request that is outstanding.
+//! A *stream* is the sequence of pages from one replica. Its `pending` field holds the request that is outstanding. The
+//! listing calls `ask_for_digests` once at its start, and `compare_digests` after every event.
 
 use rondo_ring::NodeId;
 use rondo_storage::store::ListPage;
@@ -63,9 +64,10 @@ impl List {
             }
         }
 
-        // If this node is a replica, it is the source. But while the group is being written, a digest can differ and
-        // cost a second round trip. With a distant replica that takes too long, so one of the others sends its whole
-        // page too.
+        // If this node is a replica, it is normally the source, because its page crosses no network. But while the
+        // group is being written, a digest can differ and cost a second round trip, which is slow if a replica is
+        // distant. In that case this node stays out of the comparison and reads its full page, and a peer is the
+        // source.
         let this = self.view.this();
         if requests.iter().any(|request| self.view.is_far(request.node)) {
             requests.retain(|request| request.node != this);

@@ -7,8 +7,7 @@
 //! in the index, also depends on the merged row (X2). A position consists of the encoded values of the indexed fields
 //! (the *terms*), followed by the key.
 //!
-//! The client's *cursor* is the position after which it wants to continue. Two cases need more than a merge: a register
-//! whose latest version no majority has, and a merged document whose position is in no replica's index.
+//! The client's *cursor* is the position at which its previous page ended. A hit at or before the cursor is left out.
 
 use rondo_simulation::mutant;
 use rondo_storage::index::Search;
@@ -17,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::{ListItem, ListRequest};
 
-/// What the replicas hold of one key, in the form in which they send it.
+/// One key's row from each replica that has reported it. The rows are summaries, without the values.
 pub(super) type ReplicaRows = SmallVec<Object, 3>;
 
 impl ListRequest {
@@ -42,12 +41,14 @@ impl ListRequest {
         let merged = merge(rows.clone())?;
 
         // In a register, a version that no majority has may never take effect. Only a read of the register can tell.
-        // Until then the key takes the first position that it may have, so that no answer ends before it by mistake.
+        // The hit is marked as unsettled, so that the caller makes that read. Until then it takes the earliest position
+        // that any replica has for it, so that a page which should contain it does not end without it.
         if lacks_majority(&merged, &rows, majority) {
             let hit = self.first_hit(key, rows)?;
             return Some(ListItem { is_unsettled: true, ..hit });
         }
 
+        // A document that was merged from differing rows may have a position that is in no replica's index.
         let is_merged_document = merged.is_document() && rows.iter().any(|row| *row != merged);
         let mut hit = self.hit_ignoring_cursor(key, merged)?;
         if is_merged_document {
@@ -57,9 +58,10 @@ impl ListRequest {
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
     }
 
-    /// Evaluates one row of a query, in the reduced form that replicas send: each matching version has its position in
-    /// place of its value. Returns `None` if the key is deleted or has expired, lacks siblings that the request
-    /// demands, does not match, or belongs to a page before the client's cursor.
+    /// Evaluates one row of a query. In the row, each matching version has its position in place of its value.
+    ///
+    /// Returns `None` if the key is deleted or has expired, does not match, or belongs to a page before the client's
+    /// cursor. With `only_siblings`, it also returns `None` for a key with a single version.
     pub fn hit(&self, key: &str, row: Object) -> Option<ListItem> {
         let hit = self.hit_ignoring_cursor(key, row)?;
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
@@ -67,6 +69,7 @@ impl ListRequest {
 
     fn hit_ignoring_cursor(&self, key: &str, row: Object) -> Option<ListItem> {
         let search = self.selection.search.as_ref()?;
+        // `evaluate` returns `None` if no version matches the query.
         let (terms, summary) = search.evaluate(row, self.selection.order, (self.now_us, self.conflict))?;
 
         let item = self.item_for(key, &summary)?;
@@ -82,8 +85,8 @@ impl ListRequest {
     /// Makes sure that the hit has a position at which some replica has an index entry.
     ///
     /// The merge of two documents can have a position that neither has, for example if each has removed the other's
-    /// value. A page that continues from a cursor would find no entry there. So the hit takes the first position that
-    /// the document has at any replica.
+    /// value. A later page finds keys only through index entries, so it would miss a hit at that position. So the hit
+    /// takes the first position that the document has at any replica.
     fn move_to_an_entry(&self, search: &Search, hit: &mut ListItem, rows: &[Object]) {
         let order = self.selection.order;
         let mut indexed_terms = Vec::new();

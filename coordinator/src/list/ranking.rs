@@ -7,7 +7,8 @@
 //!
 //! 1. n1 sends a page with Ann's score of 20.
 //! 2. A write raises it to 80, and n2 sends a page with that score.
-//! 3. At 80, n1 is asked for Ann. By then she has 90, a position that neither page has.
+//! 3. The query, in descending order, reaches 80 and asks n1 what it holds of Ann. By then she has 90, a position that
+//!    neither page has.
 //!
 //! So a key is evaluated once, at its first nomination, and takes the position that the merged row has. If that
 //! position is further on, the hit waits until the query gets there.
@@ -46,6 +47,7 @@ pub struct QueryProgress {
     shown: BTreeSet<u64>,
     /// The hits that the last answer has left for later ones.
     waiting: Vec<ListItem>,
+    /// False once the response has started over, after which a key may be shown twice or missed.
     is_exact: bool,
 }
 
@@ -58,7 +60,8 @@ impl QueryProgress {
     /// Notes an answer that the response has used.
     pub fn add(&mut self, answer: &ListAnswer, now: Now) {
         for item in &answer.items {
-            // If the position is only the key, it cannot change, and no later answer has the key.
+            // Remember only keys that can move. If the position is just the key, no later answer can have the key
+            // again.
             if item.position != item.key {
                 self.shown.insert(self.hash_of(&item.key));
             }
@@ -120,7 +123,7 @@ pub(super) struct Ranking {
     evaluated: HashSet<String>,
     /// A quorum has reported everything up to here, and all keys that it has nominated are evaluated.
     through: Position,
-    /// The hits up to `through`, in any order.
+    /// The hits up to `through`, which are ready for the answer. They are sorted in `finish`.
     reached: Vec<ListItem>,
     /// The hits beyond `through`.
     waiting: BTreeMap<Position, ListItem>,
@@ -199,6 +202,8 @@ impl Ranking {
         let shown = request.limit.min(self.reached.len());
         let surplus = self.reached.split_off(shown);
 
+        // If hits are left over, the next answer begins after the last hit that is shown. Otherwise it begins at
+        // `through`.
         let end = match self.reached.last() {
             Some(last) if !surplus.is_empty() => {
                 // The last hit can be a key that has moved to before the beginning of this answer. The next answer must
@@ -213,6 +218,7 @@ impl Ranking {
         answer.items = self.reached;
 
         answer.waiting = surplus.into_iter().chain(self.waiting.into_values()).collect();
+        // The answer carries the values only of the hits that it shows.
         for hit in &answer.waiting {
             answer.envelopes.remove(&hit.key);
         }
@@ -220,8 +226,9 @@ impl Ranking {
 }
 
 impl ListAnswer {
-    /// Adds a hit that was *unsettled*, a register on which the replicas differed, and that the caller has read again.
-    /// Its position may have changed, so it may now belong to a later answer.
+    /// Inserts a hit in order, or leaves it for a later answer if its position is beyond the end of this one.
+    ///
+    /// The caller uses this for a register on which the replicas differed, after it has read the register again.
     pub fn place(&mut self, hit: ListItem, order: Order) {
         let is_beyond_end = self.next.as_ref().is_some_and(|next| order.compare(&hit.position, next).is_gt());
         if is_beyond_end {

@@ -33,7 +33,7 @@ pub struct ListRequest {
     pub only_siblings: bool,
     /// The key after which the listing begins.
     pub after: Option<String>,
-    /// In a query: the earlier answers of the same response, if there are any.
+    /// In a query: what the earlier answers of the same response have shown, so that no key is shown twice.
     pub progress: Option<Arc<QueryProgress>>,
     /// The maximum number of keys and folders in the answer, at least 1.
     pub limit: usize,
@@ -60,7 +60,7 @@ pub struct ListAnswer {
     pub folders: Vec<String>,
     /// The key after which to continue, or `None` if there are no more.
     pub next: Option<String>,
-    /// Whether a replica has reported a value. Another replica may have had its tombstone.
+    /// Whether any replica has reported a value, even one that is not shown because another replica has its tombstone.
     pub has_met_values: bool,
     /// A key on which a replica has reported a transaction's intent. The transaction may yet give the key a value.
     pub locked: Option<String>,
@@ -70,7 +70,7 @@ pub struct ListAnswer {
     /// In a query: the hits that were already evaluated, but belong to later answers.
     pub waiting: Vec<ListItem>,
     /// In a listing of a group [with values](Selection::with_values): the envelopes on which the replicas agree, by
-    /// key. A read would have returned the same. The caller reads the other keys.
+    /// key. The caller must read the keys that are missing here.
     pub envelopes: BTreeMap<String, Bytes>,
     /// In a listing of a group: the votes on its keys.
     pub votes: Option<ListVotes>,
@@ -79,7 +79,7 @@ pub struct ListAnswer {
 /// The quorum behind a page. A [`ReadAnswer`](crate::ReadAnswer) tells the same for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListVotes {
-    /// The number of votes that each key has at least.
+    /// Each key in the page has at least this many votes.
     pub acks: u8,
     /// N of the bucket.
     pub n: u8,
@@ -102,8 +102,8 @@ pub struct ListItem {
     pub modified_us: u64,
     /// In a query: its position in the index. Otherwise empty.
     pub position: String,
-    /// In a query: whether it is a register on which the replicas differ. The caller must read the key, evaluate it
-    /// [again](ListRequest::hit), and [place](ListAnswer::place) it.
+    /// In a query: true for a register whose latest version too few replicas have reported. The caller must read the
+    /// key, [evaluate the result](ListRequest::hit), and [insert that hit](ListAnswer::place) into the answer.
     pub is_unsettled: bool,
 }
 

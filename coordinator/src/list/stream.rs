@@ -1,21 +1,17 @@
 //! One replica's part in a listing: the keys that it holds of some partitions, in order, page by page.
 //!
-//! A [`ReplicaStream`] checks each page, buffers its rows until the listing has decided their keys, and tracks how far
-//! the replica *votes*, which is as far as it has told what it holds. Two things keep it from voting up to the end of
-//! its last page:
+//! The listing *decides* a key once R replicas have *voted* on it, by reporting what they hold up to that key. A
+//! [`ReplicaStream`] checks each page, buffers its rows until their keys are decided, and tracks how far the replica
+//! votes. Two things keep a replica from voting up to the end of its last page:
 //!
 //! - A *hole*. A listing with a delimiter shows all keys with the same prefix as one folder, so the replica sends only
 //!   the first key of each folder. If that key turns out to be deleted, the stream must go back for the rest.
 //! - *Unclear* keys. Pages leave out deleted keys, so a replica is asked by name for keys that only others have
 //!   reported.
 //!
-//! In a *query* of an index, the "keys" of a stream are positions in that index.
-//!
-//! A position consists of the indexed values, followed by the key, so a write can move a key to a page that was already
-//! sent. A page therefore also names the *departed* positions, which keys have recently left.
-//!
-//! The listing *decides* a key once R replicas have voted on it. A replica is *untrusted* in a partition in which it
-//! may lack writes or has a damaged row, and the stream then drops that partition.
+//! In a *query* of an index, the "keys" of a stream are *positions* in that index: the indexed values, followed by the
+//! key. So a write can move a key to a page that was already sent. A page therefore also names the *departed*
+//! positions, which keys have recently left.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -65,8 +61,8 @@ impl PendingPage {
         let Some(since) = self.must_know_since else { return false };
         let Some(departed) = &page.departed else { return false };
 
-        // The replica names the moves within `looked_back` before it read the page, which was before `now`. So it has
-        // covered at least the time from `now - looked_back` on. Moves may be missing if `since` is earlier than that.
+        // The page names the moves of the last `looked_back` before the replica read it. That read was before `now`, so
+        // the page covers at least the time from `now - looked_back` on. Moves may be missing if `since` is earlier.
         departed.looked_back.saturating_add(since) < now
     }
 }
@@ -82,7 +78,7 @@ pub(super) struct ReplicaStream {
     pub(super) partitions: PartitionSet,
     /// The replica has reported every key with a value up to here, except in `holes`. What it holds beyond is unknown.
     pub(super) reported: Position,
-    /// In order. The replica votes only up to the first one.
+    /// The holes, in order. The replica votes only up to the first hole.
     holes: VecDeque<Hole>,
     order: Order,
     /// Keys up to `reported` that only other replicas have sent. This replica may have deleted them, so it is asked for
@@ -212,8 +208,10 @@ impl ReplicaStream {
         self.unclear.clear();
     }
 
-    /// Takes the requested page, and returns the partitions in which the replica is not trusted. Returns `None` if the
-    /// page is invalid.
+    /// Takes the requested page. Returns `None` if the page is invalid.
+    ///
+    /// Otherwise returns the partitions in which the replica is *untrusted*, because it may lack writes or has a
+    /// damaged row. The stream drops those partitions.
     pub(super) fn on_page(&mut self, mut page: ListPage, bucket: &str, selection: &Selection) -> Option<PartitionSet> {
         let PendingPage { after, keys: asked_by_name, .. } = self.pending.take()?;
         let token_of = |key: &str| selection.token_of(bucket, key);
@@ -221,6 +219,7 @@ impl ReplicaStream {
             return self.on_clarified(page, asked_by_name, token_of);
         }
 
+        // `page.through` is the last key that the page covers, or `None` if no more keys follow.
         let through = match page.through.take() {
             Some(key) => Position::after(key, self.order),
             None => Position::End,
@@ -241,7 +240,8 @@ impl ReplicaStream {
             self.holes.push_back(Hole { begin, end });
         }
 
-        // Below cluster version 7, replicas do not know where the listing ends.
+        // Below cluster version 7, replicas do not know where the listing ends, so the keys beyond its end are cut off
+        // here.
         page.rows.retain(|row| !selection.ends_before(&row.key));
         let has_ended = through.key().is_some_and(|key| selection.ends_before(key));
         self.reported = if has_ended { Position::End } else { through };
@@ -360,9 +360,9 @@ impl ReplicaStream {
             self.holes.pop_front();
         }
 
-        // Showing a folder decides all of it. So if the position is inside a hole, no key of that folder could be shown
-        // yet, and the keys that the replica has left out are needed. The stream goes back, and its next page begins
-        // there.
+        // If the folder's first key had been shown, the whole folder would be decided and its hole dropped above. So if
+        // `through` is inside a hole, that key was not shown, and the keys that the replica has left out are needed.
+        // The stream goes back, and its next page begins at the start of the hole.
         if let Some(hole) = self.holes.front()
             && hole.begin <= *through
         {

@@ -1,8 +1,9 @@
 //! The encoding of the result of a forwarded request: a [`WriteAnswer`] or a [`Failure`].
 //!
 //! The node that has coordinated the request sends the result to the node that the client is connected to. Some results
-//! end with *citations*: receipts that go into the client's context token, so that replicas can recognise a retry. A
-//! result without citations keeps the encoding that earlier releases can read.
+//! end with *citations*, which go into the client's context. They name the writes that the client has seen, so that its
+//! next write also replaces later retries of those writes. A result without citations keeps the encoding that earlier
+//! releases can read.
 
 use bytes::Bytes;
 use rondo_storage::versions::{ActorId, Citations, Dot, ETag};

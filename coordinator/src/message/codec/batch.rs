@@ -1,8 +1,8 @@
 //! The encoding of the rarely used parts of a client's write (a [`Change`]), from cluster version 9 on.
 //!
-//! Most of these parts serve batches, restores and conversions. They come last in a change, after a byte of flags
-//! of their own. A change that has none of them omits that byte too, so earlier releases can read it. A *line* is one
-//! write of a batch.
+//! Most of these parts serve batches, restores from a dump, and conversions of a bucket to another mode. They come last
+//! in a change, after a byte of flags of their own. A change that has none of them omits that byte too, so earlier
+//! releases can read it. A *line* is one write of a batch.
 
 use bytes::Bytes;
 use rondo_storage::store::Change;
@@ -20,10 +20,11 @@ const HAS_POSITION: u8 = 1;
 const HAS_FURTHER_VERSIONS: u8 = 2;
 /// The line is one of very many in progress, so a replica refuses it as busy rather than hold a large old value.
 const IS_EXTRA: u8 = 4;
-/// The stored version is marked as written by a conditional restore. Unlike `IS_RESTORE`, this is part of the version's
-/// metadata. From cluster version 10 on.
+/// The stored version is marked, in its metadata, as written by a conditional restore. (`IS_RESTORE` below affects only
+/// this request.) From cluster version 10 on.
 const IS_RESTORED: u8 = 8;
-/// The ids of earlier requests follow, which a key keeps when its bucket is converted. From cluster version 11 on.
+/// The ids of the key's latest requests follow, so that their retries are still recognised after the bucket is
+/// converted. From cluster version 11 on.
 const HAS_INHERITED_REQUESTS: u8 = 16;
 /// A register refuses the write if its current value has a TTL. From cluster version 11 on.
 const GUARDS_TTL: u8 = 64;
@@ -32,6 +33,7 @@ const IS_RESTORE: u8 = 128;
 const ALL_FLAGS: u8 =
     HAS_POSITION | HAS_FURTHER_VERSIONS | IS_EXTRA | IS_RESTORED | HAS_INHERITED_REQUESTS | GUARDS_TTL | IS_RESTORE;
 
+/// The limit for the ids of `HAS_INHERITED_REQUESTS`: 8 bytes for each receipt that a key keeps.
 const INHERITED_BYTES_MAX: usize = Receipts::KEPT * size_of::<u64>();
 /// Stands for a [`LinePosition::rank`] of `None`.
 const NO_RANK: u16 = u16::MAX;
@@ -119,7 +121,8 @@ fn take_position(input: &mut Bytes) -> Result<LinePosition, WireError> {
 
 fn take_further_version(input: &mut Bytes) -> Result<Change, WireError> {
     // A further version is itself a change, but must not have any of these parts. Otherwise a message could nest
-    // versions until the stack overflows. The check looks ahead at the version's second byte of flags.
+    // versions until the stack overflows. Every change begins with two bytes of flags, and `HAS_BATCH_PARTS` in the
+    // second announces these parts.
     if let Some(second_flags) = input.get(1)
         && second_flags & HAS_BATCH_PARTS != 0
     {

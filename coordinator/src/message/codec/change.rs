@@ -43,6 +43,7 @@ pub(super) const HAS_FINGERPRINT: u8 = 4;
 pub(super) const HAS_CITATIONS: u8 = 8;
 /// The client itself has retried the request, and not only a node that forwards it.
 pub(super) const IS_CLIENT_RETRY: u8 = 16;
+/// The change names its series: the writes that its client sends one at a time.
 pub(super) const HAS_SERIES: u8 = 32;
 /// The change is a retry, and includes the time of the first attempt.
 pub(super) const IS_RETRY: u8 = 64;
@@ -166,6 +167,7 @@ fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_m
 
     let blind = if has(BLIND_SIBLING) { BlindPut::Sibling } else { BlindPut::Overwrite };
     let conflict = if has(LAST_WRITER_WINS) { Conflict::Lww } else { Conflict::Siblings };
+    // Without the flags, only the lowest bit is left.
     let durability = durability_of(second_flags & !ALL_SECOND_FLAGS)?;
 
     let change = Change {
@@ -180,8 +182,8 @@ fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_m
         siblings_max,
         durability,
         attempt,
-        // The findings of a coordinator's read are not sent. Further versions (`further_versions`) come with the batch parts
-        // below.
+        // `findings`, the result of the coordinator's read before the write, is never sent. `further_versions` comes
+        // with the batch parts below.
         findings: Default::default(),
         further_versions: None,
     };

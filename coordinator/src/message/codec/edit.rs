@@ -44,9 +44,10 @@ pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
         Action::JsonPatch(_) => out.push(edit_kind::JSON_PATCH),
     }
 
+    // Whether an existing document keeps its TTL, and the size to which the document may grow.
     out.push(u8::from(edit.keeps_ttl));
     out.extend_from_slice(&edit.bytes_max.to_le_bytes());
-    // The fields of the document that the client has seen, as they came with its context.
+    // Hashes of the document's fields that the client has read. They came with its context.
     put_bytes(out, &edit.seen_fields);
 }
 
@@ -228,8 +229,10 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
     ETag::parse(text).map_err(|_| WireError::Value("ETag"))
 }
 
-/// Writes only the fields that are set. A first attempt without any takes no space, so earlier releases can read it.
+/// Writes those fields of an attempt that are set. If none is, nothing is written, so earlier releases can read the
+/// message.
 pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
+    // `since_us` is the earliest time at which the first attempt can have begun.
     if attempt.is_retry {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
     }

@@ -3,13 +3,11 @@
 //! Queries and pages each have three kinds. The encoder picks the simplest kind that can express the message, so
 //! earlier releases can read everything that uses no newer feature. docs/internals/peers.md has the byte tables.
 //!
-//! A *search* is a listing of a secondary index. It lists *positions* in the index where other listings have keys. A key
-//! that is written during a search can move to another position, so a search can *look back*: it asks the replica to
-//! name the keys that have recently *departed* from the range of the page.
+//! A *search* is a listing of a secondary index. In place of keys it lists *positions*: the indexed values, followed by
+//! the key. A write can move a key to another position during a search. So a search can *look back*: it asks the
+//! replica to name the positions in the page's range from which keys have recently *departed*.
 //!
-//! With a delimiter, keys that share a prefix up to the delimiter form a *folder*, of which a replica sends only the
-//! first key. A page says up to which key it reaches (`through`), and names the partitions for which the replica cannot
-//! vouch (`untrusted`). `put_x` appends an `x` to the output, and `take_x` removes one from the front of the input.
+//! `put_x` appends an `x` to the output, and `take_x` removes one from the front of the input.
 
 use std::time::Duration;
 
@@ -45,7 +43,8 @@ const LOOKS_BACK: u8 = 16;
 
 /// A page that leaves out no key.
 pub(super) const PLAIN_PAGE: u8 = 10;
-/// A page that names keys after which it skips the rest of their folder. Only a query with a delimiter gets one.
+/// A page for a query with a delimiter, where keys that share a prefix up to the delimiter form a *folder*. The page
+/// has only the first key of a folder, and lists in `skips` the keys after which it has left out the rest.
 pub(super) const SKIPPING_PAGE: u8 = 14;
 /// The page for a search. Needs cluster version 8.
 pub(super) const SEARCHED_PAGE: u8 = 32;
@@ -104,6 +103,7 @@ pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     put_bytes(out, selection.prefix.as_bytes());
     put_optional_key(out, after.as_deref());
     put_partitions(out, partitions);
+    // The keys that are requested by name. There are none in the request for an ordinary page.
     put_texts(out, keys);
     out.extend_from_slice(&query.rows_max.to_le_bytes());
 
@@ -179,8 +179,10 @@ fn take_options(input: &mut Bytes, query: &mut ListQuery) -> Result<(), WireErro
     Ok(())
 }
 
-/// Writes a search: the number of encoded field values (*terms*) in a position, the definition of the index as a list
-/// of words, the prefixes that entries must have (*stems*), and the ranges of positions that match.
+/// Writes a search.
+///
+/// `terms` is the number of indexed values in a position. `fields.words()` is the definition of the index, as a list of
+/// texts. An index entry matches if it begins with one of the `stems`, and its position is in one of the `ranges`.
 fn put_search(out: &mut Vec<u8>, search: &Search) {
     out.push(search.terms);
     put_texts(out, &search.fields.words());
@@ -230,6 +232,7 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
         put_texts(out, &page.skips);
     }
 
+    // The last key that the page covers, and the partitions in which the replica may lack writes or is damaged.
     put_optional_key(out, page.through.as_deref());
     put_partitions(out, &page.untrusted);
 

@@ -2,10 +2,6 @@
 //!
 //! A node sends them when it refuses an operation that was planned for other replicas, so that the coordinator can
 //! continue with the right ones. docs/internals/peers.md has the byte table.
-//!
-//! `refused` is the epoch of the refused operation, and `since` is the epoch in which the replicas last changed.
-//! `read_set` has the replicas that serve reads. While the partition moves, `other_set` has the second set that must
-//! acknowledge writes.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, Member, Phase, Replication, ReplicationFactor};
@@ -22,10 +18,12 @@ const PHASES: [Phase; 4] = [Phase::Old, Phase::Filling, Phase::Filled, Phase::Ne
 const NOT_RESIZED: [u8; 2] = [0, 0];
 
 pub(super) fn put_replicas(out: &mut Vec<u8>, moved: &MovedReplicas) {
+    // The epoch with which the refused operation was planned, and the epoch in which the replicas last changed.
     out.extend_from_slice(&moved.refused.0.to_le_bytes());
     out.extend_from_slice(&moved.since.0.to_le_bytes());
     out.push(phase_code(moved.phase));
 
+    // The replicas that serve reads and, while the partition moves, the second set that must also acknowledge writes.
     put_nodes(out, &moved.read_set);
     put_nodes(out, &moved.other_set);
 

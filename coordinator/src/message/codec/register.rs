@@ -6,8 +6,8 @@
 //! Transactions use proposals too. A *prepare* wraps one *line* of the transaction, which is an ordinary write, addition
 //! or check. It usually leaves an *intent* that locks the key, and a *resolve* later commits or removes that intent.
 //!
-//! A `LeaderGroup` here is the unit of leadership: the registers of one partition that have the same N. `put_x` appends an
-//! `x` to the output, and `take_x` removes one from the front of the input.
+//! One leader serves a `LeaderGroup`: the registers of one partition that have the same N. `put_x` appends an `x` to
+//! the output, and `take_x` removes one from the front of the input.
 
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
@@ -44,12 +44,14 @@ mod message_kind {
     pub(super) const SYNC: u8 = 8;
     /// Like `ACCEPT`, even if the disk is nearly full.
     pub(super) const ACCEPT_INTO_RESERVE: u8 = 9;
+    /// Asks a node that keeps stalling to let other replicas lead for a while.
     pub(super) const STEP_DOWN: u8 = 10;
 }
 
 /// The first byte of a [`RegisterReply`].
 mod reply_kind {
     pub(super) const PROMISED: u8 = 1;
+    /// The replica refuses, because it has promised a later round.
     pub(super) const OUTVOTED: u8 = 2;
     pub(super) const READ: u8 = 3;
     pub(super) const WRITTEN: u8 = 4;
@@ -60,6 +62,7 @@ mod reply_kind {
 pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
     match message {
         RegisterMessage::Promise { group, round, after_refill } => {
+            // `after_refill`: the sender was refilled, and so needs the promises of all replicas.
             out.extend_from_slice(&[message_kind::PROMISE, u8::from(*after_refill)]);
             out.extend_from_slice(&group.partition.0.to_le_bytes());
             put_n_and_round(out, group.n, *round);
@@ -92,7 +95,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
         }
         RegisterMessage::Confirm { key, n, dot, durability } => {
             out.extend_from_slice(&[message_kind::CONFIRM, durability_code(*durability)]);
-            // The receiver rebuilds the dot from the round and the lower 32 bits of the counter.
+            // The dot names the version. The upper 32 bits of its counter are the round, so only the lower 32 follow.
             put_n_and_round(out, *n, Round::of(*dot));
             out.extend_from_slice(&(dot.counter as u32).to_le_bytes());
             put_key(out, key);
@@ -182,6 +185,7 @@ pub(super) fn bytes_expected(message: &RegisterMessage) -> usize {
 fn operation_bytes(operation: &Operation) -> usize {
     const SECONDARY_OVERHEAD_BYTES: usize = 16;
 
+    // A commit lists the transaction's other intents, its *secondaries*.
     if let Operation::Resolve(step) = operation {
         let Action::Commit(secondaries) = &step.action else { return 0 };
         return secondaries.iter().map(|secondary| secondary.key.row().len() + SECONDARY_OVERHEAD_BYTES).sum();
@@ -221,10 +225,12 @@ fn take_optional_u64(input: &mut Bytes) -> Result<Option<u64>, WireError> {
 const HAS_TIME: u8 = 2;
 
 fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
-    // The time belongs to the change, but `put_change` leaves it out. 0 means that there is none.
+    // `asked_us` is when the client's node began the request, or 0 if unknown. It is a field of the change, but
+    // `put_change` leaves it out.
     let asked_us = proposal.operation.change().map_or(0, |change| change.attempt.asked_us);
     let has_time = asked_us != 0;
 
+    // The lowest bit says that another node may already have carried out the request.
     let flags = u8::from(proposal.was_attempted) | flag_if(HAS_TIME, has_time);
     out.extend_from_slice(&[proposal.n.get(), flags]);
     if has_time {
@@ -263,8 +269,10 @@ mod operation_kind {
     pub(super) const READ: u8 = 0;
     pub(super) const WRITE: u8 = 1;
     pub(super) const ADD: u8 = 2;
+    /// A read that also brings all reachable replicas up to date, for anti-entropy.
     pub(super) const SETTLE: u8 = 3;
     pub(super) const ADD_WITH_BOUNDS: u8 = 4;
+    /// A line of a transaction that only tests a condition.
     pub(super) const CHECK: u8 = 5;
     pub(super) const RESOLVE: u8 = 8;
 }
@@ -273,12 +281,12 @@ mod operation_kind {
 struct PrepareKind {
     code: u8,
     purpose: PreparePurpose,
-    /// Whether the prepare names the transaction's primary intent.
+    /// Whether the prepare names the transaction's *primary*, the intent that records the decision.
     has_primary: bool,
 }
 
-/// `Lay` evaluates the line and stores (*lays*) its intent. `LayOrRefuse` is its form at cluster version 9. `Trial`
-/// only evaluates the line, and `Recall` only asks whether the transaction has committed.
+/// The codes of prepares. `Lay` evaluates the line and stores (*lays*) its intent. `LayOrRefuse` is its form at cluster
+/// version 9. `Trial` only evaluates the line, and `Recall` only asks whether the transaction has committed.
 const PREPARE_KINDS: [PrepareKind; 8] = [
     PrepareKind { code: 6, purpose: PreparePurpose::LayOrRefuse, has_primary: false },
     PrepareKind { code: 7, purpose: PreparePurpose::LayOrRefuse, has_primary: true },
@@ -449,10 +457,15 @@ fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
     let (code, serial) = match answer {
         IntentAnswer::Laid(serial) => (0, Some(serial)),
         IntentAnswer::Removed => (1, None),
+        // The key has no intent to which the step applies.
         IntentAnswer::Gone => (2, None),
+        // The transaction has already committed.
         IntentAnswer::Repeated => (3, None),
+        // The line of a `Trial` would succeed.
         IntentAnswer::Holds => (4, None),
+        // Like `Laid`, but the key may have forgotten that an earlier attempt has committed.
         IntentAnswer::LaidInDoubt(serial) => (5, Some(serial)),
+        // A `Recall` has found that no attempt has committed.
         IntentAnswer::New => (6, None),
     };
 
