@@ -13,7 +13,7 @@ use rondo_storage::Key;
 pub struct MovedReplicas {
     /// The epoch with which the refused operation was planned.
     pub refused: Epoch,
-    /// The epoch that last changed who serves the partition. Operations that are planned with it are accepted.
+    /// The epoch in which the partition's replicas last changed. Operations that are planned with it are accepted.
     pub since: Epoch,
     /// How far the partition has moved.
     pub phase: Phase,
@@ -22,7 +22,7 @@ pub struct MovedReplicas {
     /// While the partition moves, the second set of replicas that must acknowledge a write. Otherwise it is empty. It
     /// is in the order of the layout too.
     pub other_set: Vec<ZonedNode>,
-    /// The N of the bucket in this partition. `None` if it still has the N with which it began.
+    /// The bucket's N in this partition. `None` if the bucket's N has never been changed.
     pub n: Option<Replication>,
 }
 

@@ -20,8 +20,9 @@ pub fn site(topology: &Topology, node: NodeId) -> &str {
 
 /// Whether another site has the same [mark](Metadata::mark_of) as this member's site.
 ///
-/// A plain overwrite with `local-quorum` stores the mark of its site, so that it hides only concurrent overwrites from
-/// the same site. The mark is a 32-bit hash of the site's name, so two sites can collide.
+/// The mark is a 32-bit hash of the site's name. A blind PUT with `local-quorum` stores it, so that reads hide only the
+/// concurrent overwrites from the same site. If two sites collide, the PUT must not store a mark: it would also hide
+/// the other site's writes, whose clients expect siblings.
 pub(crate) fn has_colliding_site_hash(topology: &Topology, node: NodeId) -> bool {
     let own_site = site(topology, node);
     let own_mark = Metadata::mark_of(own_site);

@@ -144,8 +144,8 @@ fn replicas_read(trial: &[Delays], r: usize, reads_from: ReadsFrom) -> SmallVec<
 
 /// Returns the probability that a read misses each of the last k writes (k-staleness in the paper).
 ///
-/// The formula is (C(n−w, r) / C(n, r))^k. It assumes that each write picks its w replicas anew and never spreads beyond
-/// them, so it is an upper bound for every real system.
+/// The formula is (C(n−w, r) / C(n, r))^k. It assumes that each write picks its w replicas anew and never spreads
+/// beyond them, so it is an upper bound for every real system.
 pub fn p_misses_last(n: u32, r: u32, w: u32, k: u32) -> f64 {
     // The probability that the next replica lacks the write, after the read has picked `picked` that lack it.
     let p_next_lacks = |picked: u32| f64::from(n.saturating_sub(w + picked)) / f64::from(n - picked);

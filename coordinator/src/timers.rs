@@ -5,8 +5,9 @@
 //! reach counts as zero, so the settings apply unchanged.
 //!
 //! The *failover delay* is a shorter wait that comes from measured response times. It applies to a node that has
-//! stalled while others respond. The file ends with the methods by which a `Plan`, a request's list of replicas and
-//! required votes, computes the reach. A *distance* is always a round-trip time.
+//! stalled while others respond.
+//!
+//! A *distance* is always a round-trip time.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub const CLIENT_PATIENCE_MIN: Duration = Duration::from_secs(2);
 /// The most round trips that a request needs if it has several steps or opens a new connection.
 ///
 /// The longest request is a forwarded one on a register. It needs one round trip to the leader, two for ballots, one to
-/// consult the replicas and one for the write. The sixth is a margin.
+/// read the key from a majority and one for the write. The sixth is a margin.
 pub(crate) const STEPS_MAX: u32 = 6;
 
 /// The timeouts of one request.
@@ -52,7 +53,8 @@ impl Timers {
         with_distance.min(limit)
     }
 
-    /// Returns how often a request compares a late leader or evaluator with the other replicas.
+    /// Returns how often a forwarded request checks whether the node that it waits for is slower than the other
+    /// replicas. That node is a register's leader, or the evaluator of a conditional write.
     pub(crate) fn comparison_interval(&self) -> Duration {
         ms(self.options.forward_patience_ms) / 8
     }
@@ -132,6 +134,7 @@ fn ms(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }
 
+// A `Plan` holds a request's replicas (`write_set`) and the votes that it needs from them (`quorum`).
 impl Plan {
     /// Returns the shortest distance within which the replicas that are up can meet the quorum.
     ///

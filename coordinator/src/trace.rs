@@ -1,8 +1,8 @@
 //! The trace of a client's request, which follows the request from node to node.
 //!
-//! A trace consists of the client's `traceparent` header (W3C Trace Context) and the request's id. The state machines do
-//! not use it. The server sends it to the other nodes with each operation, so that the logs of all nodes can be searched
-//! for one request.
+//! A trace consists of the client's `traceparent` header (W3C Trace Context) and the request's id. The state machines
+//! do not use it. The server sends it to the other nodes with each operation, so that the logs of all nodes can be
+//! searched for one request.
 
 use std::fmt;
 

@@ -27,7 +27,8 @@ impl TrafficLimits {
     const ALLOWED: &str = "null, or an object with any of requests_per_second, bytes_per_second and value_bytes: \
          positive integers, or null for no limit";
 
-    /// Returns these limits with the fields of a JSON object changed, or no limits for null. An error says what is allowed.
+    /// Returns these limits with the fields of a JSON object changed, or no limits for null. An error says what is
+    /// allowed.
     pub fn changed(self, value: &Value) -> Result<Self, &'static str> {
         let fields: &Map<String, Value> = match value {
             Value::Null => return Ok(Self::default()),

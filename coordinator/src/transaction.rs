@@ -12,16 +12,15 @@
 //!    intent (`preparing.rs`).
 //! 2. Validate the checks by reading their keys (`reading.rs`).
 //! 3. Commit the primary, which from then on lists the secondaries. Now the transaction has happened (`ending.rs`).
-//! 4. Apply the secondaries, answer the client, and release the primary.
+//! 4. *Apply* the secondaries, which makes their versions the keys' values. Answer the client, and *release* (remove)
+//!    the primary.
 //!
 //! One pass through these steps is an *attempt*. If an attempt is aborted, the coordinator can begin another one. Any
 //! request that meets an intent can complete or abort its transaction (`resolution.rs`). Clocks decide only when to
 //! abort.
 //!
-//! To *apply* an intent is to make its version the key's value, and to *release* the primary is to remove it. A
-//! *reader* is a transaction that only reads or checks. A *refusal* is the failure of a line's condition or operation.
-//! If the client retries, the keys' receipts show whether the request has committed, and its results are *recalled*
-//! from them.
+//! A *reader* is a transaction that only reads or checks. A *refusal* is the failure of a line's condition or
+//! operation. A commit leaves a *receipt* on each written key, from which a client's retry can *recall* the results.
 //!
 //! # Invariants
 //!
@@ -98,8 +97,8 @@ pub struct Transaction {
     primary: usize,
     /// The write id of all lines.
     write_id: u64,
-    /// A number that tells the intents of this attempt from all others. It is also the attempt's rank (N13), which its
-    /// highest byte mostly decides.
+    /// A number that tells the intents of this attempt from all others. It is also the attempt's rank (N13): the
+    /// highest byte holds the priority, and the random rest breaks ties.
     attempt: u64,
     kind: TransactionKind,
     /// The driver's settings for this transaction, such as the cluster version and the limits on reads.
@@ -113,7 +112,8 @@ pub struct Transaction {
     was_aborted: bool,
     /// How often this attempt has found the key of a secondary locked.
     conflicts: usize,
-    /// The entries whose locks the current attempt tries to do without. They are locked if it fails.
+    /// The entries that a reader leaves unlocked in this attempt, because another reader's locks protect them. They are
+    /// locked if the attempt fails.
     deferred_locks: Vec<usize>,
 }
 
@@ -172,7 +172,7 @@ enum TransactionPhase {
     Aborting(AbortReason),
     /// The secondaries of an attempt that has not committed are removed.
     Removing(AfterRemoval),
-    /// Other keys are asked whether a refusal is the true answer.
+    /// A line was refused. Other keys are asked whether an earlier attempt has committed, or an earlier line fails too.
     Inquiring(RefusalInquiry),
     /// The results of a commit are collected from the receipts.
     Recalling(Committer),
@@ -183,7 +183,8 @@ enum TransactionPhase {
 /// Why an attempt ends without a commit.
 #[derive(Clone, Debug)]
 enum AbortReason {
-    /// The attempt has an answer that needs no commit. It counts if the primary is still there (N9).
+    /// The attempt has an answer that needs no commit, such as a reader's result. It counts if the primary is still
+    /// there (N9).
     Answer(TransactionResult),
     /// A line was refused. The refusal counts if the primary is still there (N9).
     Refused(TransactionFailure),
@@ -277,6 +278,7 @@ impl Transaction {
         if self.needs_first_pass() { self.read_first_pass(moment) } else { self.lock_keys(moment) }
     }
 
+    /// Begins another attempt, which may lock more keys than the last one.
     fn restart(&mut self, moment: ClockReading) -> TransactionStep {
         reached("transactions begun again");
         self.attempt = self.attempt.wrapping_add(1);
@@ -321,8 +323,10 @@ impl Transaction {
         }
     }
 
-    /// While the secondaries are being applied: the key of the primary, which is the last one to be released. The next
-    /// transaction on the other keys can follow immediately, because a leader takes its requests in order.
+    /// The key of the primary while the secondaries are being applied, and otherwise `None`.
+    ///
+    /// Only this key stays locked after that step. The driver can already start the next transaction on the other keys,
+    /// because a leader takes its requests in order.
     pub fn last_key(&self) -> Option<&Key> {
         match self.phase {
             TransactionPhase::Applying => Some(&self.entries[self.primary].key),

@@ -1,8 +1,9 @@
 //! Decides whether reads already show a write that only some of its replicas have.
 //!
-//! A watch learns of a write from each replica separately. It uses this to time its event, so that a client that reads
-//! the key in response to the event finds the write. A read can miss a write exactly if the replicas that lack the write
-//! make up a read quorum by themselves.
+//! A watch learns of a write from each replica separately. It holds back its event until the write is visible, so that
+//! a client that reads the key in response to the event finds the write. A read can miss a write exactly if the
+//! replicas that lack the write make up a read quorum by themselves. With N=3 and R=2, a read can miss a write that one
+//! replica has, but not a write that two have.
 
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -27,11 +28,13 @@ pub enum Visibility {
 impl Visibility {
     /// Returns the visibility of a write that the replicas in `holders` have.
     pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
+        // `first_n` is the bucket's original N, from which the view derives the N in force.
         let replication = view.replication(key.bucket(), bucket.first_n());
         let placement = view.placement(key.token(), replication);
 
-        // A change feed must not report a write that the loss of one disk could undo. So the holders must be a
-        // majority: of all replicas, or of this site if the bucket's requests stay in it.
+        // If the bucket has a change feed, the feed must not report a write that the loss of one disk could undo. So
+        // the holders must make up `follower_quorum`: a majority of all replicas, or of this site if the bucket's
+        // requests stay in it.
         if bucket.keep_changes.is_some() {
             let topology = view.topology();
             let level = (LevelUse::Read, bucket.follower_quorum());
@@ -52,6 +55,7 @@ impl Visibility {
         };
 
         // While the partition moves, reads switch from its old replicas to its new ones, so the worse set decides.
+        // `read_set` serves reads now, and `other_set` exists only during a move.
         let (read_n, other_n) = placement.n.in_phase(placement.phase);
         let in_read_set = Self::among(view, placement.read_set(), read_n, r, holders);
         let in_other_set = Self::among(view, placement.other_set().unwrap_or_default(), other_n, r, holders);
@@ -73,8 +77,9 @@ impl Visibility {
 
         let can_miss = match &regional_quorum {
             Some(quorum) => quorum.is_met_by(lacks_write),
-            // With `local-quorum`, the quorum depends on the coordinator's zone. A zone without replicas uses a majority
-            // of N. It needs no check: if the stale replicas are a majority of N, they are also one in some zone.
+            // With `local-quorum`, the quorum depends on the coordinator's zone, so try the zone of each stale replica.
+            // A coordinator in a zone without replicas uses a majority of N, and needs no check: if the stale replicas
+            // are a majority of N, they are also a majority in some zone.
             None => stale_replicas().any(|coordinator| quorum_at(coordinator).is_met_by(lacks_write)),
         };
 

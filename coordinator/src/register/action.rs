@@ -1,8 +1,9 @@
 //! The actions that a [`Register`](super::Register) request gives its driver, and the events that the driver returns.
 //!
-//! A *round* is a leader's term (a Paxos ballot). A replica that has promised a higher round *outvotes* the leader. A
-//! *group* here is the keys of one partition in buckets with the same N, which share a leader. A *step* number ties an
-//! event to the action that caused it.
+//! A request on a linearizable key is a state machine without I/O. The driver in `node/server` carries out its actions.
+//!
+//! One replica *leads* the key for a *round* (a Paxos ballot). A replica that has promised a higher round refuses that
+//! leader, or *outvotes* it. A *step* number ties an event to the action that caused it.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -23,36 +24,39 @@ pub enum RegisterAction {
     /// Read the key from this node's store.
     ReadHere(StepNumber),
     /// Carry out the request as the leader ([`Registers::propose`](rondo_storage::store::Registers::propose)). Answered
-    /// with `LeaderResponse`, and if that is `Ok` also with `Durable`.
+    /// with `Proposed`, and if that is `Ok` also with `Durable`.
     ProposeHere {
         /// The step that needs it.
         step: StepNumber,
         /// The request.
         proposal: Box<LeaderRequest>,
-        /// What a majority holds of the key.
+        /// The result of reading the key from a majority. The store needs it for the first request on a key in a round.
         consulted: Option<MajorityRead>,
         /// The latest time to begin. After it the request is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },
-    /// Make this node the leader of the key's group in a round above this one, by an [`Election`](super::Election),
-    /// unless it already leads such a round. Requests that need the same election share it.
+    /// Run an [`Election`](super::Election) that makes this node the leader in a round higher than `above`, unless it
+    /// already leads such a round. The election covers all keys of the partition in buckets with this N, and their
+    /// requests share it.
     Elect {
         /// The step that needs it.
         step: StepNumber,
         /// The highest round in which the request cannot succeed.
         above: Round,
-        /// The highest round in which this node has tried the request. If this node now leads the round `above`, and
-        /// `above` is higher than this round, the request was only outvoted by this node's own election for another
-        /// request. No election is needed then: it would outvote the other request in turn.
+        /// The highest round in which this node has tried the request.
+        ///
+        /// It avoids a needless election. Say the request fails in round 4, because this node has won round 5 for
+        /// another request. Then `above` is 5 and `failed_in` is 4. The request can use round 5, whereas an election
+        /// for round 6 would outvote the other request in turn.
         failed_in: Round,
     },
-    /// Note that a majority has this version, or a later one. No event follows. See
+    /// Tell this node's store that a majority has this version, or a later one. No event follows. See
     /// [`Registers::note_version`](rondo_storage::store::Registers::note_version).
     NoteVersion {
         /// The version.
         dot: Dot,
-        /// The leader's round, if this is the latest version and a majority that follows the leader has it. Otherwise
-        /// 0.
+        /// The round in which the leader has confirmed with a majority that this is the latest version, or 0 if there
+        /// was no such confirmation.
         confirmed_in: Round,
     },
     /// Store a version here that a majority has. No event follows.
@@ -82,7 +86,7 @@ pub enum RegisterEvent {
     ReadHere(Option<StoredKey>),
     /// The store has evaluated the request, or refused it.
     Proposed(Result<LeaderResponse, StoreError>),
-    /// Whether the version of `ProposeHere` is durable here. Can come before `LeaderResponse`.
+    /// Whether the version of `ProposeHere` is durable here. Can come before `Proposed`.
     Durable(bool),
     /// `Elect` finished.
     Elected(Result<(), Failure>),

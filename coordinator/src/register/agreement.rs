@@ -7,8 +7,9 @@
 //! or a replica is late, it asks the remaining replicas too. If no majority agrees even then, the read goes to the
 //! leader.
 //!
-//! `Register` is the state machine of the read. Its `plan` lists the replicas, and `plan.this` is this node. `forward`
-//! hands the read to the leader, and `fail` reports that too few replicas can be reached.
+//! This is the first phase of `Register`, the state machine of one request on a linearizable key. Its `plan` lists the
+//! replicas, and `plan.this` is this node. `forward` hands the read to the leader, and `fail` reports that too few
+//! replicas can be reached.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -27,12 +28,13 @@ type CopyDigest = Option<u64>;
 /// The replicas that were asked, and what they hold.
 #[derive(Debug)]
 pub(super) struct Agreement {
-    /// A tally without votes. It is cloned to count the votes for one copy.
+    /// An empty vote count that requires a majority. It is cloned to count the votes for one copy.
     needed: Quorum,
-    /// Which replicas were asked, have replied or have failed, whatever they hold.
+    /// Which replicas were asked, have replied or have failed, whatever they hold. It is `Satisfied` once a majority
+    /// has replied, even with different copies.
     replies: Quorum,
     copies: SmallVec<(NodeId, CopyDigest), 7>,
-    /// The envelopes that were received, each with its digest.
+    /// The encoded objects that were received, each with its digest.
     envelopes: SmallVec<(u64, Bytes), 1>,
     /// The replica that has sent only a digest, and is now being asked for the object.
     fetching: Option<NodeId>,
@@ -90,7 +92,7 @@ impl Agreement {
                 self.envelopes.push((digest, envelope));
                 Some(digest)
             }
-            // The replica has failed, or cannot vouch for its copy.
+            // The replica has failed, or its copy is damaged or may lack writes.
             Some(ReplicaValue::Unknown(_)) | None => return self.replies.fail(node),
         };
 
@@ -106,7 +108,7 @@ impl Register {
         self.wake_when_late(now, actions);
     }
 
-    /// Asks as many replicas as a majority of replies still needs.
+    /// Asks just enough further replicas to get replies from a majority.
     fn ask_needed_replicas(&mut self, actions: &mut RegisterActions) {
         self.ask_for_copies(Quorum::wants, actions);
     }
@@ -160,7 +162,7 @@ impl Register {
         self.check_agreement(now, actions);
     }
 
-    /// Handles a replica that is late.
+    /// Handles the timer that fires when a replica has not replied in time.
     fn on_late_copies(&mut self, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Agreeing(agreement) = &self.phase else { return };
 
@@ -196,9 +198,10 @@ impl Register {
 
         match replies.decision() {
             Decision::Undecided => self.ask_needed_replicas(actions),
+            // A majority has replied, but its copies differ.
             Decision::Satisfied if has_more_to_ask => self.ask_remaining_replicas(now, actions),
-            // The read waits even if no majority can reply. The replicas that have failed may have left the cluster,
-            // and the last one can tell which nodes have the key now.
+            // Wait for the outstanding replies, even if they cannot complete a majority. The failed replicas may have
+            // left the cluster, and a remaining replica can then report that the key has moved.
             _ if is_waiting => {}
             Decision::Satisfied => self.forward(now, actions),
             Decision::Impossible => self.fail(now, actions),

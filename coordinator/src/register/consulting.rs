@@ -1,12 +1,11 @@
-//! A leader reads a key from a majority before its first request on that key in a round (L2).
+//! Reads a linearizable key from a majority, before a leader's first request on that key in its round (term) (L2).
 //!
-//! An earlier leader may have left a write that this node lacks, or that only a minority has. So the store refuses the
-//! first proposal on a key, and the leader *consults* the other replicas. It then proposes again, and tells the store
-//! the greatest version that they hold and whether all copies were the same.
+//! An earlier leader may have left a write that this node lacks, or that only a minority has. So this node's store
+//! refuses to evaluate that first request, and the leader *consults* the other replicas. It then *proposes* the request
+//! to its store again, together with the latest version that they hold and whether all copies were the same.
 //!
-//! While the partition moves, a majority is not enough: a new replica counts only once the *sources* from which it
-//! copies have replied too (L5). `Witnesses` holds the replicas to ask, and applies that rule. A request that *settles*
-//! the key, for anti-entropy, also waits briefly for the replicas beyond a majority.
+//! While the partition moves, a new replica may yet copy an unseen version from another node, its *source*. So its
+//! reply counts only once its sources have replied too (L5).
 
 use rondo_ring::NodeId;
 use rondo_storage::store::{MajorityRead, Operation};
@@ -18,12 +17,13 @@ use crate::Now;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaValue};
 use crate::quorum::{Decision, Quorum};
 
-/// The extra pauses before the leader consults again, if a node has failed from which the partition is being copied.
+/// How many extra pauses of 10 ms the leader waits before it consults again, if a source has failed to reply.
 const PAUSES_FOR_A_SOURCE: u32 = 9;
 
 /// What the replicas have reported of the key so far.
 #[derive(Debug)]
 pub(super) struct Consultation {
+    /// The replicas to ask, and the rule that decides when their replies suffice.
     witnesses: Box<Witnesses>,
     /// Which replicas were asked, have replied or have failed.
     pub(super) quorum: Quorum,
@@ -31,7 +31,8 @@ pub(super) struct Consultation {
     pub(super) round: Round,
     /// The digest of the leader's own copy, if it has one.
     own_digest: Option<u64>,
-    /// The greatest of the versions that the replicas have sent.
+    /// The latest of the versions that the replicas have sent. A replica whose copy equals the leader's sends only a
+    /// digest.
     greatest: Option<Object>,
     /// Whether all replicas that have replied hold the same as the leader.
     all_agree: bool,
@@ -79,7 +80,8 @@ impl Register {
         let mut quorum = witnesses.plan.quorum.clone();
         quorum.ack(self.plan.this);
 
-        // The messages need the new step number. The real phase is set below, once they are sent.
+        // `enter` starts a new step, whose number the messages must carry so that their replies are accepted. `Pausing`
+        // is a placeholder until the real phase is set below.
         self.enter(RegisterPhase::Pausing);
         for to in witnesses.plan.reachable_in_write_set() {
             quorum.ask(to);
@@ -101,7 +103,8 @@ impl Register {
         self.check_consultation(now, actions);
     }
 
-    /// Whether the purpose of the request is to give all replicas the same version, and not just a majority.
+    /// Whether the request comes from anti-entropy, which *settles* a key: it gives all replicas the same version, and
+    /// not just a majority.
     pub(super) fn is_settling(&self) -> bool {
         matches!(self.request.operation, Operation::Settle)
     }
@@ -135,8 +138,8 @@ impl Register {
             Decision::Satisfied if self.waits_for_all_copies(consultation) => {}
             Decision::Satisfied => self.propose(Some(consultation.to_consulted()), actions),
             Decision::Impossible => {
-                // If the replicas themselves could make a majority, the node that has failed is the source of a copy
-                // (L5). Another round would not help, but the voters soon take the move back.
+                // If the replies could still make a plain majority, only a source is missing (L5). A new election would
+                // not help. The leader waits instead, because the cluster soon cancels a move whose source is down.
                 let lacks_only_a_source = consultation.quorum.decision() != Decision::Impossible;
                 // `outvoted_by` is the highest round that a replica has promised to another leader.
                 if lacks_only_a_source && self.outvoted_by <= consultation.round {

@@ -1,7 +1,7 @@
 //! Makes this node the leader of a partition: a majority of the replicas promises it a new round (phase 1 of Paxos).
 //!
-//! The driver runs an [`Election`] when a request needs this node to lead. The election is for a [`LeaderGroup`], which here
-//! means the keys of one partition in buckets with the same N. It has these steps:
+//! The driver runs an [`Election`] when a request needs this node to lead. The election is for a [`LeaderGroup`]: the
+//! keys of one partition in buckets with the same N. It has these steps:
 //!
 //! 1. This node promises the next round to itself.
 //! 2. It asks the other replicas for the same promise.
@@ -11,9 +11,8 @@
 //! While the partition moves, the election needs a majority of the old replicas and a majority of the new ones. The
 //! promises hold only for these replicas, so the leader needs new promises when the next step of the move begins.
 //!
-//! The `plan` holds the replicas and counts their promises, and `plan.this` is this node. All nodes put the replicas in
-//! the same order of preference as leader (`plan.leaders()`). A refilled node runs a stricter election, in which all
-//! replicas must promise (`after_refill`).
+//! All nodes rank the replicas in the same order of preference as leader. A replica that is not the first choice gives
+//! up sooner, so that competing elections come to an end.
 
 use std::sync::Arc;
 
@@ -39,13 +38,14 @@ const ROUNDS_MAX: u8 = 5;
 /// How many rounds a slow election tries if this node is not the first choice as leader. It gets two, because the first
 /// may only reveal the highest round so far.
 const LATER_REPLICA_ROUNDS_MAX: u8 = 2;
-/// The round trips that a new leader needs for its first request: the promises, a consultation and the write.
+/// The round trips that a new leader needs for its first request: the promises, a read of the key from a majority, and
+/// the write.
 const LEADER_ROUND_TRIPS: u32 = 3;
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
 pub enum ElectionAction {
-    /// Promise this round here, for a new leader. `ElectionEvent::Promised` follows.
+    /// Have this node's own store promise the round. `ElectionEvent::Promised` follows.
     PromiseHere(Round),
     /// Send one request to another node. `ElectionEvent::Reply` follows.
     Send {
@@ -88,6 +88,8 @@ pub type ElectionActions = SmallVec<ElectionAction, 7>;
 #[derive(Debug)]
 pub struct Election {
     group: LeaderGroup,
+    /// The replicas, and the count of their promises (`plan.quorum`). `plan.this` is this node, `plan.leaders()` is the
+    /// order of preference, and `plan.scope.view` is the view of the cluster when the election began.
     plan: Plan,
     /// The round for which promises are being collected.
     round: Round,
@@ -102,7 +104,8 @@ pub struct Election {
 impl Election {
     /// The time that an election may take.
     pub const PATIENCE: Now = Now::from_secs(1);
-    /// How long an election waits for a replica that seems to be down, if another replica would promise a higher round.
+    /// The time without events after which the driver sends `ElectionEvent::Late`. The election may then stop waiting
+    /// for replicas that seem to be down, and try a higher round.
     pub const LATE_AFTER: Now = Now::from_millis(50);
 
     /// The time limit of this election. It is longer than [`PATIENCE`](Self::PATIENCE) if the nodes are slow (see
@@ -134,8 +137,9 @@ impl Election {
 
     /// Begins an election in which all replicas must promise, except lost members.
     ///
-    /// A node that was refilled needs such an election before its votes count again. It may have forgotten a promise,
-    /// but at least one of the other replicas has made the same promise.
+    /// A node that was refilled needs such an election before its votes count again. Its disk may have lost a promise.
+    /// But at least one other replica has made the same promise, so a round that all replicas promise is higher than
+    /// the lost one.
     pub fn after_refill(group: LeaderGroup, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
         Self::start_at_level(ConsistencyLevel::All, group, above, view)
     }
@@ -200,8 +204,8 @@ impl Election {
         self.plan.quorum = self.plan.anew(self.plan.scope.purpose).quorum;
         self.plan.quorum.ask(self.plan.this);
 
-        // An election after a refill must not wait for lost members. They stay replicas until the partition has moved,
-        // and that move may be waiting for this node.
+        // An election after a refill counts the members that were declared lost as having promised. They stay replicas
+        // until the partition has moved, and that move may be waiting for this node.
         let awaits_lost_members = mutant("awaits lost members");
         if self.is_after_refill() && !awaits_lost_members {
             for member in self.plan.scope.view.topology().members() {
@@ -315,14 +319,15 @@ impl Election {
         if is_first || self.is_after_refill() { ROUNDS_MAX } else { LATER_REPLICA_ROUNDS_MAX }
     }
 
-    /// Whether this node has stepped down since the election began, because its disk has stalled. A node *steps down*
-    /// when it leaves the lead to a fitter replica. `plan.scope.view` is the view at the start.
+    /// Whether this node has stepped down since the election began. A node *steps down* if its disk is slow or full,
+    /// and another replica can lead without its vote.
     fn has_disk_stalled(&self, view: &View) -> bool {
         if self.is_after_refill() {
             return false;
         }
 
-        // If this node had stepped down before the election, the other replicas have already been asked to lead.
+        // A node that had stepped down before the election carries on, because the other replicas were asked to lead
+        // first.
         let had_stepped_down = self.plan.steps_down(&self.plan.scope.view);
         !had_stepped_down && self.plan.steps_down(view)
     }

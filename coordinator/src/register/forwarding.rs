@@ -8,12 +8,11 @@
 //! A request is carried out at most once, even if several candidates get it (L3). It has an id, which its key remembers
 //! for a while, so a replica recognises a request that another replica has already carried out.
 //!
-//! If this node is slow to install a new topology, its requests go to the replicas that already know that topology.
+//! A candidate must begin the request within the time that it is given, or refuse it. The `Forwarder` tracks:
 //!
-//! `forwarder.candidates` holds the nodes that are yet to be asked, in reverse order, and `forwarder.waiting` those
-//! that were asked and have not replied. A candidate must begin within the time that it is given, or refuse.
-//! `forwarder.may_begin()` is true while the last one asked is silent and still has that time. `request.reached` is a
-//! version counter that the key had reached when the request began.
+//! - `candidates`: the nodes that are yet to be asked, in reverse order.
+//! - `waiting`: the nodes that were asked and have not replied.
+//! - `may_begin()`: whether the node that was asked last has not replied, and still has time to begin.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -45,18 +44,19 @@ pub(super) struct Forwarding {
 }
 
 impl Register {
-    /// Hands the request to the leader, which can be this node.
+    /// Lists the candidates, and asks the first one.
     pub(super) fn forward(&mut self, now: Now, actions: &mut RegisterActions) {
         let this = self.plan.this;
         let mut candidates = self.plan.leaders();
+        // This node's store has already failed to carry out the request.
         if self.cannot_lead {
             candidates.retain(|node| *node != this);
         }
 
-        // The other replicas have a newer topology, in which the partition's new replicas may lead. They refuse to
-        // follow this node, so it goes last.
+        // If the other replicas have had a newer topology for a while, they refuse to follow this node. So this node
+        // goes last, after the partition's new replicas, which may lead in that topology.
         if self.is_behind(now) {
-            // These replicas take writes during a move, but do not serve reads in this node's topology.
+            // In this node's topology, the new replicas take writes but serve no reads yet.
             for replica in &self.plan.write_only {
                 if replica.liveness == Liveness::Up && replica.node != this {
                     candidates.push(replica.node);
@@ -65,7 +65,8 @@ impl Register {
             candidates.sort_by_key(|node| *node == this);
         }
 
-        // All nodes must choose the same leader, so a late one is not left while the other replicas are just as slow.
+        // All nodes must choose the same leader. So the forwarder keeps waiting for a late candidate while the other
+        // replicas are just as slow.
         self.forwarder.seeks_common_node = true;
         self.forwarder.begin(candidates);
         self.enter(RegisterPhase::Forwarding(Forwarding::default()));
@@ -88,12 +89,13 @@ impl Register {
             return false;
         }
 
-        // If an earlier candidate leads by now, it would keep outvoting the next one. But a candidate that may still
-        // begin the request is heard first.
+        // If an earlier candidate has become the leader, it and the next candidate would keep deposing each other. So
+        // stop, unless a candidate may still begin the request.
         if forwarding.may_have_missed_leader && !self.forwarder.may_begin() {
             return true;
         }
 
+        // Also stop if every replica that seems able to vote has already replied.
         let replicas = self.plan.read_set.iter().map(|replica| replica.node);
         let mut able = replicas.filter(|replica| self.can_vote(*replica));
         !able.any(|replica| self.forwarder.candidates.contains(&replica) || self.forwarder.waiting.contains(&replica))
@@ -118,9 +120,9 @@ impl Register {
             forwarding.may_have_missed_leader = true;
         }
 
-        // With another topology the request must start again, which it does when the current candidate refuses or
-        // fails. That candidate may still be a replica although a new replica now comes first. If it were asked again,
-        // the two would keep outvoting each other.
+        // Reorder only within the same topology. After a topology change, the request starts again from the top once
+        // the current candidate refuses or fails. Reordering could ask that candidate again although a new replica now
+        // comes first, and the two would keep deposing each other.
         if newest.epoch == self.plan.epoch {
             self.plan = newest;
             self.sort_candidates(&order);
@@ -138,6 +140,7 @@ impl Register {
 
     /// Turns to the next candidate, as soon as that is safe.
     fn ask_next(&mut self, now: Now, actions: &mut RegisterActions) {
+        // Start again from the first candidate, after a pause.
         if self.is_exhausted() && self.may_retry() {
             // A candidate that has not replied may have carried out the request.
             if !self.forwarder.waiting.is_empty() {
@@ -146,7 +149,8 @@ impl Register {
             return self.retry(now, actions);
         }
 
-        // The next candidate's response is final. So it is not asked while an earlier one may still begin the write.
+        // The next candidate's response goes to the client, and a late write by an earlier candidate could contradict
+        // it. So wait while the earlier one may still begin the write.
         self.forwarder.advance(now);
         if self.forwarder.may_begin() && self.request.operation.writes() {
             return self.wake_for_next(actions);
@@ -252,14 +256,14 @@ impl Register {
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
                 if matches!(failure, Failure::Unavailable { .. }) {
-                    // The same node becomes the next candidate again if it had only a brief time, or if no other would
-                    // do better.
+                    // The candidate has not got its votes. It is asked again if it had only the short time limit of a
+                    // first attempt, or if no other replica would be quicker.
                     self.forwarder.ask_again(from, ForwardingFailure::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
             }
-            // The first request after a delay on the link looks late too. The replica is up, so it is worth asking
-            // again.
+            // The request has reached the candidate too late to begin, perhaps because of a passing delay on the link.
+            // The candidate is up, so it is worth asking again.
             Ok(ReplicaReply::Refused(Refusal::Expired)) => {
                 self.forwarder.ask_again(from, ForwardingFailure::Expired, now);
                 let failure = self.unavailable(Outcome::NotApplied);
@@ -283,6 +287,7 @@ impl Register {
         let is_last = self.forwarder.asked.last() == Some(&from);
 
         match failure {
+            // The key no longer remembers whether an earlier attempt was carried out.
             Failure::OutcomeForgotten if is_last => return self.answer_forgotten(actions),
             _ if is_last && is_refusal(&failure) => return self.answer(Err(failure), actions),
             Failure::Unavailable { outcome: Outcome::Unknown, .. }
@@ -302,8 +307,8 @@ impl Register {
             Failure::Busy => {
                 forwarding.failure = Some(failure);
                 forwarding.may_have_missed_leader = true;
-                // It cannot write, so it no longer counts as a substitute for a slow replica, which can change the
-                // order.
+                // A slow replica is ranked last only if the quick ones make a majority. This candidate's disk is unfit,
+                // so it no longer counts as quick, and the order can change.
                 self.sort_candidates(&self.plan.leaders_after_decline(from));
             }
             _ => forwarding.failure = Some(failure),
@@ -323,6 +328,9 @@ impl Register {
     }
 
     /// Notes that a replica may have carried out the request, in a version whose counter is above `counter_before`.
+    ///
+    /// Callers pass `request.reached`, the key's version counter when the request began. The next leader gets the
+    /// lowest such counter (`attempted_after`), and checks whether a later version came from this request.
     pub(super) fn note_attempt(&mut self, counter_before: u64) {
         if !self.request.operation.writes() {
             return;

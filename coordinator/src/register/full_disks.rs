@@ -7,8 +7,8 @@
 //! reserve only to complete unfinished work, and only if the replicas with room are too few or late. Otherwise a single
 //! full node would use up its reserve while the others carry on.
 //!
-//! `full_replicas` lists the replicas that have refused the current version for lack of space. In the tally of votes,
-//! to `forgive` such a replica is to undo its failure, so that it can be asked again.
+//! The methods belong to `Register`, the state machine of one request. Its `full_replicas` are the replicas that have
+//! refused the request's version for lack of space.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
@@ -20,8 +20,8 @@ use crate::answer::Outcome;
 use crate::quorum::Decision;
 
 impl Register {
-    /// Whether the request ends with `LowDisk`, now that this node has tried to lead it and its own store has refused
-    /// it for lack of space. If not, a client's request is forwarded to another replica, which leads instead.
+    /// Whether to fail the request with `LowDisk`, after the leader's own store has refused it for lack of space. If
+    /// not, a client's request is forwarded to another replica, which leads instead.
     pub(super) fn reports_full_disk(&self) -> bool {
         // The outcome is unknown if an earlier attempt, here or at another leader, may have stored the write. `LowDisk`
         // would wrongly tell the client that nothing was written (L4).
@@ -51,13 +51,16 @@ impl Register {
             return false;
         }
 
+        // Replicas older than release 0.5.0 cannot be asked to use their reserve.
         self.plan.scope.view.cluster_version() >= ClusterVersion::RESERVE_WRITES
     }
 
-    /// Whether the replicas with full disks could complete the majority, and no competitor has a higher round.
+    /// Whether the replicas with full disks could complete the majority, and no replica has promised a higher round
+    /// (term) to another leader.
     pub(super) fn lacks_only_space(&self) -> bool {
         let RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, .. }) = &self.phase else { return false };
 
+        // `forgive` undoes a replica's failure, so that its vote counts as possible again.
         let mut votes = quorum.clone();
         for &replica in &self.full_replicas {
             votes.forgive(replica);
@@ -66,8 +69,8 @@ impl Register {
         votes.decision() != Decision::Impossible && self.outvoted_by <= proposed.round
     }
 
-    /// Turns to the full replicas when the replicas with room are late. The disks of those may hang, so a read does not
-    /// wait until they have failed.
+    /// Turns to the full replicas when the replicas with room are late. A late replica's disk may hang, so the request
+    /// does not wait for it to fail.
     pub(super) fn on_late_votes(&mut self, now: Now, actions: &mut RegisterActions) {
         actions.push(RegisterAction::WakeAt(self.request.deadline));
 
@@ -76,8 +79,8 @@ impl Register {
         }
     }
 
-    /// Asks the full replicas to use their reserve, at most once for each version. Otherwise the request fails, because
-    /// a new election would give them no room.
+    /// Asks the full replicas to use their reserve. If the request may not use it, or has already asked for this
+    /// version, the request fails: a new election would give the replicas no room.
     pub(super) fn use_reserve_or_fail(&mut self, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, may_use_reserve, .. }) = &mut self.phase
         else {

@@ -9,10 +9,12 @@
 //! - This is the first request on the key in the leader's round. The leader reads the key from a majority
 //!   (`consulting.rs`) and proposes again.
 //!
-//! This file has the proposal, and passes the events of the other steps to their files.
+//! This file has the proposal, and passes the events of the other steps to their files. Its methods belong to
+//! `Register`, the state machine of one request.
 //!
-//! It also handles a leader that is *overtaken*: a replica has refused it for a higher round or a newer topology. If
-//! the votes that it still lacks are all from replicas that seem down or stalled, it starts again instead of waiting.
+//! A leader is *overtaken* if a replica has refused it because it has promised a higher round (`outvoted_by`) or has a
+//! newer topology (`has_moved`). If the votes that the leader still lacks are all from replicas that seem down or
+//! stalled, it starts again (`take_over`) instead of waiting.
 
 use std::sync::Arc;
 
@@ -45,6 +47,7 @@ pub(super) enum LeaderPhase {
     Consulting(Consultation),
     /// A majority is asked to accept the version.
     Accepting {
+        /// The store's result, with the version and the leader's round.
         proposed: Box<LeaderResponse>,
         quorum: Quorum,
         /// The replicas that were not sent the version, but only asked to confirm that they have it.
@@ -133,8 +136,8 @@ impl Register {
 
     /// The votes that the leader waits for, if it is *overtaken* and still has time to start the request again.
     ///
-    /// A leader is overtaken if a replica has refused it, but would vote in a later round or topology. The remaining
-    /// replicas may still make a majority, but they may also be cut off from this node.
+    /// The replica that has refused would vote in a later round or topology. The remaining replicas may still make a
+    /// majority, but they may also be cut off from this node.
     fn votes_if_overtaken(&self, now: Now) -> Option<&Quorum> {
         let (round, votes) = match &self.phase {
             RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) => (consultation.round, &consultation.quorum),
@@ -149,9 +152,9 @@ impl Register {
             return None;
         }
 
-        // With a failover delay, a forwarded request may have had only that short time to begin (see `forwarder.rs`).
-        // Its sender waits for longer than that, and asks again. The failover delay is the measured time for which a
-        // request waits for a node that has stalled.
+        // A forwarded request's first attempt may have only the *failover delay* to begin: a short time, based on
+        // measured response times. Its sender waits longer than that and asks again, so starting again is still useful
+        // for up to `forward_timeout` more.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
         let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
         if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
@@ -160,7 +163,8 @@ impl Register {
     /// The latest time at which this node may evaluate the request.
     fn begin_until(&self) -> Now {
         match self.request.origin {
-            // After this time the sender asks another replica, whose response this node must not contradict.
+            // After this time the sender asks another replica. A write that began here later could contradict that
+            // replica's response.
             Origin::Peer { begin_until, .. } if self.request.operation.writes() => begin_until,
             Origin::Client { .. } | Origin::Peer { .. } => Now::MAX,
         }
@@ -168,10 +172,11 @@ impl Register {
 
     /// Handles a proposal that this node's own store has refused.
     fn on_refused(&mut self, error: StoreError, now: Now, actions: &mut RegisterActions) {
-        // Nothing was written, so the write no longer counts as in flight.
+        // Leave `Proposing`, in which a failure would be reported with an unknown outcome. Nothing was written.
         self.enter(RegisterPhase::Pausing);
 
         match error {
+            // This node does not lead `by`, the highest round that its store has promised.
             StoreError::NotLeader(by) | StoreError::Outvoted(by) => {
                 self.outvoted_by = self.outvoted_by.max(by);
                 self.tried_in = self.tried_in.max(by);
@@ -179,10 +184,12 @@ impl Register {
             }
             // This is the first request on the key in this round. `digest` is that of this node's own copy.
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
+            // The partition has other replicas. Plan the request again after a short pause.
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
-            // The key may have discarded the receipt of an earlier attempt. A *marked* operation is one that needs
-            // cluster version 8 or later, such as a retry or a part of a transaction.
+            // The key may have discarded the receipt of an earlier attempt. Older releases do not know this failure. It
+            // is reported only if the request shows that its sender is recent: it has a start time, or is *marked*,
+            // such as a retry or a part of a transaction.
             StoreError::OutcomeForgotten if self.request.operation.is_marked() || self.has_start_time() => {
                 self.answer_forgotten(actions);
             }

@@ -1,8 +1,8 @@
 //! Counts the votes for a lease, with which the leader of a partition can answer reads from its own copy.
 //!
 //! A replica that grants a lease helps to elect no other leader until the lease ends (S9). The driver asks for a lease
-//! for a whole [`LeaderGroup`], which here means the keys of one partition in buckets with the same N. It sends the messages
-//! that [`LeaseVotes::begin`] returns, and passes the replies back.
+//! for a whole [`LeaderGroup`]: the keys of one partition in buckets with the same N. It sends the messages that
+//! [`LeaseVotes::begin`] returns, and passes the replies back.
 
 use std::sync::Arc;
 
@@ -32,18 +32,20 @@ fn group_plan(group: LeaderGroup, view: &Arc<View>) -> Plan {
 /// a replica that has granted the lease.
 #[derive(Debug)]
 pub struct LeaseVotes {
+    /// The replicas, and the count of their votes (`plan.quorum`). `plan.this` is this node.
     plan: Plan,
 }
 
 impl LeaseVotes {
     /// Begins the vote, and returns the messages to send. Returns `None` if this node can have no lease. `round` is the
-    /// round in which this node leads the group.
+    /// term in which this node leads the group.
     pub fn begin(group: LeaderGroup, round: Round, view: &Arc<View>) -> Option<(Self, Vec<(NodeId, ReplicaRequest)>)> {
         let mut plan = group_plan(group, view);
 
-        // A partition that moves has no lease, because its next replicas might not know who holds it. Replicas that
-        // take writes but serve no reads exist only during a move. `owns` is true if this node serves reads.
+        // A partition that moves has no lease, because its new replicas might not know of the lease, and could elect
+        // another leader. `write_only` lists the extra replicas that take writes during a move.
         let is_moving = !plan.write_only.is_empty();
+        // `owns` is true if this node is a replica that serves reads.
         if is_moving || !plan.owns() {
             return None;
         }

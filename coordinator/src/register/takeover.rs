@@ -1,12 +1,11 @@
-//! What a request does when this node is to lead its key, but holds no round that a majority follows.
+//! Decides whether this node runs for leader, when it has a request on a linearizable key but does not lead that key.
 //!
 //! The request either asks the driver for an [`Election`](super::Election), or leaves the lead to another replica. All
 //! nodes put a key's replicas in the same order, and prefer the first one as leader. The later replicas hold back, so
 //! that two replicas do not keep deposing each other.
 //!
-//! The request remembers the highest round that a replica has promised to another leader (`outvoted_by`), the last such
-//! round for which it has paused (`yielded_to`), and whether a replica has reported that the partition has moved
-//! (`has_moved`). After `pause`, it looks for the leader again. The number passed to `pause` lengthens the wait.
+//! The methods belong to `Register`, the state machine of one request. Its `pause` waits 10 ms, plus 10 ms for each
+//! unit of its argument, and then looks for the leader again.
 
 use std::sync::Arc;
 
@@ -23,9 +22,11 @@ impl Register {
         let rank = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
         let is_later_replica = rank > 0;
 
-        // If another node leads, the first replica takes over at once. A later replica first pauses, once for each new
-        // round, because the request may find that leader afterwards.
+        // `outvoted_by` is the highest round (term) that a replica has promised to another leader. A later replica
+        // pauses once for each such round, in the hope that the request then reaches that leader. The first replica
+        // takes over at once.
         let yields = is_later_replica && self.outvoted_by > self.yielded_to;
+        // `has_moved`: a replica has reported that the partition has other replicas, so the request needs a new plan.
         if self.has_moved || yields {
             self.yielded_to = self.outvoted_by;
             return self.pause(now, rank as u32, actions);
@@ -44,7 +45,8 @@ impl Register {
         self.watch_own_disk(now, actions);
     }
 
-    /// Asks the driver to make this node the leader of a round above `outvoted_by`.
+    /// Asks the driver to make this node the leader of a round above `outvoted_by`. `tried_in` is the highest round in
+    /// which this node has already tried the request.
     pub(super) fn ask_for_election(&self, actions: &mut RegisterActions) {
         actions.push(RegisterAction::Elect { step: self.step, above: self.outvoted_by, failed_in: self.tried_in });
     }
@@ -61,9 +63,10 @@ impl Register {
         }
     }
 
-    /// An election waits for this node's own promise. So if this node's disk hangs, another replica must lead (C21).
+    /// Handles that wake-up. An election needs this node to store its own vote, so if its disk hangs, another replica
+    /// must lead (C21).
     pub(super) fn on_slow_election(&mut self, view: &View, now: Now, actions: &mut RegisterActions) {
-        // This node steps down if its disk is unfit and a later replica can lead without its vote.
+        // This node steps down if its disk is slow or full, and a later replica can lead without its vote.
         if self.plan.steps_down(view) {
             self.pause(now, 0, actions);
         } else {
@@ -89,6 +92,7 @@ impl Register {
                 self.has_moved = true;
                 self.pause(now, 0, actions);
             }
+            // Too few replicas have voted. A client's request is retried a few times if a majority seems to be up.
             Err(_) => {
                 self.plan = majority_plan(&self.request, view);
                 if self.may_retry() { self.retry(now, actions) } else { self.fail(now, actions) }

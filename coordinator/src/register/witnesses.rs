@@ -1,17 +1,17 @@
-//! The *witnesses* of a key: the replicas whose copies a new leader must see before it serves the key (L2, L5).
+//! Determines the *witnesses* of a linearizable key: the replicas whose copies a new leader must read before it serves
+//! the key (L2, L5).
 //!
 //! Normally any majority will do. But while a partition moves, its new replicas (*receivers*) copy it from other nodes
 //! (*sources*), and a majority alone could miss a version:
 //!
 //! 1. An old leader leaves an unfinished write on n1 only.
-//! 2. A new leader reads the key from a majority without n1, and passes over that version.
+//! 2. A new leader reads the key from a majority without n1, and responds as if that write had never happened.
 //! 3. A receiver copies the version from n1. Now a majority may have it, and a read could return it.
 //!
 //! So during the copy the leader also needs a majority of the new replicas, and a receiver counts only once its sources
 //! have replied too.
 //!
-//! The copy takes place in the phase `Filling` of a move. A `IncomingReplica` describes one copy: a receiver and its sources.
-//! It is unrelated to the handover of a drained node.
+//! The copying takes place in the phase `Filling` of a move.
 
 use rondo_ring::topology::{IncomingReplica, Placement};
 use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
@@ -23,8 +23,9 @@ use crate::quorum::{Decision, Quorum};
 /// The replicas that the leader asks, and which of them copy from which.
 #[derive(Debug)]
 pub(super) struct Witnesses {
-    /// The replicas to ask. No votes are counted in this plan.
+    /// The replicas to ask. Its `quorum` stays empty, and is cloned to count votes.
     pub(super) plan: Plan,
+    /// The copies under way, each with one receiver and its sources.
     copies: Vec<IncomingReplica>,
 }
 
@@ -45,7 +46,8 @@ impl Witnesses {
         Self { plan: request.anew(purpose), copies }
     }
 
-    /// Whether these replies show every version that a majority has, or may get by copying.
+    /// Whether these replies show every version that a majority has, or may get by copying. The caller has already
+    /// asked every witness, so a node that is no longer awaited (`is_asked`) and has not failed has replied.
     pub(super) fn decision(&self, replies: &Quorum) -> Decision {
         let mut votes = self.plan.quorum.clone();
 
@@ -80,14 +82,16 @@ fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'
         return Vec::new();
     }
 
-    // Begin with the copies for every N: a source for buckets with another N sends the rows of this bucket too.
+    // `handovers` lists the partition's copies for buckets of any N. All of them matter, because a source sends the
+    // rows of this bucket too, even if it was chosen for another N.
     let mut copies = view.topology().handovers(partition);
-    // A replica that already serves this bucket receives none of its rows, unless the bucket's replicas are changing in
-    // number. Its copies are for other buckets.
+    // A replica that already serves this bucket is a receiver only for other buckets, so its copies are left out. The
+    // exception is a move that changes the bucket's number of replicas.
     if !placement.may_fill_old_replicas() {
         copies.retain(|copy| !placement.read_set().contains(&copy.receiver));
     }
 
+    // Only this bucket's replicas can supply its rows.
     for copy in &mut copies {
         copy.sources.retain(|source| placement.takes_writes(*source));
     }

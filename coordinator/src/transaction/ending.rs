@@ -1,15 +1,16 @@
 //! Ends one attempt of a transaction, by a commit or by an abort.
 //!
-//! Both act on the primary intent, which records the decision, and then follow up on the secondaries:
+//! By now, the attempt has locked its keys with *intents*, which hold the new values. The intent on the lowest key, the
+//! *primary*, records the decision. The others are *secondaries*.
 //!
-//! - After a commit, the secondaries are applied. Then the client is answered, and the primary is removed (*released*).
+//! - After a commit, the secondaries are *applied*: their values become the keys' values. Then the client is answered,
+//!   and the primary is removed (*released*).
 //! - An abort removes the primary, and then the secondaries. The [`AbortReason`] decides what follows: an answer,
 //!   further calls to find the answer, or another attempt.
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
 //! methods return a `TransactionStep`: the calls on registers that the driver makes next, and possibly the client's
-//! answer. The `on_` methods take the replies. To *recall* is to collect the results of a commit from the keys'
-//! receipts.
+//! answer. The `on_` methods take the replies.
 
 use std::time::Duration;
 
@@ -70,8 +71,9 @@ impl Transaction {
             }
             // The primary is no longer there, so this attempt has not committed and never will.
             Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => self.on_lost_primary(moment),
-            // Some attempt has committed and is complete. If it was this attempt, its secondaries are applied by now,
-            // and the removal does nothing.
+            // The key has the receipt of a commit, so some attempt has committed and is complete. Remove any leftover
+            // intents, and then *recall* the results from the keys' receipts. If it was this attempt, its secondaries
+            // are applied by now, and the removal does nothing.
             Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => {
                 self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
             }
@@ -82,9 +84,11 @@ impl Transaction {
             }
             // Some attempt of the request has committed, and has yet to apply its secondaries.
             Err(Failure::Locked(_)) | Ok(_) => self.on_uncertain_commit(reply, moment.now),
+            // This call or an earlier one may have committed the primary.
             Err(failure) if was_attempted || failure.outcome() == Outcome::Unknown => {
                 self.on_uncertain_commit(reply, moment.now)
             }
+            // The commit has certainly not happened.
             Err(_) => self.fail_at(self.primary, reply),
         }
     }
@@ -137,7 +141,8 @@ impl Transaction {
 
         let Some((first_failed, reply)) = failed.first() else { return self.answer_and_release() };
 
-        // The transaction has happened. But a listing could lack a part of it, so it is not a success yet (N5).
+        // The transaction has committed, but a listing could still show the old value of an unapplied key. So success
+        // is reported only once all secondaries are applied (N5).
         if !self.has_time_to_retry(now) {
             let failure = self.failure(*first_failed, reply.clone(), Outcome::Unknown);
             return TransactionStep::last(Err(failure));
@@ -193,7 +198,8 @@ impl Transaction {
 
         match reply {
             Ok(RegisterAnswer::Intent(IntentAnswer::Removed)) => self.finish_abort(reason, moment),
-            // The primary was gone, so the attempt has lost its locks, and what it has found does not count (N9).
+            // Another request has already aborted the primary. The keys were then unlocked and may have changed, so the
+            // attempt's reads and refusals do not count (N9).
             Ok(_) => {
                 if mutant("refuses without its primary") {
                     return self.finish_abort(reason, moment);
@@ -223,6 +229,7 @@ impl Transaction {
             // committed, and that no earlier line fails too.
             AbortReason::Refused(refusal) => self.refuse(refusal, moment),
             AbortReason::AlreadyCommitted => self.remove_secondaries(AfterRemoval::Recall(Committer::Earlier), moment),
+            // A key that the attempt has read without a lock has changed, or another transaction holds it.
             AbortReason::Invalidated => self.remove_secondaries(AfterRemoval::BeginAgain, moment),
             AbortReason::Failed => self.remove_secondaries(AfterRemoval::End, moment),
         }
@@ -255,6 +262,7 @@ impl Transaction {
 
         match next {
             AfterRemoval::End => TransactionStep::default(),
+            // Make the calls that `refuse` needs to confirm a failed condition.
             AfterRemoval::Inquire(inquiry) => self.inquire(inquiry),
             AfterRemoval::BeginAgain => self.restart(moment),
             AfterRemoval::Recall(committer) => self.recall(committer),

@@ -1,7 +1,8 @@
 //! Locks the keys of one attempt of a transaction.
 //!
 //! To *prepare* a line is to have its key's leader evaluate it and store the result as an intent, which locks the key.
-//! The lowest key is prepared first, and gets the primary (N2). The other keys are then prepared concurrently.
+//! The lowest key is prepared first, and its intent is the *primary*, which records whether the transaction commits
+//! (N2). The other keys are then prepared concurrently.
 //!
 //! If another transaction holds one of these keys, this transaction *gives way*: it removes its intents from all higher
 //! keys, and only then waits. So transactions cannot deadlock (N7). But a transaction with many keys would give way for
@@ -9,8 +10,7 @@
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
 //! methods return a `TransactionStep`, the calls on registers that the driver makes next. Once all intents are laid,
-//! `validate` reads the keys that were left unlocked, and the transaction commits. A *refusal* is the failure of a
-//! line's condition or operation.
+//! `validate` reads the keys that were left unlocked, and the transaction commits.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -30,9 +30,9 @@ const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
 /// What has kept some prepares from laying their intents.
 #[derive(Default)]
 struct PrepareSetbacks {
-    /// Whether a key has the receipt of the request.
+    /// Whether a key has the receipt of the request, which shows that an earlier attempt has committed.
     has_committed_before: bool,
-    /// The refusal of the first line that was refused.
+    /// The failure of the first line whose condition or operation was refused.
     refused: Option<TransactionFailure>,
     /// The failure of the lowest key whose call has failed.
     failed: Option<TransactionFailure>,
@@ -41,7 +41,8 @@ struct PrepareSetbacks {
 }
 
 impl Transaction {
-    /// Begins to lay the intents of an attempt. If it needs none, it goes straight to the validation.
+    /// Begins to lay the intents of an attempt, on the entries whose `locks` is set. If there are none, it goes
+    /// straight to the validation.
     pub(super) fn lock_keys(&mut self, moment: ClockReading) -> TransactionStep {
         let Some(lowest) = self.entries.iter().position(|entry| entry.locks) else { return self.validate(moment) };
 
@@ -50,8 +51,8 @@ impl Transaction {
         self.wait_for(lowest)
     }
 
-    /// Makes the attempt number the rank (N13). From the highest bit down, it holds whether the transaction was aborted
-    /// before, the number of locked keys, and random bits that break ties.
+    /// Encodes the transaction's rank in `attempt`, the number that its intents carry (N13). From the highest bit down,
+    /// it holds whether the transaction was aborted before, the number of locked keys, and random bits that break ties.
     fn set_rank(&mut self) {
         let locked_keys = self.entries.iter().filter(|entry| entry.locks).count() as u64;
         self.attempt = (locked_keys << RANDOM_BITS) | (self.attempt & RANDOM_MASK);
@@ -85,10 +86,12 @@ impl Transaction {
         let is_secondary = entry != self.primary;
         let primary = if is_secondary { Some(self.intent_id(self.primary)) } else { None };
 
-        // From cluster version 10 on, each key says whether it may have forgotten an earlier attempt (`Lay`). Before
-        // that, the primary alone decides on a retry, and refuses one that it may have forgotten (`LayOrRefuse`).
+        // From cluster version 10 on, each key replies whether it may have discarded the receipt of an earlier commit
+        // (`Lay`). At version 9, only the primary's key checks that, and refuses a retry if it cannot tell
+        // (`LayOrRefuse`).
         let purpose = if self.can_ask_any_key() {
-            // With unlocked checks, the transaction takes effect before its commit, so reads must wait for it (N12).
+            // A transaction with unlocked keys takes effect when it validates them, which is before its commit. So
+            // reads must wait for its intents, instead of returning the old values (N12).
             let has_unlocked_keys = self.entries.iter().any(|entry| !entry.locks);
             PreparePurpose::Lay { blocks_reads: has_unlocked_keys }
         } else {
@@ -111,6 +114,7 @@ impl Transaction {
 
         // A transaction that only reads or checks takes locks only after it has already met busy writers.
         let is_reader = self.kind != TransactionKind::Writes;
+        // `conflicts` counts how often this attempt has found a secondary's key locked.
         is_reader || self.conflicts > 1
     }
 
@@ -164,7 +168,7 @@ impl Transaction {
     fn note_prepared(&mut self, replies: Vec<(usize, Reply)>) -> PrepareSetbacks {
         let mut setbacks = PrepareSetbacks::default();
 
-        // In reverse order, so that the lowest key has the last word.
+        // In reverse order, so that `failed` and `locked` end up naming the lowest key.
         for (entry, reply) in replies.into_iter().rev() {
             match reply {
                 Ok(RegisterAnswer::Intent(IntentAnswer::Laid(serial))) => {
@@ -191,8 +195,8 @@ impl Transaction {
                         setbacks.refused = Some(refusal);
                     }
                 }
-                // The key may have taken the intent despite the failure. That is harmless: no primary will ever list
-                // it.
+                // The key may have taken the intent despite the failure. That is harmless: an intent takes effect only
+                // if a committed primary lists it, and this attempt will not commit.
                 _ => setbacks.failed = Some(self.failure(entry, reply, Outcome::NotApplied)),
             }
         }

@@ -1,19 +1,16 @@
 //! Reads and checks the keys of a transaction without locking them (N10).
 //!
 //! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). The unlocked keys are read in two *passes*: the
-//! first before any intent is laid, and the second, the *validation*, after all intents are laid. If a key appears the
-//! same in both passes, it had that value when the second pass began. The transaction held all its locks at that
-//! instant, and so takes effect there. Keys that do not change in between cost two reads, and no sync.
+//! first before the transaction locks its other keys with intents, and the second, the *validation*, after all intents
+//! are laid. If a key appears the same in both passes, it had that value when the second pass began. The transaction
+//! held all its locks at that instant, and so takes effect there. Keys that do not change in between cost two reads,
+//! and no sync.
 //!
 //! If a key has changed, the validation is repeated a few times. After that, the next attempt locks the keys that
 //! changed.
 //!
 //! A *reader* is a transaction that only reads or checks. If another reader already holds the locks that it needs, it
 //! relies on those instead of waiting for them.
-//!
-//! A key's *appearance* is what clients can observe of it: which write it holds, and when that expires. It stays the
-//! same when a leader merely writes the version again. The default appearance is that of a key that no client has
-//! written.
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Its field
 //! `locks` says whether it gets an intent. Most methods return a `TransactionStep`, the calls that the driver makes
@@ -39,7 +36,7 @@ use crate::register::RegisterAnswer;
 pub const READS_AT_ONCE: usize = 16;
 
 /// How often an attempt validates its unlocked keys before it resorts to locks. Another pass of reads is much cheaper
-/// than locks, which take four syncs and hold up the writers.
+/// than locks, which take four disk syncs and hold up the writers.
 pub const VALIDATIONS_MAX: usize = 3;
 
 /// If more keys than this have changed, the writes are scattered. Other keys would change in the next attempt, so that
@@ -52,9 +49,10 @@ const POLLING_PAUSE: Duration = Duration::from_millis(1);
 /// The time that another reader gets to lock its remaining keys.
 const SHARING_PAUSE: Duration = Duration::from_millis(5);
 
-/// How a key appeared in a pass.
+/// What one pass has seen of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyObservation {
+    /// Which write the key holds, and when that expires. The default value stands for a missing key.
     appearance: Appearance,
     pass_began: Now,
 }
@@ -66,8 +64,8 @@ impl KeyObservation {
             return false;
         }
 
-        // A missing key appears the same after it was written, deleted and reaped. But it is not reaped while it has
-        // the receipt of the delete, so a recent observation can be trusted.
+        // A key that was missing looks the same after it was written, deleted and reaped. But a key is not reaped while
+        // it keeps the receipt of the delete, so that cannot have happened since a recent observation.
         let was_missing = appearance == Appearance::default();
         // `window_us(0)` is how long a receipt is kept if the client has not chosen the write's id. An observation
         // counts as recent for half of that time.
@@ -128,8 +126,8 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    /// Reads the intent that keeps a reader from laying its primary. `is_held` makes the driver return the intent
-    /// instead of resolving it.
+    /// Finds out which transaction holds the lowest key that a reader wants to lock (`primary`). `is_held` makes the
+    /// driver return the key's intent, instead of waiting for it or removing it.
     pub(super) fn probe(&mut self) -> TransactionStep {
         self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| RegisterCall {
             is_held: true,
@@ -155,13 +153,15 @@ impl Transaction {
             return self.read_under_other_locks(moment);
         }
 
-        // Behind a writer, the reader keeps asking for the key, or it would lose its place among the waiters (N14).
+        // A writer holds the key. The reader keeps asking for it, because the key's leader reserves a freed key only
+        // for a request that is still asking (N14).
         self.lock_keys(moment).with_pause(POLLING_PAUSE)
     }
 
-    /// Tries once more without locks. Another reader holds the lowest contended key, and its locks keep the keys from
-    /// changing for this reader too. If readers waited for each other, they would take turns, and keep the writers out
-    /// for all that time.
+    /// Tries once more without locks, because another reader holds the lowest contended key.
+    ///
+    /// That reader's locks keep the keys from changing for this reader too. If readers waited for each other instead,
+    /// they would take turns, and keep the writers out for all that time.
     fn read_under_other_locks(&mut self, moment: ClockReading) -> TransactionStep {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
@@ -248,8 +248,8 @@ impl Transaction {
         for (entry, reply) in replies {
             let read = match reply {
                 Ok(RegisterAnswer::Read(read)) => read,
-                // Waiting could deadlock (N7), for example with a transaction that checks a key which this one has
-                // locked.
+                // Another transaction holds the key, and this one holds a higher key, so waiting could deadlock (N7).
+                // The key will be locked instead, in key order.
                 Err(Failure::Locked(_)) if !self.intents_above(entry).is_empty() => {
                     pass.must_lock.push(entry);
                     continue;
@@ -257,8 +257,8 @@ impl Transaction {
                 failed => return self.fail_at(entry, failed),
             };
 
-            // A node that does not know the time cannot tell whether a value has expired. If the key is locked, its
-            // leader evaluates the check instead.
+            // If this node's clock cannot be trusted, it cannot tell whether a value with a TTL has expired. It then
+            // locks the key, so that the key's leader evaluates the check.
             let leaves_ttl_to_leader = !returns_values && !self.terms.knows_time;
             if leaves_ttl_to_leader && read.object.expiries_us().next().is_some() {
                 pass.must_lock.push(entry);
@@ -322,7 +322,8 @@ impl Transaction {
             return self.on_failed_validation(pass, moment);
         }
 
-        // A reader has nothing to commit. It releases any locks by aborting, and then answers.
+        // All unlocked keys are unchanged. A reader has nothing to commit, so it releases any locks by aborting, and
+        // then answers.
         match self.kind {
             TransactionKind::Reads => {
                 let answer = self.snapshot(pass.reads, pass.began.wall_us);

@@ -1,18 +1,21 @@
-//! Makes sure that a refusal is the true answer before the client gets it.
+//! Decides what the client is told after a line of a transaction was *refused*: its condition or its operation has
+//! failed.
 //!
 //! A transaction locks its keys in the order of their names, so one line can be refused before the other keys were
 //! asked. That refusal can be wrong in two ways:
 //!
-//! - An earlier attempt has committed (N8). A sale that is retried after the stock has run out was made, and has not
-//!   failed. So the written keys are asked for the request's receipt. A key that can tell is a *witness*.
-//! - An earlier line fails too (N11). Programs decide by the first line that fails: if a job's key exists and the
-//!   account is empty by now, the job was done. So each earlier line gets a *trial*, which evaluates it without locking
-//!   its key.
+//! - An earlier attempt has committed (N8). Say a sale takes the last item, and the client retries it: the stock check
+//!   now fails, although the sale was made. So the written keys, the *witnesses*, are asked for the receipt of a
+//!   commit.
+//! - An earlier line fails too (N11). Clients act on the first line that fails: if line 1 finds a job already done, it
+//!   does not matter that line 2 finds the account empty. So each earlier line gets a *trial*, which evaluates it
+//!   without locking its key.
 //!
-//! A *refusal* is the failure of a line's condition or operation. The request is *new* if no attempt of it has
-//! committed. A witness replies `Repeated` if it has the receipt, and `New` if it has none and cannot have forgotten
-//! one. If no key can tell, the client gets `forgotten()`, a failure with an unknown outcome. An *entry* is one line,
-//! and is named by its index in `entries`, which is sorted by key.
+//! A witness replies `Repeated` if it has the receipt, and `New` if it has none and cannot have discarded one. `New`
+//! proves that no attempt has committed. If no key can tell, the client gets `forgotten()`, a failure with an unknown
+//! outcome.
+//!
+//! An *entry* is one line, and is named by its index in `entries`, which is sorted by key.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -70,7 +73,8 @@ impl Transaction {
         trials
     }
 
-    /// The entries of the written keys that have not yet told what they know of earlier attempts.
+    /// The entries of the written keys that must still be asked for a receipt. A key that has taken an intent has
+    /// already replied that it has none.
     fn witnesses_to_ask(&self, refusal: &TransactionFailure) -> Vec<usize> {
         if !self.may_be_retry() {
             return Vec::new();
@@ -150,7 +154,8 @@ impl Transaction {
 }
 
 impl Entry {
-    /// Only a plain write succeeds whatever its key holds.
+    /// Whether the line can fail because of what its key holds. Only a write without a condition, a context or a
+    /// document edit cannot.
     fn can_be_refused(&self) -> bool {
         match &self.operation {
             Operation::Write(change) => change.condition.is_some() || change.context.is_some() || change.edit.is_some(),

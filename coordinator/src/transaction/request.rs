@@ -37,7 +37,8 @@ pub struct Line {
 pub struct TransactionRequest {
     /// Each key appears once.
     pub lines: Vec<Line>,
-    /// The [write id](rondo_storage::versions::Metadata::write_id). If the client has chosen it, it covers all lines.
+    /// The [write id](rondo_storage::versions::Metadata::write_id). It is the same for all lines, and comes from the
+    /// client's idempotency key if there is one.
     pub id: NonZeroU64,
     /// What the client says about earlier attempts.
     pub attempt: Attempt,
@@ -119,9 +120,9 @@ impl TransactionKind {
     fn locks_at_first(self, line: &Line, cluster_version: ClusterVersion) -> bool {
         match (self, &line.operation) {
             (Self::Reads | Self::Checks, _) => false,
-            // A check may stay unlocked only if reads wait for the transaction's intents (N12). Nodes of earlier
-            // releases let reads pass every undecided intent. So checks lock their keys until the cluster has reached
-            // the version `OPTIMISTIC_CHECKS`.
+            // A transaction with an unlocked check takes effect when it reads that key, which is before its commit. So
+            // other reads must wait for its intents (N12). Releases before 0.5.0 do not wait, so checks lock their keys
+            // until the cluster has reached the version `OPTIMISTIC_CHECKS`.
             (Self::Writes, Operation::Check(_)) => cluster_version < ClusterVersion::OPTIMISTIC_CHECKS,
             (Self::Writes, _) => true,
         }
@@ -182,15 +183,15 @@ impl TransactionRequest {
         if only_checks { TransactionKind::Checks } else { TransactionKind::Writes }
     }
 
-    /// Returns the write id, and an entry for each line. The entries are in the order in which every transaction locks
-    /// its keys.
+    /// Returns the write id, and for each line an entry, which tracks the line's progress. The entries are in the order
+    /// in which every transaction locks its keys.
     pub(super) fn into_entries(self, cluster_version: ClusterVersion) -> (u64, Vec<Entry>) {
         let kind = self.kind();
         let mut write_id = self.id.get();
         let mut attempt = self.attempt;
 
-        // A transaction that writes nothing leaves no receipt, and may be retried at any time. No receipt may stop it
-        // either, so the shift clears the top bit, which marks an id that the client has chosen.
+        // A transaction that writes nothing can safely run twice, so it must not be treated as a retry. The top bit of
+        // a write id marks an id that the client has chosen for retries, and the shift clears that bit.
         if kind != TransactionKind::Writes {
             write_id = (write_id >> 1).max(1);
             attempt = Attempt::default();
@@ -223,10 +224,11 @@ fn entry_operation(operation: Operation, write_id: u64, attempt: &Attempt) -> Op
 
     let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
     change.metadata.write_id = write_id;
-    // `guards_ttl` belongs to the line: it refuses the write if the present value has a TTL.
+    // Each line keeps its own `guards_ttl`, which refuses the write if the present value has a TTL.
     change.attempt = Attempt { guards_ttl: change.attempt.guards_ttl, ..attempt.clone() };
 
-    // If a power cut took an intent from a majority, half of the transaction would remain.
+    // Intents are always synced. If a power cut erased one from a majority, only a part of the transaction would take
+    // effect.
     change.durability = Durability::Fsync;
 
     operation

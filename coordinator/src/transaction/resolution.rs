@@ -1,9 +1,9 @@
 //! What a request does when it meets the intent of another transaction on its key (N4 to N6).
 //!
 //! An intent locks its key, and the transaction's coordinator may have crashed. So any request can *resolve* the
-//! intent: it reads the transaction's primary, which records the decision, and then applies or removes the intent. If
-//! the primary stays undecided for too long, the request aborts it. Each node's sweeper does the same for intents that
-//! no request meets.
+//! intent: it reads the transaction's *primary*, the intent that records whether it has committed, and then applies or
+//! removes the intent. If the primary stays undecided for too long, the request aborts it. Each node's sweeper does the
+//! same for intents that no request meets.
 //!
 //! The driver uses three types for this:
 //!
@@ -14,9 +14,9 @@
 //! An intent's `Lock` holds its *serial*, which tells it from all other intents of the key, and its `Role`: an
 //! undecided primary, a committed primary with the list of its secondaries, or a secondary with the id of its primary.
 //!
-//! Each attempt of a transaction has a unique number, `attempt`, which also serves as its *rank*. It is not a count: it
-//! is higher for a transaction that was aborted before, and otherwise for one with more keys. A transaction with many
-//! keys can have *precedence*, and then aborts undecided transactions of a lower rank without waiting (N13).
+//! A transaction with many keys can have *precedence*, and then aborts undecided transactions of a lower *rank* without
+//! waiting (N13). The rank is in the fields named `attempt`. It is higher for a transaction that was aborted before,
+//! and otherwise for one with more keys.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub struct BlockingIntent {
     pub may_pass: bool,
 }
 
-/// Finds the obstacles in the successive replies to one request.
+/// Finds the blocking intents in the successive replies to one request.
 #[derive(Clone, Debug, Default)]
 pub struct Obstacles {
     /// The first intent that a read has met.
@@ -57,7 +57,7 @@ enum ReadRule {
 }
 
 impl Obstacles {
-    /// The obstacle in the next reply, if there is one. `now_us` returns the time in µs since 1970.
+    /// The blocking intent in the next reply, if there is one. `now_us` returns the time in µs since 1970.
     #[inline]
     pub fn find(&mut self, reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<BlockingIntent> {
         let read = match reply {
@@ -92,11 +92,13 @@ impl Obstacles {
             return ReadRule::Wait;
         }
 
-        // A later intent was laid after the read began, and the key had this value at that time.
+        // This is not the first intent that the read has met, so it was laid after the read began. The key had this
+        // value at that time, which makes the value a valid result.
         if intent.lock.serial != first {
             return ReadRule::Ignore;
         }
 
+        // The intent only locks the key, and will not change its value.
         if !intent.writes() {
             return ReadRule::Ignore;
         }
@@ -105,9 +107,12 @@ impl Obstacles {
         }
 
         // `blocks_reads` is set if the transaction also checks conditions on keys that it does not lock. It takes
-        // effect at the moment when it reads those keys to validate them, which is before its commit (N12). Another
-        // client may have changed a checked key since. That client comes after the transaction, so it must not see the
-        // old value here, even though the primary is still undecided.
+        // effect at the moment when it reads those keys to validate them, which is before its commit (N12). If reads
+        // ignored such an intent:
+        //
+        // 1. The transaction validates key A, and has an undecided intent on key B.
+        // 2. A client changes A, and so is ordered after the transaction.
+        // 3. That client reads the old value of B, as if it came before the transaction.
         let ignores_checks = mutant("reads pass validated checks");
         if intent.blocks_reads && !ignores_checks {
             return ReadRule::Wait;
@@ -178,7 +183,8 @@ enum ResolutionPhase {
 }
 
 impl Resolution {
-    /// Begins to resolve the intent that was met at this key. `abort_policy` says whether to abort an undecided primary.
+    /// Begins to resolve the intent that was met at this key. `abort_policy` says whether to abort an undecided
+    /// primary.
     pub fn start(key: &Key, lock: &Lock, abort_policy: AbortPolicy) -> (Self, Progress) {
         let id = IntentId { key: key.clone(), serial: lock.serial };
         let mut resolution = Self { id, abort_policy, phase: ResolutionPhase::Finishing, has_aborted: false };
@@ -229,7 +235,7 @@ impl Resolution {
     }
 
     fn read_primary(&mut self, primary: IntentId) -> Progress {
-        // If the bucket's generation has changed since the primary was laid, the reply is `Gone`.
+        // If the bucket's mode has changed since the primary was laid (a new generation), the reply is `Gone`.
         let call = RegisterCall {
             generation: Some(primary.serial.generation),
             ..RegisterCall::new(&primary.key, Operation::Read)
@@ -339,7 +345,7 @@ pub struct IntentWaiter {
     patience: Duration,
     /// The rank of the request's own transaction, if that has precedence.
     precedence: Option<u64>,
-    /// The primary of the last intent that was met, and when its transaction was first met.
+    /// The primary of the last intent that this request has met, and when its transaction was first met.
     watched: Option<(IntentId, Now)>,
     /// The number of pauses since then.
     pauses: u32,
@@ -348,13 +354,14 @@ pub struct IntentWaiter {
 impl IntentWaiter {
     const PAUSE_STEP: Duration = Duration::from_millis(2);
     const PAUSE_MAX: Duration = Duration::from_millis(50);
-    /// A pause is a random number of these parts of its longest length.
+    /// The resolution of a random pause: it lasts 1 to 1,024 parts in 1,024 of the longest pause.
     const PAUSE_PARTS: u32 = 1_024;
 
     const PATIENCE_MIN: Duration = Duration::from_secs(1);
     /// The patience grows by this many round trips.
     const PATIENCE_ROUND_TRIPS: u32 = 12;
-    /// The patience grows by this multiple of the pace, counting a pace of at most `PACE_COUNTED_MAX`.
+    /// The patience grows by this multiple of the nodes' response time (their *pace*), which is capped at
+    /// `PACE_COUNTED_MAX`.
     const PATIENCE_PACES: u32 = 6;
     const PACE_COUNTED_MAX: Duration = Duration::from_secs(1);
     /// A request is [late](Self::is_late) after the patience divided by this number.
@@ -362,9 +369,9 @@ impl IntentWaiter {
 
     /// For how long a primary may be undecided before others abort it.
     ///
-    /// `round_trip` is the round trip to the farthest member, and `pace` is the [pace](crate::pace) of the nodes. The
-    /// pace counts so that transactions do not abort each other for ever if all nodes are slow. The pace is the time
-    /// that nodes currently take to respond or to sync their disks.
+    /// `round_trip` is the round trip to the farthest member, and [`pace`](crate::pace) is the time that nodes
+    /// currently take to respond or to sync their disks. Without the pace, transactions would abort each other for ever
+    /// if all nodes are slow.
     pub fn patience(round_trip: Duration, pace: Duration) -> Duration {
         let for_distance = Self::PATIENCE_ROUND_TRIPS * round_trip;
         let for_slow_nodes = Self::PATIENCE_PACES * pace.min(Self::PACE_COUNTED_MAX);
@@ -376,8 +383,8 @@ impl IntentWaiter {
         Self { patience, precedence, watched: None, pauses: 0 }
     }
 
-    /// Whether a request that began to wait or to work at `began` should no longer rely on other coordinators to remove
-    /// their intents. A request with precedence never relies on them.
+    /// Whether a request that began at `began` has waited long enough to resolve intents itself, instead of leaving
+    /// them to their coordinators. Always true for a request with precedence.
     pub fn is_late(&self, began: Now, now: Now) -> bool {
         self.precedence.is_some() || now.saturating_sub(began) >= self.patience / Self::LATE_DIVISOR
     }

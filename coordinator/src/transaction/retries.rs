@@ -1,14 +1,15 @@
 //! Finds out whether some attempt of a transaction has already committed, so that it commits only once (N8).
 //!
-//! A commit leaves a receipt on every written key. A busy key forgets its receipts within moments, but the key of an
-//! order or a job keeps them. So every written key is asked, and any key that remembers far enough back decides: if it
-//! has the receipt, the transaction has committed, and otherwise the request is *new*.
+//! A commit leaves a receipt on every written key. A key keeps only its latest receipts, so a busy key soon forgets
+//! one, while a rarely written key keeps it. So every written key is asked, and any key that remembers far enough back
+//! decides: if it has the receipt, the transaction has committed, and otherwise the request is *new*.
 //!
 //! If the transaction has committed, its results are *recalled* from the receipts, and the client gets them again.
 //!
-//! A key replies `Repeated` if it has the receipt, and `New` if it has none and cannot have forgotten one. The question
-//! arises when a client retries, and also when this coordinator cannot learn the outcome of its own commit from the
-//! primary. An *entry* is one line of the transaction, and is named by its index in `entries`.
+//! A key replies `Repeated` if it has the receipt, and `New` if it has none and cannot have forgotten one. The keys are
+//! asked when a client retries, and also when this coordinator cannot learn the outcome of its own commit from the
+//! *primary*, the intent that records the decision. An *entry* is one line of the transaction, and is named by its
+//! index in `entries`.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
@@ -37,7 +38,8 @@ pub(super) fn any_reply_is(replies: &[(usize, Reply)], wanted: IntentAnswer) -> 
 }
 
 impl Transaction {
-    /// Whether all nodes can tell what a key remembers. At cluster version 9, the primary alone decides on a retry.
+    /// Whether every key can be asked for a receipt, which needs cluster version 10. At version 9, only the primary's
+    /// key detects a retry.
     pub(super) fn can_ask_any_key(&self) -> bool {
         self.terms.cluster_version >= ClusterVersion::OPTIMISTIC_CHECKS
     }
@@ -54,8 +56,8 @@ impl Transaction {
             return true;
         }
 
-        // A key takes an intent only if it has no receipt. That is proof, unless the key may have forgotten the
-        // receipt.
+        // A key takes an intent only if it has no receipt. That is proof, unless the key may have forgotten the receipt
+        // (`is_in_doubt`).
         self.entries.iter().any(|entry| entry.writes() && entry.intent.is_some() && !entry.is_in_doubt)
     }
 
@@ -69,7 +71,7 @@ impl Transaction {
         self.failure(first, Err(Failure::OutcomeForgotten), Outcome::Unknown)
     }
 
-    /// The call that asks a written key whether the request has committed since the time that `attempt` names.
+    /// The call that asks a written key whether the request has committed since `attempt.since_us`.
     pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> RegisterCall {
         // The line is an empty check, which only carries the write id and the times.
         let mut line = Operation::check(None);
@@ -100,15 +102,15 @@ impl Transaction {
     }
 
     fn commit_receipt_call(&self, entry: usize) -> RegisterCall {
-        // The key only has to remember back to when this coordinator got the request.
+        // Only this coordinator's commit is in question. So the key's receipts only have to reach back (`since_us`) to
+        // when this coordinator got the request (`asked_us`).
         let own = &self.entries[entry].change().attempt;
-        // `asked_us` is that time, and `since_us` is the earliest time at which an attempt can have begun.
         let attempt = Attempt { is_retry: true, since_us: own.asked_us, ..own.clone() };
 
         let mut call = self.receipt_call(entry, attempt);
         call.was_attempted = true;
 
-        // If the bucket generation of the intent has ended, the receipt is gone with it.
+        // If the bucket's mode has changed since the intent was laid (a new generation), the receipt is gone.
         call.generation = Some(self.intent_id(entry).serial.generation);
         call
     }
@@ -149,7 +151,8 @@ impl Transaction {
     /// Answers the client. The transaction has taken effect, whether or not its keys still know their results.
     pub(super) fn on_recalled(&mut self, replies: Vec<(usize, Reply)>, committer: Committer) -> TransactionStep {
         for (entry, reply) in replies {
-            // The line may not be applied yet. A listing could then lack it, so this is not a success (N5).
+            // The key may not have its new value yet, and a listing could show the old one. So success cannot be
+            // reported (N5).
             if reply.is_err() {
                 let failure = self.failure(entry, reply, Outcome::Unknown);
                 return TransactionStep::last(Err(failure));

@@ -1,7 +1,9 @@
 //! What passes between a [`Transaction`](super::Transaction) and its driver.
 //!
-//! A transaction advances in steps. Each [`TransactionStep`] lists [`RegisterCall`]s, which are requests on single registers.
-//! The driver makes the calls and hands their [replies](Reply) back, which yields the next step.
+//! A transaction advances in steps. Each [`TransactionStep`] lists [`RegisterCall`]s, which are requests on single
+//! registers. The driver makes the calls and hands their [replies](Reply) back, which yields the next step.
+//!
+//! Most calls create or resolve an *intent*, with which the transaction locks a key until it commits or aborts.
 
 use std::time::Duration;
 
@@ -23,7 +25,8 @@ pub struct RegisterCall {
     pub key: Key,
     /// What to do.
     pub operation: Operation,
-    /// The bucket generation of the intent that the call is about. If that generation has ended, the intent is gone.
+    /// The bucket's generation when the call's intent was created. If the bucket's mode has changed since, so has its
+    /// generation, and the intent is gone.
     pub generation: Option<Generation>,
     /// Whether the driver waits if another transaction has locked the key. Otherwise it only resolves the intents of
     /// transactions that are already decided.
@@ -33,8 +36,7 @@ pub struct RegisterCall {
     /// True for a read that leaves the intent of its key alone, because the intent is the transaction's own, or because
     /// the transaction wants to inspect it.
     pub is_held: bool,
-    /// Set if the transaction may abort others of a lower rank that are in its way (N13). The value is the number of
-    /// its attempt, which is also its rank.
+    /// Set if the transaction may abort others of a lower rank that are in its way (N13). The value is its own rank.
     pub precedence: Option<u64>,
 }
 
@@ -56,7 +58,7 @@ impl RegisterCall {
         Self { waits: true, ..Self::new(key, Operation::Read) }
     }
 
-    /// A call that commits, aborts, applies or removes one intent. For `request`, see [`IntentStep::request`]. It is the
+    /// A call that commits, aborts, applies or removes one intent. [`request`](IntentStep::request) is the
     /// transaction's write id, or 0 if the caller does not need the result of the write.
     pub(super) fn on_intent(id: &IntentId, request: u64, action: Action) -> Self {
         let step = IntentStep { serial: id.serial, request, action };
@@ -97,12 +99,14 @@ pub struct ClockReading {
 pub struct TransactionOptions {
     /// The cluster version when the transaction arrived.
     pub cluster_version: ClusterVersion,
-    /// How many checked keys may be read concurrently, given their sizes. At least 1.
+    /// How many keys may be read concurrently to check their conditions. The driver chooses it by the size of the
+    /// values. At least 1.
     pub checks_at_once: usize,
-    /// How often an attempt reads its unlocked keys to validate them before it gives up, such as
-    /// [`VALIDATIONS_MAX`](super::VALIDATIONS_MAX).
+    /// How often an attempt reads its unlocked keys again, hoping to find them unchanged, before it resorts to locks.
+    /// Normally [`VALIDATIONS_MAX`](super::VALIDATIONS_MAX).
     pub validations_max: usize,
-    /// Whether this node's wall clock can be trusted. Otherwise it leaves checks of values with a TTL to their leaders.
+    /// Whether this node's wall clock can be trusted. If not, it cannot tell whether a value has expired, so the key's
+    /// leader evaluates conditions on values with a TTL.
     pub knows_time: bool,
 }
 

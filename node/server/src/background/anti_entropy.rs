@@ -1,8 +1,7 @@
 //! Drives anti-entropy: starts rounds with other nodes when they are due, and responds to the rounds of other nodes.
 //!
 //! In a *round* (or *exchange*), two nodes that share keys compare their Merkle trees and send each other what differs.
-//! The crate `rondo_antientropy` has the state machines, and calls a request a [`AntiEntropyRequest`] and its response an
-//! `Answer`. This module provides the I/O.
+//! The crate `rondo_antientropy` has the state machines, and this module provides the I/O.
 //!
 //! This file has the shared state and the scheduling loop, [`AntiEntropy::run`]. `anti_entropy/rounds.rs` runs a single
 //! round, and `anti_entropy/answers.rs` is the other side of it. Refills, transfers, drains and reaping use the same
@@ -11,9 +10,7 @@
 //! All threads of a node share one [`AntiEntropy`]. Its rounds run on the control thread, and their disk reads on
 //! blocking threads.
 //!
-//! Rows move in *pages*. The loop also feeds two other parts: it passes the latencies of clients to the `BackgroundThrottle`, the
-//! throttle that pauses between pages of background work, and the writes that other nodes have missed to `Backlogs`,
-//! which tracks the replicas that are behind.
+//! Rounds move rows in batches called *pages*, and a throttle pauses between pages to protect clients.
 
 mod answers;
 mod backlogs;
@@ -80,7 +77,7 @@ pub struct AntiEntropy {
     backlogs: Mutex<Backlogs>,
     /// Detects the peers with which much data is moving, so that other rounds do not send the same rows.
     large_repairs: LargeRepairs,
-    /// The pace of all background work on this node.
+    /// The throttle of all background work on this node. It lengthens its pauses when client latencies rise.
     pub(crate) pace: Arc<BackgroundThrottle>,
     /// Wakes the scheduling loop when a round becomes due earlier than planned.
     schedule_changed: Notify,
@@ -210,6 +207,7 @@ impl AntiEntropy {
         self.update_peers(view, now);
 
         let mut schedule = self.schedule.lock();
+        // `pair_state` is what the last round with this peer has left for the next, such as where to begin.
         while let Some((peer, pair_state)) = schedule.next(now) {
             let anti_entropy = self.clone();
             let view = view.clone();
@@ -249,8 +247,8 @@ impl AntiEntropy {
         let sharing = nodes_sharing_keys(view, self.buckets.n_max());
         let peers: Vec<_> = sharing.into_iter().map(|peer| (peer, is_alive(peer))).collect();
 
-        // Only a round can end a repair, and there are rounds only with the peers that are alive.
-        // So `backlogs` forgets the repairs in progress with all other nodes.
+        // `backlogs` counts a repair as in progress until a round ends it. Rounds run only with peers that are alive,
+        // so it must forget the repairs with all other nodes.
         self.backlogs.lock().keep_repairs_with(|peer| peers.contains(&(peer, true)));
 
         let configuration = self.configuration(view);
@@ -262,7 +260,8 @@ impl AntiEntropy {
         schedule.set_distances(view.distances());
     }
 
-    /// Tells the schedule that rows which this node has missed are arriving. `supply` says in which way.
+    /// Tells the schedule that rows which this node has missed are arriving, as hints or in a round. The schedule may
+    /// then postpone other rounds that would fetch the same rows.
     pub(crate) fn on_rows(&self, supply: CatchUpMethod) {
         self.schedule.lock().on_rows(supply, self.clock.now());
     }
@@ -306,8 +305,9 @@ impl AntiEntropy {
         Some(Refill::new(&self.store, &view, self.buckets.n_max()))
     }
 
-    /// Whether other members may have decided on a different topology than this node. A refill has to wait then,
-    /// because it would make this node part of a second majority (G26).
+    /// Whether other members may have decided on a different topology than this node, as voters that were restored from
+    /// old disks can. A refill has to wait then, because it would let this node count in a majority that competes with
+    /// theirs (G26).
     pub(crate) fn may_have_forked(&self) -> bool {
         self.membership.now().may_have_forked
     }

@@ -1,11 +1,11 @@
 //! Responds to the anti-entropy requests of other nodes, which they send for rounds, transfers and reaping.
 //!
-//! `service/peer.rs` passes each request, a [`AntiEntropyRequest`], to [`AntiEntropy::answer`]. [`reply_installed`] reads the
-//! disk and returns a [`Reply`], which is either the finished [`AntiEntropyResponse`] or a job that has to be done first, such as
-//! storing rows. This file carries out those jobs.
+//! `service/peer.rs` passes each [`AntiEntropyRequest`] to [`AntiEntropy::answer`]. [`reply_installed`] reads the disk
+//! and returns a [`Reply`], which is either the finished [`AntiEntropyResponse`] or a job that has to be done first,
+//! such as storing rows. This file carries out those jobs.
 //!
-//! A *page* is one of the messages in which rows are moved. `pace` is the throttle that pauses between pages to protect
-//! clients. An *exchange* is a round, in which two nodes compare their Merkle trees and repair the differences.
+//! An *exchange* is a round, in which two nodes compare their Merkle trees and repair the differences. Rows move in
+//! batches called *pages*, and the throttle (`self.pace`) asks for pauses between pages to protect clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,8 +31,8 @@ impl AntiEntropy {
         let carries_values = request.as_ref().is_some_and(LargeRepairs::carries_values);
 
         let answer = match request {
-            // `ManyRows` asks for an extra large page, and `is_free` means that there are no clients, which would
-            // notice it. After the refusal, the other node asks for a normal one.
+            // `ManyRows` asks for an extra large page, which would delay clients. It is refused unless this node is
+            // free of clients, and the other node then asks for a normal page.
             Some(AntiEntropyRequest::ManyRows { .. }) if !self.pace.is_free(Duration::ZERO) => {
                 AntiEntropyResponse::Refused
             }
@@ -50,6 +50,7 @@ impl AntiEntropy {
 
         self.totals.bytes_sent.fetch_add(response.len() as u64, Ordering::Relaxed);
         if carries_values {
+            // Large pages show that a big repair is under way, for which other rounds with this peer wait.
             self.large_repairs.note_page(from, body.len() + response.len(), self.clock.now());
         }
 
@@ -79,13 +80,15 @@ impl AntiEntropy {
             _ => None,
         };
 
-        // `Keep` hands over rows that the sender will remove. A stranger is neither a member nor a recent former one.
-        // No leader can ask it for its registers, so they are stored as they are.
+        // `Keep` hands over rows that the sender will remove. A key's leader normally decides which version of a
+        // linearizable key to keep, by asking the members. It cannot ask a *stranger*, a node that is neither a member
+        // nor a recent former one, so a stranger's rows are stored as they are.
         let is_from_forgotten_member =
             matches!(request, AntiEntropyRequest::Keep(_)) && view.topology().is_stranger(from);
         let sender = if is_from_forgotten_member { SenderRole::Forgotten } else { SenderRole::Any };
 
-        // `Merge` carries the rows of an ordinary repair. From `CHANGED_ROWS` on, the response says how many were new.
+        // `Merge` carries the rows of an ordinary repair. The response says how many were new, unless the cluster may
+        // have older nodes that do not understand that.
         let is_repair = matches!(request, AntiEntropyRequest::Merge(_));
         let reports_changed_rows = is_repair && view.cluster_version() >= ClusterVersion::CHANGED_ROWS;
 
@@ -97,13 +100,14 @@ impl AntiEntropy {
             reply
         };
 
+        // `on_disk` runs `read` on a blocking thread, with a `ReplicaPair`: the store, and the keys that it shares with
+        // `from`.
         let answer = match self.on_disk(view, from, read).await {
-            // `on_disk` runs `read` on a blocking thread, with a `ReplicaPair`: the store, and the keys that it shares with
-            // `from`.
             Reply::Answer(AntiEntropyResponse::StableContexts(all)) if mutant("tells nothing") => {
                 AntiEntropyResponse::StableContexts(vec![Default::default(); all.len()])
             }
-            // The trees differ, but the schedule wants this exchange to wait, for example because hints go first.
+            // `Roots` means that the trees differ. The exchange is refused if the schedule wants it to wait, for
+            // example because hints that are being delivered carry the same rows.
             Reply::Answer(AntiEntropyResponse::Roots { .. })
                 if self.schedule.lock().puts_off(from, self.clock.now()) =>
             {
@@ -119,23 +123,26 @@ impl AntiEntropy {
                     None => AntiEntropyResponse::Refused,
                 }
             }
+            // The peer asks this node to start an exchange with it now.
             Reply::StartExchange => {
                 self.schedule.lock().expedite(from, self.clock.now());
                 self.schedule_changed.notify_one();
                 AntiEntropyResponse::Starting
             }
 
-            // The remaining jobs are the steps before reaping, which `stability/member.rs` carries out. `Standing`
-            // reports this node's write counters and what it has seen of the partitions. `CompleteRound` fetches
-            // everything that `peer` has in them. `JoinStable` adds to the stable contexts: the writes that every
-            // replica is known to have seen.
+            // The remaining jobs prove that every replica has seen a delete, so that its tombstone can be reaped.
+            // `stability/member.rs` carries them out.
+            //
+            // Report this node's write counters, and the writes that it has seen in the partitions.
             Reply::Standing(partitions) => {
                 AntiEntropyResponse::Standing(Box::new(self.member_report(view, from, partitions).await))
             }
             Reply::CompleteRound(..) if mutant("skips rounds") => AntiEntropyResponse::Merged,
+            // Fetch everything that `peer` has in the partitions.
             Reply::CompleteRound(peer, partitions) => {
                 merged_or_refused(self.complete_round(from, peer, partitions).await)
             }
+            // Record the writes that every replica is now known to have seen.
             Reply::JoinStable(contexts, replication) => {
                 merged_or_refused(self.join_stable(contexts, replication).await)
             }

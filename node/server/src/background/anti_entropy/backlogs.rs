@@ -2,7 +2,8 @@
 //!
 //! A replica's *backlog* is the writes that it lacks for longer than ordinary replication lag explains.
 //! [`Backlogs`](rondo_antientropy::Backlogs) decides that from the progress of rounds, and from the store's hints,
-//! which this file passes to it. The status, drains and bucket counts ask every member for its [`BacklogReport`].
+//! which this file passes to it. Other nodes ask for the result, a [`BacklogReport`], to show the cluster's status, to
+//! drain a node, or to count a bucket's keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,8 +50,8 @@ impl AntiEntropy {
         self.backlogs.lock().on_missed_writes(&missed, self.clock.now());
     }
 
-    /// The writes that each node has missed: those for which this node keeps a hint, and those for which it had no
-    /// room for one (*omissions*).
+    /// The writes that each node has missed: those for which this node keeps a hint, and the *omissions*, for which it
+    /// keeps only a note that some writes were missed.
     pub(crate) fn missed_writes(&self, view: &View) -> BTreeMap<NodeId, MissedWrites> {
         let now_us = self.store.clock().now_us();
         let age = |since_us| Duration::from_micros(now_us.saturating_sub(since_us));

@@ -4,9 +4,8 @@
 //! that the target node lacks some writes. The target counts as behind until the note is cleared.
 //!
 //! The scheduled rounds deliver those writes too, but only the node that starts a round knows what it has covered. So
-//! this node pushes all shared partitions to the target itself, and clears the note once that has succeeded.
-//!
-//! A *push* is a round of anti-entropy that only sends rows, and then confirms that the target has kept them.
+//! this node starts a *push*: a round that sends the target all it lacks in the shared partitions, and confirms that it
+//! has kept the rows. The note is cleared once the push has succeeded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,15 +26,16 @@ impl AntiEntropy {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
 
-            // The nodes are served one after another. The first one then passes the rows on within its region, so that
-            // few of them have to cross a long link again.
+            // Push to one node at a time. If several are in a distant region, the first then passes the rows on to its
+            // neighbours, so that few rows cross the long link twice.
             for (node, omission) in self.store.hints().omissions() {
                 let Some(view) = self.view() else { break };
 
                 // A node that has left or was declared lost no longer needs the writes.
                 let is_member = view.topology().member(node).is_some_and(|member| member.role != Role::Lost);
                 if !is_member {
-                    // This clears the note. Writes that were omitted after it was read stay noted.
+                    // `make_up_for` clears the note, except for writes that were omitted since `omissions()` returned
+                    // it.
                     self.store.hints().make_up_for(node, omission);
                     continue;
                 }
@@ -52,7 +52,8 @@ impl AntiEntropy {
         }
     }
 
-    /// A push waits for the node's hints and for a running repair, because it would send their writes again.
+    /// Whether the node is up, has received its hints, and is not in the middle of a large repair. Before that, a push
+    /// would send the same writes again.
     fn is_ready_for_push(&self, view: &View, node: NodeId) -> bool {
         let has_hints = self.store.hints().counts().iter().any(|(target, hints)| *target == node && hints.count > 0);
         let is_repairing = self.large_repairs.is_going_on(node, self.clock.now());

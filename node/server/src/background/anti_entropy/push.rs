@@ -1,4 +1,4 @@
-//! A *push* is a round of anti-entropy that only sends rows, and then confirms that the peer has kept them.
+//! Runs a *push*: a round of anti-entropy that only sends rows, and then confirms that the peer has kept them.
 //!
 //! A drained node pushes its partitions before it stops (`background/handover.rs`). A node also pushes to a peer that
 //! has missed writes for which there is no hint (`omissions.rs`).
@@ -23,14 +23,15 @@ impl AntiEntropy {
             return false;
         }
 
-        // A peer that is refilling may refuse rows, because it expects to copy them later.
+        // The peer has reported that its own data is incomplete. While it is refilling it may drop rows, because it
+        // expects to copy them later.
         if outcome.sync_status != PartitionSyncStatus::Complete {
             return false;
         }
 
-        // A peer ignores the rows that it does not store according to its own topology and its own N of each bucket.
-        // So both must be the same as here. `Standing` asks a member to report on itself and on a list of partitions.
-        // Its response has both values, even if the list is empty.
+        // A peer ignores the rows that it does not store according to its own topology and its own N of each bucket. So
+        // the push counts only if both are the same as here. `Standing` requests the peer's status, which includes
+        // them. The list of partitions to report on is empty, because no more is needed.
         match self.ask(peer, &AntiEntropyRequest::Standing(Vec::new())).await {
             Some((AntiEntropyResponse::Standing(standing), _)) => standing.configuration == own_configuration,
             _ => false,

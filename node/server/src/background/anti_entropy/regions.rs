@@ -1,14 +1,17 @@
-//! The check that precedes a refill from a node in another region.
+//! Delays a refill from a node in another region until that node knows that the partitions are moving.
 //!
-//! A new replica normally copies a partition from each old replica, after that source has installed the topology in
-//! which the move began. If the sources in another region do not respond, the new replica skips them, and leaves the
-//! rest of the copy to a refill (A8).
+//! A new replica normally copies a partition from each old replica, its *sources*. It first waits until the source has
+//! *installed* the topology in which the move began: the source's store then refuses operations that were planned with
+//! older topologies, and has finished those that it had accepted.
 //!
-//! That refill must also wait until the source has installed the move. Before that, the source may still acknowledge
-//! writes together with a member that was declared lost, and the refill would miss them.
+//! If the sources in another region do not respond, the new replica skips them, and leaves the rest of the copy to a
+//! refill (A8).
 //!
-//! A node has *installed* a topology once its store refuses operations that were planned with older ones, and has
-//! finished those that it accepted before.
+//! That refill must also wait until the source has installed the move. Otherwise:
+//!
+//! 1. The refill copies the partition from the source.
+//! 2. The source acknowledges a write under the old topology, together with a member that was declared lost.
+//! 3. The new replica counts as complete, but lacks that write.
 
 use rondo_antientropy::{AntiEntropyRequest, AntiEntropyResponse};
 use rondo_ring::{NodeId, PartitionId, View};
@@ -35,9 +38,9 @@ impl AntiEntropy {
         let moves = partitions.iter().map(|&partition| (view.placement_of(partition, self.n_max()).since, partition));
         let Some((since, partition)) = moves.max() else { return true };
 
-        // `Rounds` asks for the leaders' rounds that the source has promised, but serves only as a test here. The
-        // source responds with `NotInstalled` until it has installed the topology `since`. Both other responses show
-        // that it has, so their content is ignored here.
+        // `Rounds` is a request about linearizable buckets, and is sent here only for its precondition: the source
+        // responds with `NotInstalled` until it has installed the topology `since`. Both responses below show that it
+        // has, whatever they contain.
         let response = self.ask(source, &AntiEntropyRequest::Rounds { partition, since }).await;
         matches!(response, Some((AntiEntropyResponse::Rounds(_) | AntiEntropyResponse::Recovering, _)))
     }

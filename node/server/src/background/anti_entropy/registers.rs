@@ -38,8 +38,8 @@ impl AntiEntropy {
         Some(new_rows)
     }
 
-    /// Brings all replicas of these registers to the same version. Each key comes with a version counter that this
-    /// node has to reach. Returns `None` if it fails to reach one of them.
+    /// Brings all replicas of these registers to the same version. Each key comes with the counter of the version that
+    /// the other node has sent. Returns `None` if this node fails to catch up with one of those counters.
     pub(super) async fn settle_registers(&self, keys: Vec<(Key, u64)>) -> Option<()> {
         let driver = self.registers.get()?;
 
@@ -58,10 +58,11 @@ impl AntiEntropy {
         Some(())
     }
 
-    /// Elects leaders anew for partitions that this node has refilled, in the linearizable buckets with an N of up to
-    /// `n_max`. This node's votes must not count before that.
+    /// Holds new leader elections for the partitions that this node has refilled, in the linearizable buckets with an N
+    /// of up to `n_max`. Until then this node's votes must not count, because its disk may have lost a promise to a
+    /// leader.
     ///
-    /// Returns the partitions that may now be trusted. In each of the others, a replica did not respond.
+    /// Returns the partitions whose elections have succeeded. In each of the others, a replica did not respond.
     pub(in crate::background) async fn elect_after_refill(
         &self,
         partitions: &[PartitionId],
@@ -73,7 +74,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Provides the driver that runs the requests of this file. Its connections belong to the control thread.
+    /// Sets the driver through which this file sends requests to the leaders of registers. Its connections belong to
+    /// the control thread.
     pub(crate) fn set_registers(&self, registers: Arc<Driver>) {
         // There is one driver for the life of the process.
         let _ = self.registers.set(registers);

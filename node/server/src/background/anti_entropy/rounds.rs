@@ -1,13 +1,13 @@
 //! Runs one round of anti-entropy with a peer, on the node that started it.
 //!
-//! [`RepairRound`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk, so
-//! they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
-//! All kinds of rounds use it: scheduled ones, refills, pushes, and the complete rounds before reaping.
+//! [`RepairRound`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk,
+//! so they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
+//! All kinds of rounds use this loop: scheduled ones, refills, pushes (which only send rows), and those that precede
+//! reaping.
 //!
-//! A round sends the peer a `AntiEntropyRequest` and gets an `AntiEntropyResponse`. It moves rows in *pages*, and the throttle (`pace`) pauses
-//! before each page to protect the clients of both nodes. Along the way, the loop reports its progress to `backlogs`,
-//! which tracks the replicas that are behind, and to `large_repairs`, which keeps other rounds from sending the same
-//! rows. A *push* only sends rows, and a *complete* round fetches everything that the peer has.
+//! A round moves rows in batches called *pages*, and the throttle (`pace`) pauses before each page to protect the
+//! clients of both nodes. The loop reports its progress to `backlogs`, which tracks the replicas that are behind, and
+//! to `large_repairs`, which keeps other rounds from sending the same rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -38,8 +38,9 @@ impl AntiEntropy {
     ) -> RoundOutcome {
         let mut event = Event::Begin;
         let mut round = self.on_disk(view, peer, new_round).await;
-        // This is set with the first request that moves data.
+        // Set at the first request that moves data (`is_bulk`). From then on, the status shows a repair as running.
         let mut moving = None;
+        // The pause between pages that the peer has asked for in its last response.
         let mut peers_pause = Duration::ZERO;
 
         loop {
@@ -59,12 +60,13 @@ impl AntiEntropy {
             let action;
             (round, action) = self.on_disk(view, peer, step).await;
 
-            // Once a comparison has found writes that are too old to be in flight, it estimates what is left to repair.
+            // Differences that are too old to be writes in flight mean that a replica is behind. The round then
+            // estimates how much is left to repair.
             if let Some(unrepaired) = round.unrepaired() {
                 self.backlogs.lock().on_unrepaired(peer, unrepaired, self.clock.now());
             }
             // Both actions store fetched rows: `Merge` in an ordinary repair, and `Copy` if this node may have lost
-            // them. The schedule is told that missed rows are arriving.
+            // them. The schedule is told, so that it can postpone other rounds that would fetch the same rows.
             if matches!(action, Action::Merge(_) | Action::Copy(_)) {
                 self.on_rows(CatchUpMethod::Round(peer));
             }
@@ -115,8 +117,8 @@ impl AntiEntropy {
         keys.any(|key| !view.may_hold(key.bucket(), key.token()))
     }
 
-    /// Runs `work` on a blocking thread, where it may read the disk. The [`ReplicaPair`] gives it the store, and tells it
-    /// which keys this node shares with `peer`.
+    /// Runs `work` on a blocking thread, where it may read the disk. The [`ReplicaPair`] gives it the store, and tells
+    /// it which keys this node shares with `peer`.
     pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         view: &Arc<View>,
@@ -129,6 +131,7 @@ impl AntiEntropy {
 
         let task = spawn_blocking(move || {
             // `first_n` is the N with which the bucket began, from which the topology derives the N in force.
+            // `replication` is a hash of all buckets' N.
             let n_of_bucket = |bucket: &str| buckets.get(bucket).first_n();
             let n_max = buckets.n_max();
             let replication = buckets.factors_hash();
