@@ -90,7 +90,7 @@ pub(crate) trait Network: Send + Sync + 'static {
     /// Sends a node this many bytes, and calls `on_return` if the node sends them back.
     fn echo(&self, node: NodeId, bytes: usize, on_return: Box<dyn FnOnce() + Send>);
 
-    /// The nodes that are far away.
+    /// The round-trip times to the nodes that are far away.
     fn distances(&self) -> Distances;
 
     /// Sets the addresses of these nodes.
@@ -160,10 +160,10 @@ pub(crate) struct PublishedMembership {
     /// The epoch of the installed topology. All operations that this node accepted under an older topology have
     /// finished. The view can be ahead of this epoch.
     pub(crate) installed: Epoch,
-    /// Whether the cluster has removed this node and carries on without its data. Its keys may have been deleted in
-    /// the cluster since, so it must not pass its rows on.
+    /// Whether the cluster has removed this node and carries on without its data. It must not pass its rows on, because
+    /// that could bring back keys that the cluster has deleted since.
     pub(crate) is_given_up: bool,
-    /// Whether this node must not pass its hints on either.
+    /// Whether this node must not deliver its hints either. A node that was removed while it was leaving still does.
     pub(crate) are_hints_given_up: bool,
     /// Whether this node does not vote on the topology or the catalogue, because its disk is an old copy that may lack
     /// earlier votes (G14).
@@ -341,8 +341,8 @@ pub(crate) fn start(
     let remembered = config.files.members()?;
     let votes = config.files.topology().cloned();
 
-    // If an earlier node in this directory belonged to a cluster, clients may still use that cluster. This node then
-    // looks for it, and must not bootstrap another.
+    // A node that was removed restarts in the same directory, as a new node. Clients may still use its former cluster.
+    // This node then looks for it, and must not bootstrap another.
     let former_cluster = config.files.former_cluster()?;
     let bootstrap_options = if former_cluster.is_empty() { config.bootstrap_options } else { None };
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();

@@ -1,5 +1,5 @@
-//! Derives from the settings how a starting node presents itself to the others: its own record, and whether and when it
-//! may bootstrap a cluster. The results configure the membership task.
+//! Derives the membership task's configuration from the settings: this node's gossip record, and whether and when the
+//! node may bootstrap a cluster.
 //!
 //! An *invitation* is a message with which a cluster announces itself at the address of a member that is not up. It
 //! keeps a node that has lost its data directory from bootstrapping a second cluster.

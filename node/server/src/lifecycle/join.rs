@@ -16,8 +16,7 @@
 //! this could not be established, so the node takes a new storage instance. `Stale` means an old copy: the node takes a
 //! new instance, its partitions become untrusted, and it stops voting, because it may have forgotten earlier votes.
 //!
-//! A node that was not among the cluster's first members also fetches the earlier event history after step 3. The task
-//! goes on after step 5, to refill any partition that becomes untrusted later.
+//! The task goes on after step 5, to refill any partition that becomes untrusted later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -152,8 +151,8 @@ impl Joining {
         self.restores.check_names(&self.shared.membership.now().members);
         let verdict = self.verdict_on_disk(directory, &records, other_members)?;
 
-        // The possible loss of votes is stored first. Once the store has recorded that the disk was an old copy, the
-        // next start can be confirmed, and would no longer notice that votes are missing.
+        // Store that votes may be missing before the store acts on the verdict. In the other order, a crash in between
+        // would leave a disk that looks up to date at the next start, and the node would vote with it.
         if matches!(verdict, StartVerdict::Stale { .. }) {
             self.shared.membership.distrust_disk().await?;
         }
@@ -180,6 +179,7 @@ impl Joining {
         records: &BTreeMap<NodeId, DiskRecord>,
         other_members: usize,
     ) -> Result<StartVerdict, ServerError> {
+        // The operator has declared a restore on which this node has not acted yet.
         let is_restored = directory.starts().has_served() && self.restores.has_new_label(directory)?;
         let mut verdict = assess_start(&directory.starts(), records.values().map(|record| record.reported));
 
@@ -281,8 +281,8 @@ impl Joining {
         self.shared.buckets.by_quorums(view).keys().any(|bucket| bucket.r == ConsistencyLevel::LocalQuorum)
     }
 
-    /// Fetches the events from before this node joined. Each start asks again, because no member may have responded
-    /// before.
+    /// Fetches the operators' event history from before this node joined. Each start asks again, because no member may
+    /// have responded before.
     fn inherit_events(&self, bootstrap_record: &BootstrapRecord) {
         let this = self.shared.node;
         let is_initial_member = bootstrap_record.layout.members().iter().any(|member| member.id == this);
@@ -328,7 +328,7 @@ impl Joining {
     }
 
     /// Reports this node as ready once it has its data, however long the copy takes. Until then it is ready only while
-    /// clients need it.
+    /// clients need it, for example because the copy waits for a region that does not respond.
     async fn become_ready(&self, ready: &watch::Sender<Readiness>) {
         loop {
             let Some(view) = self.shared.membership.now().view.clone() else { break };

@@ -15,8 +15,8 @@ use crate::lifecycle::copies;
 use crate::lifecycle::credentials::Credentials;
 use crate::membership::files::{self, Files};
 
-/// The length of the queue of connections that wait to be accepted. The standard library allows only 128, and the
-/// sender of a further connection tries again only after a second.
+/// The length of the queue of connections that wait to be accepted. The standard library's 128 is too short for a
+/// burst: a client that finds the queue full tries again only after a second.
 const BACKLOG: i32 = 4_096;
 
 /// The addresses to which the two ports are bound. Unlike the settings, they never have port 0 on a real host.

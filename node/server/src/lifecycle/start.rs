@@ -61,9 +61,7 @@ pub struct Server {
     pub(super) ready: Arc<watch::Sender<Readiness>>,
     pub(super) network: Arc<Network>,
     peers: Arc<PeerControl>,
-    /// The metric that counts hedged requests.
-    ///
-    /// A read is *hedged* if it asks an additional replica because another one is late.
+    /// The number of hedged reads: those that have asked an additional replica because another one was late.
     hedged_total: Arc<AtomicU64>,
     /// The elections of leaders for linearizable keys, shared by all worker threads.
     elections: Arc<Elections>,
@@ -172,7 +170,7 @@ impl Server {
     }
 
     fn log_start(&self) {
-        // These are the protections that the settings do without.
+        // `given_up` lists the security measures that the settings have turned off.
         let given_up = &self.shared.access.given_up;
         if !given_up.is_empty() {
             let without = given_up.join(", ");
@@ -230,6 +228,8 @@ impl Server {
         let evaluators = self.evaluators.clone();
         let slow = self.settings.log.slow();
 
+        // `pages` reads listings from the local store. The two budgets limit the memory for large siblings: in replies
+        // to other nodes, and in the writes that other nodes forward to this one.
         let pages = Pages::new(usize::from(self.settings.worker_threads));
         let replies = MemoryBudget::new(self.settings.limits.body_bytes_in_flight as usize);
         let forwarded_writes = MemoryBudget::new(self.settings.limits.body_bytes_in_flight as usize);
@@ -266,6 +266,7 @@ impl Server {
     /// and gives the reason.
     pub fn join(&self) -> impl Future<Output = Result<MembershipEnd, ServerError>> + use<> {
         self.spawn_background_loops();
+        // Reloads the files with secrets and certificates whenever they change.
         self.credentials.follow(self.network.identity(), &self.shared);
 
         let store = self.local.store().clone();
@@ -330,6 +331,7 @@ impl Server {
         // Learns of the backups that were made while this node was away.
         workers.spawn("last-backup", |worker| shared.backups.clone().learn_missed(worker));
 
+        // Resumes the requests of buckets that an abandoned change of mode or N has left paused.
         workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(shared.clone(), worker));
         // Converts buckets that already have data to another kind.
         workers.spawn("conversions", |worker| conversion::worker::run(shared.clone(), self.driver_factory(), worker));
@@ -337,6 +339,7 @@ impl Server {
         workers.spawn("gaps", |worker| gaps::share(membership.clone(), buckets.clone(), store.clone(), worker));
         // Saves, for an operator, the writes that no longer fit their bucket because its mode has changed.
         workers.spawn("late-writes", |worker| late_writes::run(self.new_driver(), shared.history.clone(), worker));
+        // Resolves the intents that interrupted transactions have left behind.
         workers.spawn("intents", |worker| intents::sweep(self.new_driver(), worker));
 
         workers.spawn("transfers", |worker| {
@@ -362,8 +365,10 @@ impl Server {
     }
 }
 
-/// Tells the binary how the membership has ended. If a later start of this node was the reason, its number is stored
-/// first, so that the next process takes a higher one.
+/// Tells the binary how the membership has ended.
+///
+/// Each start of a node has a number. If the members know a higher number than this process has, that number is stored
+/// first, so that the next process takes one above it.
 fn conclude_membership(end: ProcessEnd, directory: &DataDirectory) -> Result<MembershipEnd, ServerError> {
     match end {
         ProcessEnd::Left => Ok(MembershipEnd::Left),

@@ -11,15 +11,15 @@
 //! Voters that were restored from old disks can decide editions that lack earlier changes. A node that learns such an
 //! edition keeps the lost bucket modes and token revocations in force as *amendments*, and proposes them again (G25).
 //!
-//! A bucket has a fence while its mode or N changes. So that no write slips past it, this node confirms an edition with
-//! fences only once the client writes that began earlier have ended.
+//! A *fence* pauses a bucket's requests while its mode or N changes. So that no write slips past it, this node confirms
+//! an edition with fences only once the client writes that began earlier have ended.
 //!
 //! A cluster below `ClusterVersion::CATALOGUE` has no catalogue, and gossips the same entries in the *registry*. After
 //! the upgrade the catalogue imports them, and is then *complete*.
 //!
-//! The methods of `Member` also use `self.chain`, which is this node's part in the separate chain of decisions on the
-//! topology. `store::<StoredCatalogue>()` begins to write the catalogue's state to disk if it has changed, and
-//! `once_durable` runs a callback when it is there.
+//! `Member` is the membership task's state. Its `chain` is this node's part in the separate decisions on the topology.
+//! `store::<StoredCatalogue>()` begins to write the catalogue's state to disk if it has changed, and `once_durable`
+//! runs a callback when it is there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -107,6 +107,7 @@ impl Membership {
 
 /// This node's part in the chain of decisions on the catalogue.
 pub(super) struct CatalogueChain {
+    /// The state machine. Its `state().known` is the latest decided edition, which may not be on disk yet.
     pub(super) machine: Catalogue,
     /// The state on disk, which is also the state in force.
     writes: durable::Writes<StoredCatalogue, Member>,
@@ -221,8 +222,8 @@ impl Member {
     /// Whether this node has joined an existing cluster, and still has only its own empty catalogue. Until it has a
     /// member's catalogue, it must neither serve requests nor pass its own on (G27).
     pub(super) fn lacks_catalogue(&self) -> bool {
-        // A node that has served before had the catalogue then.
-        // Every node prepares its transfers for a topology before it first serves, and its disk remembers that.
+        // A node that has served before had the catalogue then. `has_prepared` shows this, because every node prepares
+        // its partition transfers before it first serves, and records that on disk.
         if self.task.transfers.has_prepared() {
             return false;
         }
@@ -233,6 +234,7 @@ impl Member {
         }
 
         let Some(catalogue) = &self.catalogue else { return false };
+        // `has_learnt`: another member has named its edition, and this node has that one or a later one.
         !catalogue.machine.has_learnt() || !catalogue.is_up_to_date()
     }
 
@@ -251,7 +253,7 @@ impl Member {
     pub(super) fn tick_catalogue(&mut self) {
         let this = self.task.this.id;
         let topology = self.chain.decisions.known();
-        // A node is *forgotten* if voters with old disks continue a history in which it has never joined.
+        // This node is *forgotten* if the voters were restored from disks that are older than its join.
         let is_forgotten = self.is_forgotten();
         let silent = self.silent_members_during_edits(topology);
         // This is the round trip to the farthest member.
@@ -266,8 +268,9 @@ impl Member {
             situation.down.insert(this);
         }
 
-        // Members that the cluster has given up may have gone on deciding among themselves. Their branch does not
-        // count, so they propose no amendments.
+        // Members that the cluster has given up (`Lost`) may have gone on deciding among themselves. Their entries do
+        // not count, so they propose no amendments. A node also waits while the edition's proposer knew a later
+        // topology than it does (`is_ahead_of`).
         let is_member = topology.member(this).is_some_and(|member| member.role != Role::Lost);
         let may_amend = self.serving && (is_member || is_forgotten);
         if may_amend && !catalogue.machine.state().known.is_ahead_of(topology) {
@@ -330,6 +333,7 @@ impl Member {
             _ => return respond(self, Message::Declined("this node does not know of a catalogue yet".into())),
         };
 
+        // A request that only reads gets its response at once. A vote, or a decided edition (`Learn`), is stored first.
         let only_reads = asks_for_edition || !matches!(request, CatalogueRequest::Decision(_));
         let announces_edition = matches!(request, CatalogueRequest::Decision(decisions::DecisionRequest::Learn(_)));
         let response = catalogue.machine.handle(from, request, self.registry.newest(), self.task.now());

@@ -1,4 +1,4 @@
-//! Takes a membership change from its request to its proposal, and records the changes that were decided.
+//! Accepts membership changes, such as joins and removals, passes them to the voters, and records what was decided.
 //!
 //! An operator or a new node can request a change at any member. One voter, the *driver*, proposes the topologies that
 //! carry it out. The driver knows only what the members tell it, so any other voter can replace it (G17):
@@ -161,6 +161,7 @@ impl Member {
             self.send_report_if_due(driver, &topology, report, now);
         }
 
+        // Decides whether the disk is an old copy, by its history of starts and the members that have vouched for it.
         let catalogue = self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine);
         self.chain.assess_disk(starts, reported_on_disk, catalogue);
         self.chain.propose_if_due(&facts, now);
@@ -176,9 +177,10 @@ impl Member {
     fn build_report(&mut self, topology: &Topology, copied: Vec<PartitionCopied>, now: Duration) -> Report {
         let installed = self.chain.installation.installed;
         let (mut report, expired) = self.chain.reports.report(topology, installed, copied, now);
+        // This node does not vote while its disk may be an old copy that lacks earlier votes.
         report.abstains = !self.chain.decisions.votes();
-        // After a change of N, members *shed* the rows of which they are no longer replicas. This is the last change
-        // for which this node has done so.
+        // After a change of N, members *shed* (remove) the rows of which they are no longer replicas. This is the epoch
+        // of the last change for which this node has done so.
         report.shed = self.task.transfers.shed();
         // A leaving member must not be released while it has hints, or may still get some.
         if self.stays_for_hints() {
@@ -247,8 +249,8 @@ impl Member {
         }
         let topology = self.topology();
 
-        // A topology only says who requested the last decision. If this node has skipped decisions, it cannot tell
-        // which of the changes that operator asked for.
+        // A topology names only the operator who requested the last decision. If this node has skipped decisions, it
+        // cannot tell which of the changes that operator asked for, so it names none.
         let old_epoch = before.epoch();
         let new_epoch = topology.epoch();
         // An epoch also counts the cluster's recoveries (`rondo recover`). A higher count is treated like the next
@@ -270,6 +272,7 @@ impl Member {
             self.task.history.note(EventKind::Upgraded, "", &detail, "");
         }
 
+        // A topology has a `next` layout while partitions move.
         let was_moving = self.serving && before.next().is_some();
         let is_moving = topology.next().is_some();
         if is_moving && !was_moving {

@@ -5,8 +5,8 @@
 //! has no confirmed time yet also asks the other members for theirs ([`Member::ask_for_time`]).
 //!
 //! A clock is stored as its *origin*: the time that it showed when this node's monotonic clock was zero, in µs since
-//! 1970. An origin stays constant while the clock runs, so reports from different moments can be compared, and a member
-//! that has gone silent still counts.
+//! 1970. A clock that shows 12:00:10 at monotonic second 10 has the origin 12:00:00. An origin stays constant while the
+//! clock runs, so reports from different moments can be compared, and a member that has gone silent still counts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -84,11 +84,12 @@ impl MemberClocks {
             return;
         }
 
-        // A request may have been delayed for any length of time.
+        // The clock seems to have gone back. A request proves nothing, because it may have been delayed for any time.
         if round_trip_us.is_none() {
             return;
         }
 
+        // A response proves it. The earlier origin is adopted once such responses have lasted for `SET_BACK_AFTER`.
         let mut set_back = clock.set_back.take().unwrap_or(SetBack { since: now, origin_us: 0 });
         set_back.origin_us = set_back.origin_us.max(heard_us);
         if now >= set_back.since + SET_BACK_AFTER {
@@ -182,8 +183,8 @@ impl Member {
         let slowest_us = self.clocks.origins().min().map(|origin_us| time_us(origin_us, now));
         store.clock().note_slowest(slowest_us.unwrap_or(u64::MAX));
 
-        // All members must find the same fastest clock. The others count this machine's clock as it is, even if this
-        // node corrects it, so this node counts it too.
+        // All members must find the same fastest clock. The others see this machine's uncorrected clock, so this node
+        // includes that clock too, even while it follows the confirmed time instead.
         let fastest_other_us = self.clocks.origins().max().map(|origin_us| time_us(origin_us, now));
         let fastest_us = fastest_other_us.unwrap_or(0).max(SystemClock.now_us());
         store.clock().note_fastest(fastest_us);

@@ -10,7 +10,8 @@
 //! Each kind of state implements [`DurableState`], and has at most one write under way. All changes that arrive during that
 //! write go together in the next one.
 //!
-//! The type parameter `H` is the *holder*: the part of the task that contains the state.
+//! The type parameter `H` is the *holder*: the struct of the membership task that contains the state, such as `Member`.
+//! A `Continuation<H>` is a closure that the file thread sends back, and that the task runs on the holder.
 
 use std::time::Duration;
 

@@ -4,11 +4,9 @@
 //! task's writes run. Each file is replaced atomically, but the process can end between two files. So the order of the
 //! writes matters, and the functions that read the files complete or ignore a change that was cut short.
 //!
-//! The directory also has a *format* number, and a release refuses to start on a format that it does not know. This
-//! file raises the format with the cluster version, and while this node has pledged to run no earlier release (G18).
-//!
-//! A member *pledges* before the cluster version rises, and the pledge is stored with its votes. If the upgrade is then
-//! abandoned, the format is lowered again.
+//! The directory also has a *format* number, and a release refuses to start on a format that it does not know. Before
+//! the cluster version rises, each member *pledges* to run no earlier release (G18). The pledge is stored with its
+//! votes, and raises the format. If the upgrade is then abandoned, the format is lowered again.
 //!
 //! An `AcceptorState` is what a voter stores for Paxos: the latest decided value (`known`), and its votes on the next
 //! one. Its flag `lacks_votes` says that earlier votes may have been lost, so that the node has to abstain.
@@ -87,10 +85,10 @@ struct Addresses {
     peer_addr: String,
 }
 
-/// The bootstrap state as release 167efcc stores it for a node that takes the place of a lost member.
+/// The bootstrap state as the first release (167efcc) stores it for a node that takes the place of a lost member.
 #[derive(serde::Serialize, serde::Deserialize)]
 enum EarlierBootstrap {
-    /// The place is taken once `node.json` has the id `node`.
+    /// The node is a member once its directory has taken on the id `node`, which belonged to the lost member.
     Claimed {
         #[serde(rename = "founding")]
         bootstrap_record: Box<BootstrapRecord>,
@@ -279,13 +277,13 @@ impl Files {
 
     /// Notes that other nodes have all data of this one. See [`DataDirectory::note_handed_over`].
     ///
-    /// The folder in which the data is set aside then does not replace an earlier one, which may have the only copies
-    /// of some writes.
+    /// A node that leaves moves its data aside into a folder. With this note, that folder does not replace the folder
+    /// of an earlier departure, which may have the only copies of some writes.
     pub(crate) fn note_handed_over(&self) -> Result<(), DirectoryError> {
         self.directory.note_handed_over()
     }
 
-    /// The addresses of the cluster that an earlier node of this directory belonged to.
+    /// The addresses of the cluster to which this directory belonged before its node left or was removed.
     pub(crate) fn former_cluster(&self) -> Result<Vec<String>, DirectoryError> {
         Ok(self.directory.get_record(SEEDS_FILE)?.unwrap_or_default())
     }

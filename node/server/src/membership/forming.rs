@@ -75,12 +75,14 @@ impl FormingNode {
             votes = Some(TopologyVotes::new(admission.topology.clone()));
             remembered = admission.members.clone();
         }
+        // `chain` is this node's part in the decisions on the topology, and `chain.in_force` the topology that it uses.
         let chain = TopologyChain::new(task.this.id, &bootstrap_record, votes);
         let records = newest_records(&bootstrap_record, remembered, &chain.in_force);
         task.network.addresses(&records);
 
-        // The bucket properties and access tokens come into force from the stored registry. If there is a catalogue,
-        // `begin_catalogue` below replaces them. The N of the bootstrap applies, even if this node's setting differs.
+        // Set the default N to that of the bootstrap, even if this node's setting differs. Then load (`take`) the
+        // bucket properties and access tokens from the registry, where a cluster without a catalogue keeps them. If
+        // there is a catalogue, `begin_catalogue` below replaces them.
         task.buckets.follow(bootstrap_record.layout.n());
         task.buckets.take(&registry, &task.store);
         task.access.take(&registry);

@@ -4,10 +4,8 @@
 //! a second. The monitor returns actions, such as probes, and a [`Verdict`]: which peers have stalled, and whether this
 //! node can write. Routing, readiness and the status all read that verdict from [`NodeHealth`].
 //!
-//! An *echo* is a large message that a peer sends back. It shows whether the network path to that peer loses large
-//! packets.
-//!
-//! A *probe* is a request that measures a peer. A path that loses large packets is *narrow*.
+//! A *probe* is a request that measures a peer. An *echo* is a large message that a peer sends back. It shows whether
+//! the network path to that peer is *narrow*, which means that it loses large packets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +27,7 @@ use crate::time::Clock;
 /// What the driver shares with the rest of the node.
 pub(crate) struct NodeHealth {
     verdict: ArcSwap<Verdict>,
+    /// The pauses of this process, and the times of its disk's syncs.
     own_times: Arc<OwnTimes>,
     /// The latest values of this node's counters, until the monitor has seen them.
     totals: Mutex<Option<Totals>>,
@@ -97,6 +96,7 @@ impl HealthDriver {
         loop {
             let now = self.clock.now();
             if now >= next_tick {
+                // A long gap between two of these calls shows that the process was paused.
                 self.health.own_times.note_running();
                 // The ticks keep their rate, but do not catch up after a pause.
                 let was_paused = now >= next_tick + ALERT_INTERVAL;
@@ -105,7 +105,8 @@ impl HealthDriver {
 
             self.check();
 
-            // While the monitor is alert, it also gets samples between the ticks.
+            // The monitor is *alert* while it has doubts about a peer or the disk. It then gets samples between the
+            // ticks too.
             let next_check = if self.monitor.is_alert() { next_tick.min(now + ALERT_INTERVAL) } else { next_tick };
             tokio::time::sleep_until(self.clock.instant(next_check)).await;
         }
@@ -140,6 +141,7 @@ impl HealthDriver {
     fn carry_out(&self, action: Action) {
         match action {
             Action::Probe(probe) => self.sampler.probe(probe),
+            // A peer that keeps stalling is asked to let other replicas lead its linearizable keys.
             Action::AskToStepDown(node) => self.sampler.ask_to_step_down(node),
             Action::SyncOwnDisk => self.sampler.sync_own_disk(),
             Action::Echo(echo) => {

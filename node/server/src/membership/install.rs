@@ -1,17 +1,17 @@
 //! Installs a topology on this node, after the voters have decided it. The steps are:
 //!
 //! 1. The topology is stored on this node's disk (`topology.rs`).
-//! 2. The node *prepares*: it removes any old rows of the partitions that it begins to receive. It records on disk that
-//!    it has done so, because a second removal after a restart would delete writes that it has acknowledged (A7).
+//! 2. The node *prepares*: it removes any rows that it still has from earlier of the partitions that it begins to
+//!    receive. It records on disk that it has done so, because a second removal after a restart would delete writes
+//!    that it has acknowledged (A7).
 //! 3. The topology is put *in force*. Coordinators get a new view, and the store raises its fences, so that it rejects
 //!    operations that were planned for other replicas.
 //! 4. All operations that the store accepted before step 3 finish. The topology is now *installed*, and the node
 //!    reports that to the voters.
 //!
-//! The first topology that a process puts in force makes it serve requests.
-//!
-//! Before that, a starting node waits briefly to learn the cluster's topology, catalogue and time. Meanwhile it only
-//! *follows* new topologies: it uses their members, but takes none of steps 2 to 4.
+//! The first topology that a process puts in force makes it serve requests. A starting node first waits briefly to
+//! learn the cluster's topology, catalogue and time. Meanwhile it only *follows* new topologies: it uses their members,
+//! but takes none of steps 2 to 4.
 //!
 //! These are methods of `Member`, the membership task's state. Its field `chain` is this node's part in the decisions
 //! on the topology, and has both the topology on disk (`durable()`) and the one in force.
@@ -115,7 +115,7 @@ impl Member {
     fn prepare(&self, topology: Arc<Topology>) {
         let transfers = self.task.transfers.clone();
         let events = self.task.events.clone();
-        // This is the smallest N of the buckets whose N has never changed.
+        // `prepare` needs the smallest N of the buckets whose N has never changed.
         let n_min = self.task.buckets.never_resized().pop_first().unwrap_or(topology.n());
 
         rondo_host::spawn(async move {
@@ -187,6 +187,8 @@ impl Member {
                 continue;
             }
 
+            // A member that has left in an orderly way may still reply to requests, so its connections stay open
+            // briefly.
             if member.role == Role::Leaving {
                 let network = self.task.network.clone();
                 rondo_host::spawn(async move {

@@ -7,8 +7,8 @@
 //!   passes nothing on, and restarts as a new node.
 //! - The node was asked to leave, and its membership ended while it was restarting. It delivers its hints, and restarts
 //!   as a new node.
-//! - The node was *forgotten*: voters that were restored from old disks continue a history in which it never joined.
-//!   No member has copied its rows, so it hands them over before it restarts as a new node (G26).
+//! - The node was *forgotten*: the voters were restored from disks that are older than its join, so their topology
+//!   lacks it. No member has copied its rows, so it hands them over before it restarts as a new node (G26).
 //!
 //! A member's `Role` in the topology is `Normal`, `Leaving` while it hands over its partitions, or `Lost` once it has
 //! been given up. A node that restarts while it is still `Leaving` asks the voters to let it stay.
@@ -67,7 +67,7 @@ impl Member {
         is_removed && !self.departure.is_asked_to_leave && !self.is_forgotten()
     }
 
-    /// Whether the cluster continues a history in which this node has never joined.
+    /// Whether the topology lacks this node because the voters have lost its join, and not because it was removed.
     pub(super) fn is_forgotten(&self) -> bool {
         if mutant("gives up forgotten members") {
             return false;
@@ -77,7 +77,7 @@ impl Member {
         self.topology().has_forgotten(self.task.this.id, earlier)
     }
 
-    /// Whether this node's hints are given up with it.
+    /// Whether this node must discard its hints instead of delivering them, because the cluster has given it up.
     ///
     /// A node that was leaving still delivers its hints, even if it was an earlier process that was asked to leave.
     /// The hints can be the only copies of acknowledged writes.
@@ -89,6 +89,7 @@ impl Member {
             last_role = self.own_role_in(earlier);
         }
 
+        // `None` means that the membership ended before this process started, so the node may have been leaving.
         let was_leaving = matches!(last_role, None | Some(Role::Leaving));
         self.is_given_up() && !was_leaving
     }
@@ -139,7 +140,8 @@ impl Member {
         }
         self.close_hints_if_departing();
 
-        // Just after a start, the role may come from an outdated topology.
+        // Just after a start, the role may come from an outdated topology. Wait until the other members have been
+        // asked.
         if !self.chain.is_informed(this, now) {
             return;
         }

@@ -9,10 +9,6 @@
 //! The result is the [`PublishedMembership`] state, above all the [`View`] by which coordinators route requests.
 //!
 //! A member's *record* ([`NodeInfo`]) is what gossip spreads about it, such as its name and addresses.
-//!
-//! This file also invites absent members back, stores the members' records, and writes to the event history when a
-//! member goes down or returns. Each event goes to the bootstrap state machine first, which consumes those that concern
-//! the forming of a cluster.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -63,7 +59,8 @@ pub(super) struct Member {
     pub(super) catalogue: Option<CatalogueChain>,
     /// The bucket properties and access tokens, until the catalogue has taken them over.
     pub(super) registry: RegistryState,
-    /// The start of this process, once the node has checked whether its disk is an old copy.
+    /// The number and the storage instance of this start. Set once the node has checked whether its disk is an *old
+    /// copy*, such as a restored snapshot.
     pub(super) start: Option<NodeStart>,
     /// Whether this node takes requests.
     pub(super) serving: bool,
@@ -86,6 +83,8 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn on_event(&mut self, event: MembershipEvent) {
+        // The bootstrap state machine consumes the events that concern the forming of a cluster, and returns the
+        // others.
         let Some(event) = self.task.offer_to_bootstrap(event) else { return };
         match event {
             MembershipEvent::Tick => return self.tick(),
@@ -110,7 +109,7 @@ impl Member {
         let now = self.now();
         self.learn_from_exchange(from, &message, None);
 
-        // A node that sends a member's requests has evidently learnt that the cluster was formed.
+        // Only members send these requests, so the bootstrap can stop telling the sender that the cluster was formed.
         self.task.bootstrap.on_member_informed(from);
 
         let respond = move |_: &mut Self, response: Message| drop(reply.send(response));
@@ -283,7 +282,8 @@ impl Member {
     /// Whether a member is up, suspect or down, according to gossip and to this node's own requests to it.
     pub(super) fn liveness(&self, id: NodeId) -> Liveness {
         let by_gossip = match self.gossip.liveness(id, self.now()) {
-            // When all nodes are short of CPU, they must not suspect each other, or they would not agree on a leader.
+            // When all nodes are short of CPU, they must not suspect each other. Each would route around different
+            // nodes, and they would not agree on the leader of a key.
             Liveness::Suspect if self.task.network.is_as_slow_as_others(id) => Liveness::Up,
             liveness => liveness,
         };
@@ -334,8 +334,8 @@ impl Member {
             None => !self.serving,
         };
 
-        // `may_have_forked` is true if this node has voted before it found out that its disk is an old copy, such as a
-        // restored snapshot. Other members may then have a different topology under the same epoch.
+        // `may_have_forked` is true if this node has voted before it found out that its disk is an old copy. Other
+        // members may then have a different topology under the same epoch.
         is_view_current
             && published.may_have_forked == self.chain.may_have_forked()
             && published.out_of_reach.len() == self.out_of_reach().count()
@@ -389,7 +389,8 @@ impl Member {
             // A node is *given up* if the cluster has removed it and carries on without its data. It must not pass its
             // rows on, because their keys may have been deleted since.
             is_given_up: self.is_given_up(),
-            // The same goes for its hints, unless it was leaving: they can be the only copies of acknowledged writes.
+            // Nor does it deliver its hints, unless it was leaving. The hints of a leaving node can be the only copies
+            // of acknowledged writes.
             are_hints_given_up: self.are_hints_given_up(),
             lacks_votes: lacks_topology_votes || lacks_catalogue_votes,
             may_have_forked: self.chain.may_have_forked(),

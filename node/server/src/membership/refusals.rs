@@ -37,6 +37,7 @@ pub enum ChangeError {
 /// Refuses a change that would abandon the data of a member that is alive, or wait for the data of one that is down.
 pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeError> {
     let topology = view.topology();
+    // A `Lost` member has already been removed, so its liveness does not matter.
     let member_unless_lost = |id: &NodeId| topology.member(*id).filter(|member| member.role != Role::Lost);
     let is_down = |id: &NodeId| view.liveness(*id) == Liveness::Down;
 
@@ -55,7 +56,7 @@ pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeE
                 return Err(ChangeError::Down { name: member.name.clone() });
             }
         }
-        // New replica slots are refused while members on which the change depends are down.
+        // A new division of the replicas among regions is refused while members on which it depends are down.
         Change::Regions(slots) => {
             let down = topology.members().iter().map(|member| member.id).filter(is_down).collect();
             topology.check_reach(slots, &down)?;

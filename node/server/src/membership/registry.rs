@@ -7,9 +7,9 @@
 //! It is on this node's disk before it takes effect here and is passed on. Only the revocation of a token takes effect
 //! at once.
 //!
-//! Gossip keeps the registry that is on disk, and `RegistryState` the newest one. `store` and `once_durable` begin a
-//! write on the file thread, by calling the `DurableState` methods at the end of this file. `once_durable` also runs a
-//! callback when the write has ended.
+//! There are two copies in memory: `gossip` has the registry as it is on disk, and `RegistryState` has the newest one.
+//! `store` and `once_durable` begin a write on the file thread, by calling the `DurableState` methods at the end of
+//! this file. `once_durable` also runs a callback when the write has ended.
 
 use std::collections::BTreeSet;
 
@@ -78,6 +78,7 @@ impl Member {
             return;
         }
 
+        // `revoke_missing` revokes the tokens that the newest registry lacks, without waiting for the disk.
         self.registry.unsaved.from_clients.extend(names);
         self.task.access.revoke_missing(&self.registry.newest);
         self.once_durable::<RegistrySnapshot>(|_, written| {

@@ -5,8 +5,9 @@
 //! Otherwise the node could end again and again:
 //!
 //! 1. A disk is restored from an old copy, and the node starts on it.
-//! 2. Gossip remembers a later start, which the members' records of this disk lack. The process ends.
-//! 3. The next process takes its number from those records alone, so the number is still no higher. It ends too.
+//! 2. The members' stored records of this disk end at start 5, so the process becomes start 6. But gossip still
+//!    remembers start 9, and the process ends.
+//! 3. The next process becomes start 7, and ends too.
 //!
 //! With the stored number, the process in step 3 treats its disk as stale, and takes a number above the successor's.
 

@@ -1,8 +1,9 @@
 //! The part of the membership task that exists both before and after this node has become a member.
 //!
-//! [`MembershipTask`] holds the handles to the rest of the node, and drives the bootstrap state machine, which forms a new
-//! cluster or joins an existing one. Every event is offered to that machine first ([`MembershipTask::offer_to_bootstrap`]). A
-//! member still needs it, to respond to initial members that are late and to nodes that look for a cluster.
+//! [`MembershipTask`] holds the handles to the rest of the node, and drives the bootstrap state machine, which forms a
+//! new cluster or joins an existing one. Every event is offered to that machine first
+//! ([`MembershipTask::offer_to_bootstrap`]). A member still needs that machine, to respond to founding nodes that have
+//! missed the end of the bootstrap, and to nodes that look for a cluster.
 //!
 //! The machine's state must be on disk before a message that depends on it is sent. `store::<BootstrapState>()` begins
 //! a write on the file thread if the state has changed, and `once_durable` also runs a callback when the write has
@@ -30,11 +31,13 @@ use crate::time::Clock;
 
 /// What the membership task has in both of its states.
 pub(super) struct MembershipTask {
-    /// This node's record.
+    /// This node's gossip record: its id, name and addresses.
     pub(super) this: NodeInfo,
     pub(super) seeds: Vec<String>,
+    /// The file thread, on which all writes of the task run.
     pub(super) files: FileWriter,
     pub(super) bootstrap: Bootstrap,
+    /// The bootstrap state on disk (`durable`), and whether a write of it is under way.
     pub(super) bootstrap_writes: Writes<BootstrapState, Self>,
     pub(super) buckets: Arc<Buckets>,
     pub(super) access: Arc<AccessTokens>,
@@ -122,8 +125,9 @@ impl MembershipTask {
         });
     }
 
-    /// Records the addresses in an introduction: the sender's own, and those of the other nodes that it knows to be
-    /// looking for a cluster. This node may have no other source for the latter.
+    /// Records the addresses in an `Introduce`, with which nodes without a cluster find each other: the sender's own,
+    /// and those of the other nodes that it knows to be looking for a cluster. This node may have no other source for
+    /// the latter.
     fn learn_addresses(&self, message: &Message) {
         let Message::Introduce(candidates) = message else { return };
         self.network.learn(&candidates.this.peer_addr, candidates.this.peer_socket);

@@ -6,19 +6,14 @@
 //! force. A vote is durable before it is sent, and a topology is durable before this node uses it.
 //!
 //! A node whose disk is an old copy may have forgotten how it voted, and is said to *lack votes*. It abstains until it
-//! learns a decision that was made after its start (G14). To bring one about, it proposes a *renewal*: a successor that
-//! changes nothing.
+//! learns a decision that was made after its start (G14). To bring one about, it proposes a *renewal*: a next topology
+//! that changes nothing.
 //!
-//! The submodule `catching_up` covers what a starting node asks and waits for, and `recovery` covers `rondo recover`.
+//! One voter, the *driver*, proposes ordinary changes, from the reports that the members send it. If a majority of the
+//! voters is lost, all remaining members decide together instead, in a *recovery*.
 //!
-//! A *recovery* is a decision that all remaining members make together, because a majority of the voters is lost. The
-//! *driver* is the one voter that proposes ordinary changes, from the reports that the members send it.
-//!
-//! This file also keeps the layout as *wide* as the buckets need: it must list as many replicas for each partition as
-//! the greatest N.
-//!
-//! `store::<Votes>()` begins to write the votes to disk if they have changed, and `once_durable` also runs a callback
-//! when they are there.
+//! `store::<TopologyVotes>()` begins to write the votes to disk if they have changed, and `once_durable` also runs a
+//! callback when they are there.
 
 mod catching_up;
 mod recovery;
@@ -51,7 +46,8 @@ use recovery::PendingRecovery;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause after a proposal without a majority. Each proposal costs every remaining voter an fsync.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Interval at which a node that does not vote proposes a renewal. Usually its disk is confirmed before the first one.
+/// Interval at which a node that does not vote proposes a renewal. Usually the other members have confirmed by then
+/// that its disk is up to date, and it needs none.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node that is starting asks the others for the latest topology. It may have missed many decisions.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,6 +60,7 @@ pub(super) type TopologyVotes = AcceptorState<Topology>;
 
 /// This node's part in the chain of decisions on the topology.
 pub(super) struct TopologyChain {
+    /// The Paxos state machine. `known()` is the latest decided topology, and `state()` is what must be stored.
     pub(super) decisions: Decisions<Topology>,
     writes: Writes<TopologyVotes, Member>,
     /// The topology that this node uses. It can be behind the latest one that `decisions` knows.
@@ -214,8 +211,8 @@ impl TopologyChain {
             return;
         }
 
-        // Voters that lack votes wait for a new decision. If the others are no majority, an ordinary proposal can never
-        // provide one, so all members decide together (G14).
+        // Voters that lack votes abstain until there is a new decision. If the remaining voters are no majority, an
+        // ordinary proposal can never be decided, so all members decide together (G14).
         if self.needs_recovery_of_votes(now) {
             self.decisions.recover_votes(&facts.down, now);
             return;
@@ -236,8 +233,8 @@ impl TopologyChain {
         self.reports.have_most_lost_votes(self.decisions.known(), now)
     }
 
-    /// Requests a layout with `n` replicas per partition, where `n` is the greatest N of all buckets. A wider layout is
-    /// requested at once, and a narrower one after [`NARROW_AFTER`].
+    /// Requests a layout with `n` replicas per partition, where `n` is the greatest N of all buckets. A *wider* layout,
+    /// with more replicas, is requested at once, and a narrower one after [`NARROW_AFTER`].
     pub(super) fn fit_layout_to(&mut self, n: ReplicationFactor, now: Duration) {
         if n < self.in_force.n() {
             self.too_wide_since.get_or_insert(now);

@@ -32,8 +32,8 @@ pub(crate) struct TransferTable {
     pub(crate) removed: Notify,
     /// Notified after each [`step`](Self::step): a copy has made progress, or the topology has changed.
     stepped: Notify,
-    /// Notified when no more rows are about to arrive. Many copies wait for this condition, and a separate signal saves
-    /// them from checking it after every step.
+    /// Notified when no more rows are about to arrive. Finished copies wait for this, so that they share one sync of
+    /// the disk. It is separate from `stepped`, so that they do not wake after every step.
     pub(crate) quiet: Notify,
 }
 
@@ -99,7 +99,8 @@ impl TransferTable {
         self.machine.lock().copied(&self.store)
     }
 
-    /// The last change of a replication factor after which this node has removed the rows that it no longer stores.
+    /// The epoch of the last change of a bucket's N after which this node has removed the rows that it no longer
+    /// replicates.
     pub(crate) fn shed(&self) -> Option<Epoch> {
         self.machine.lock().shed()
     }

@@ -5,7 +5,8 @@
 //! run an earlier release again (G18). An operator can *hold* the cluster at its version, which keeps a downgrade
 //! possible, and later *finish* the upgrade (G19).
 //!
-//! The membership task calls [`Member::tick_upgrade`] on every tick while this node serves requests.
+//! The membership task calls [`Member::tick_upgrade`] on every tick while this node serves requests. The cluster
+//! version is part of the topology, so raising it is a decision of the voters, made through `chain.decisions`.
 //!
 //! The state machine's `Stage` is `Waiting` while obstacles keep the version from rising, and `Finished` once the
 //! cluster has the highest version that this release supports. A `ReadinessRequest` is its request to a member about that
@@ -97,6 +98,7 @@ impl Member {
             }
         }
 
+        // This begins to write the hold to disk, if it has changed.
         self.store::<Hold>();
         self.respond_to_finished_commands();
     }
@@ -153,7 +155,8 @@ impl Member {
         self.upgrade.machine.status(self.topology(), &down, self.now())
     }
 
-    /// Whether a higher version is decided, but not in force here yet.
+    /// Whether the latest decided topology (`known`) has a higher version than the one that this node uses
+    /// (`in_force`).
     fn is_version_on_its_way(&self) -> bool {
         self.chain.decisions.known().cluster_version() > self.chain.in_force.cluster_version()
     }

@@ -3,7 +3,7 @@
 //!
 //! The log consists of three files of JSON lines in the data directory, one for each [`AuditFileKind`]. They are
 //! separate so that other entries cannot push out what administrators did. A file that reaches its size limit is
-//! renamed, and replaces the previous one.
+//! rotated, and only one older file is kept.
 //!
 //! Each file has a thread that appends the entries, so that no request waits for the disk. If entries arrive too fast,
 //! some are left out, and the next line says how many.
@@ -141,7 +141,7 @@ impl AuditFile {
         let line = Line { at, node: &self.node, entry, omitted };
 
         if self.lines.try_send(line.encode()).is_err() {
-            // This entry is left out too, and so is the count that its line would have reported.
+            // The queue is full. Count this entry as omitted, and put back the count that its line would have reported.
             self.omitted.fetch_add(omitted + 1, Ordering::Relaxed);
             tracing::warn!(action = entry.action, token = entry.token, "the disk is too slow for the audit log");
         }

@@ -50,7 +50,7 @@ use crate::service::notices::Notices;
 use crate::service::{Access, Readiness, SharedServices};
 use crate::time::Clock;
 
-/// A request waits at least the shortest peer timeout, divided by this, before it turns away from a stalled node.
+/// A request waits at least 1/20 of the shortest peer timeout before it abandons a node that has stopped responding.
 const FAILOVER_DELAY_DIVISOR: u32 = 20;
 const SECONDS_PER_HOUR: u64 = 3_600;
 
@@ -61,8 +61,10 @@ pub(super) struct CoreParts {
     clock: Clock,
     access_tokens: Arc<AccessTokens>,
     pub(super) network: Arc<Network>,
+    /// Sends control messages, such as gossip, to other nodes.
     pub(super) peers: Arc<PeerControl>,
     buckets: Arc<Buckets>,
+    /// The progress of the partitions that this node copies or removes after a topology change.
     transfers: Arc<TransferTable>,
     /// The events that operators see, such as joins and failures.
     history: EventLog,
@@ -164,7 +166,7 @@ impl CoreParts {
         Ok(Access {
             tokens: self.access_tokens.clone(),
             requires_tokens: settings.requires_tokens(),
-            // The protections that these settings do without.
+            // The security measures that these settings have turned off.
             given_up: settings.given_up(),
             audit: AuditLog::open(self.directory.path(), &settings.name)?,
             membership: self.membership.clone(),
@@ -173,7 +175,8 @@ impl CoreParts {
         })
     }
 
-    /// Estimates whether the members' disks have room for a move of data.
+    /// Creates the service that changes the cluster's members and version. `forecaster` estimates whether the members'
+    /// disks have room for a move of data.
     fn create_admin(&self, forecaster: Arc<Forecaster>) -> Admin {
         Admin {
             node: self.directory.node(),
@@ -210,10 +213,9 @@ pub(super) struct BackgroundParts {
     stability: Arc<StabilityDriver>,
     /// Reads all tables in the background, to find damage.
     scrubber: Arc<Scrubber>,
-    /// The metric that counts hedged requests.
-    ///
-    /// A read is *hedged* if it asks an additional replica because another one is late.
+    /// The number of hedged reads: those that have asked an additional replica because another one was late.
     pub(super) hedged_total: Arc<AtomicU64>,
+    /// Measures the size of each bucket.
     usage: Arc<UsageCounter>,
     backups: Arc<Backups>,
     transactions: Arc<Transactions>,

@@ -2,7 +2,8 @@
 //!
 //! The node may have missed many decisions, and may even have been removed. So it asks other members for the latest
 //! topology, and waits for their responses before it serves requests or acts on what it knows. The waits are short,
-//! because the other members may be down. Each counts from the moment at which the node has checked its disk.
+//! because the other members may be down. Each counts from the moment at which the node has checked that its disk is
+//! not an old copy.
 //!
 //! The methods use these fields of `TopologyChain`: `in_force` is the topology that this node uses,
 //! `able_to_serve_since` is when it checked its disk, and `informants` are the nodes that have responded about the
@@ -68,6 +69,8 @@ impl TopologyChain {
 
     /// Whether this node has done what it can to learn the latest catalogue.
     pub(in crate::membership) fn has_waited_for_catalogue(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
+        // `is_informed`: half of the other members have named their catalogue's version. `is_up_to_date`: the latest
+        // version that this node has heard of is in force here.
         let has_asked = catalogue.machine.is_informed(&self.in_force) || self.has_waited_for_responses(now);
         let has_latest = has_asked && catalogue.is_up_to_date();
         has_latest || self.has_waited(CATALOGUE_WAIT, now)
@@ -76,6 +79,8 @@ impl TopologyChain {
     /// Whether this node has the bucket properties that were decided before its start.
     pub(in crate::membership) fn knows_buckets(&self, catalogue: Option<&CatalogueChain>, now: Duration) -> bool {
         match catalogue {
+            // A *complete* catalogue has replaced the registry. `has_caught_up` says that a majority of the voters has
+            // reported no later version than this node's.
             Some(catalogue) if catalogue.is_complete() => {
                 catalogue.machine.has_caught_up(&self.in_force) && catalogue.is_up_to_date()
             }

@@ -6,7 +6,8 @@
 //!
 //! The operator gets a response only after step 3, because all remaining members have to stay up until then.
 //!
-//! Between the steps, the recovery waits in `chain.proposed_recovery` and then in `chain.decided_recovery`.
+//! These are methods of `Member`, the membership task's state. Its `chain` is this node's part in the decisions on the
+//! topology. Between the steps, the recovery waits in `chain.proposed_recovery` and then in `chain.decided_recovery`.
 
 use std::collections::BTreeSet;
 
