@@ -1,9 +1,8 @@
 //! Installs a topology on this node, after the voters have decided it. The steps are:
 //!
 //! 1. The topology is stored on this node's disk (`topology.rs`).
-//! 2. The node *prepares*: it removes any rows that it still has from earlier of the partitions that it begins to
-//!    receive. It records on disk that it has done so, because a second removal after a restart would delete writes
-//!    that it has acknowledged (A7).
+//! 2. The node *prepares*: it removes any leftover rows of the partitions that it begins to receive. It records on disk
+//!    that it has done so, because a second removal after a restart would delete writes that it has acknowledged (A7).
 //! 3. The topology is put *in force*. Coordinators get a new view, and the store raises its fences, so that it rejects
 //!    operations that were planned for other replicas.
 //! 4. All operations that the store accepted before step 3 finish. The topology is now *installed*, and the node
