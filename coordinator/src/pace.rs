@@ -34,7 +34,7 @@ pub enum AwaitedReply {
 }
 
 impl AwaitedReply {
-    /// Returns how long to wait at this pace.
+    /// Returns the shortest timeout at this pace. For example, at a pace of 50 ms a `Step` gets at least 300 ms.
     pub fn limit(self, pace: Duration) -> Duration {
         if mutant("takes slow for silent") {
             return Duration::ZERO;

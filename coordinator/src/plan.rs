@@ -74,13 +74,13 @@ pub(crate) struct Plan {
     pub(crate) epoch: Epoch,
     /// How far the partition has moved.
     pub(crate) phase: Phase,
-    /// The replicas that serve reads. This node comes first, and the others follow in their [`AskOrder`].
+    /// The replicas that serve reads. This node comes first if it is one, and the others follow in their [`AskOrder`].
     pub(crate) read_set: SmallVec<PlannedReplica, 3>,
     /// The replicas that only take writes. Empty unless the partition is moving.
     pub(crate) write_only: SmallVec<PlannedReplica, 1>,
     pub(crate) quorum: Quorum,
     pub(crate) scope: RequestScope,
-    /// The replicas that a replica has reported. They replace those of the view.
+    /// The replicas that were named in a refusal. They are newer than those of the view, and replace them.
     reported: Option<Box<MovedReplicas>>,
     /// How many moves the request has followed.
     moves: u8,
@@ -158,6 +158,7 @@ impl Plan {
     /// Plans a request for the replicas that another replica has reported, which the view may not know yet.
     fn as_reported(scope: RequestScope, moved: &MovedReplicas) -> Self {
         let scope = RequestScope { n: moved.n.unwrap_or(scope.n), ..scope };
+        // A report can list more replicas than this bucket's N.
         let (read_n, other_n) = scope.n.in_phase(moved.phase);
         let read = first_nodes(&moved.read_set, read_n);
         let other = first_nodes(&moved.other_set, other_n);
@@ -249,6 +250,7 @@ impl Plan {
     /// Returns true if the operation is worth repeating, because it was planned for older replicas than this plan now
     /// has.
     pub(crate) fn follow(&mut self, moved: &MovedReplicas) -> bool {
+        // `since` is the epoch in which the reported replicas last changed.
         if moved.since > self.epoch && self.moves < MOVES_MAX {
             let mut plan = Self::as_reported(self.scope.clone(), moved);
             plan.quorum.take_over(&self.quorum);

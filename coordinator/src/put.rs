@@ -3,7 +3,7 @@
 //! The *driver* in `node/server` starts a [`Write`] for each request, carries out the actions that it returns, and
 //! feeds the results back as events. The coordinating replica reads, merges and writes in its own store, and sends the
 //! result to the other replicas while its own fsync runs (Dynamo, section 4.5). It answers the client at W durable
-//! acknowledgements. The other replies arrive later.
+//! acknowledgements. The other replies arrive later. A *round* is one such sending of the version to the replicas.
 //!
 //! # Kinds
 //!
@@ -96,7 +96,8 @@ pub struct Write {
     kind: WriteKind,
     /// How replicas recognise other attempts of the request: its id, its series, and whether it is a retry.
     identity: RequestIdentity,
-    /// What this node's store is told beside the change: what the write has read, and whether it is a plain overwrite.
+    /// What this node's store gets in addition to the client's change: what the write has read, and whether it is a
+    /// plain overwrite.
     instructions: StoreInstructions,
     phase: Phase,
     /// The actions whose results are outstanding, each with its node and its `ReplicaTask`.
@@ -191,16 +192,17 @@ impl Write {
 
     /// Coordinates the write, or forwards it to a node that may.
     fn begin(&mut self, now: Now, actions: &mut Actions) {
-        // The cases are: this node's disk is full or slow; this node is a replica that may coordinate; the sender has
-        // reached no replica and chosen this node as a fallback; or another node has to coordinate. `Stall::None` says
-        // that no node has declined as too slow so far.
         if self.avoids_own_disk(&self.plan.scope.view) {
+            // This node's disk is full or slow, so the other replicas are asked first.
             self.hand_over(now, actions);
         } else if self.plan.owns() && !self.is_evaluated_elsewhere() {
+            // This node is a replica that serves reads, and the write need not go to another node as the evaluator.
             self.coordinate_unless_stopping(now, actions);
         } else if self.is_sent_to_fallback() {
+            // The sender has reached no replica, and has chosen this node as a fallback.
             self.coordinate_as_fallback(actions);
         } else {
+            // `Stall::None` says that no node has declined as too slow so far.
             self.forward(self.coordinators(), Stall::None, now, actions);
         }
     }
@@ -219,16 +221,15 @@ impl Write {
         }
 
         self.wake_at_deadline(actions);
-        // Decide whether the version is marked as a plain overwrite, which can hide concurrent versions with the same
-        // mark.
+        // Of concurrent versions that are marked as plain overwrites, readers see only the latest.
         self.decide_overwrite_mark(now);
 
         match self.kind.first_read {
             FirstRead::None => self.update(actions),
             FirstRead::Quorum => self.read_replicas(None, now, actions),
             FirstRead::ForCondition => {
-                // A write that comes back from forwarding must ask the other evaluators again. It gets a new ticket,
-                // and their permissions were for the old one.
+                // A write that comes back from forwarding must ask the other evaluators again. Their permissions were
+                // for its old place in the order of conditional writes, and it gets a new place.
                 self.other_evaluators = None;
                 self.read_for_condition(now, actions);
             }
@@ -261,6 +262,7 @@ impl Write {
     fn begin_until(&self) -> Now {
         match self.request.origin {
             Origin::Client { .. } => Now::MAX,
+            // A late start is harmless if the write would find the receipt of the other attempt, and do nothing.
             Origin::Peer { .. } if self.kind.may_begin_late => self.request.deadline,
             Origin::Peer { begin_until, .. } => begin_until,
         }
@@ -288,6 +290,7 @@ impl Write {
         } else if self.awaits_evaluators() {
             self.on_evaluators_wake(now, actions);
         } else if self.awaits_own_sync() {
+            // This node's store is syncing what the write has read for its condition, and may have stalled.
             self.check_own_sync(now, actions);
         } else {
             self.replace_silent_replicas(now, actions);

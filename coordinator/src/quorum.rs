@@ -206,8 +206,8 @@ impl Quorum {
         }
     }
 
-    /// Makes the vote of this replica insufficient by itself, unless there is no other replica. A drained node uses
-    /// this, so that it never holds the only copy of an acknowledged write.
+    /// If this replica's vote alone would meet the quorum, also requires the vote of another replica, if there is one.
+    /// A drained node uses this, so that it never holds the only copy of an acknowledged write.
     pub(crate) fn require_other_than(&mut self, replica: NodeId) {
         let others = self.set_of(|node| node != replica);
         if others == 0 || !self.is_met_by(|node| node == replica) {
@@ -289,8 +289,8 @@ impl Quorum {
         self.fallbacks.push(Fallback { node, replica, has_voted: false });
     }
 
-    /// Takes over the votes of the replicas that are in both tallies, and the fallbacks for them. A request calls this
-    /// when its partition has moved.
+    /// Copies from `before` the votes of the replicas that are in both tallies, and the fallbacks for them. A request
+    /// calls this when its partition has moved.
     pub fn take_over(&mut self, before: &Self) {
         for replica in &mut self.replicas {
             replica.vote = match before.replicas.iter().find(|known| known.node == replica.node) {

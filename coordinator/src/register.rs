@@ -14,12 +14,8 @@
 //!    seems to be up. But any replica may lead, and takes over when it receives a request.
 //! 3. The leader evaluates the request against its own copy (`leading.rs`), and responds when a majority has accepted
 //!    the result (`accepting.rs`). If it does not lead yet, it first asks a majority to promise it a new round
-//!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a lease, it
-//!    answers reads from its own copy (`lease.rs`).
-//!
-//! A *forwarded* request is one that another node has passed on to this one as the leader. To *consult* is to read the
-//! key from a majority. A node *steps down* if its disk is slow or full and a fitter replica can lead without its vote.
-//! A *lease* is a majority's promise to elect no other leader for a while.
+//!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a *lease*, a
+//!    majority's promise to elect no other leader for a while, it answers reads from its own copy (`lease.rs`).
 //!
 //! # Invariants
 //!
@@ -30,13 +26,13 @@
 //! - **L3** A request is carried out at most once, although several nodes may be asked to do so.
 //! - **L4** `not-applied` is reported only if no replica can have the write.
 //! - **L5** While a partition is copied, the leader also reads from a majority of its new replicas. A node that
-//!   receives a copy counts only together with its sources. Otherwise copying could give a majority, and so readers, a
-//!   version that the leader has passed over.
+//!   receives a copy counts only together with the nodes that it copies from. Otherwise copying could spread a version
+//!   that the leader has not seen to a majority, and readers would get it.
 //! - **L6** A replica gives a competitor that has asked for promises the time to finish a request. Otherwise replicas
 //!   that are far apart depose each other for ever, because an election is quicker than a request.
-//! - **L7** A replica follows one leader in each round. Replicas with old disks can elect a second leader, whose
-//!   versions may be lower than those of the first. A replica that served both would acknowledge such a version and not
-//!   keep it.
+//! - **L7** A replica follows one leader in each round. Replicas that were restored from old disks have forgotten their
+//!   promises, and can elect a second leader in the same round. Its versions may be lower than those of the first. A
+//!   replica that served both would acknowledge such a version and not keep it.
 //! - **L8** A leader is replaced if it is silent or far slower than the other replicas. It is not replaced if all are
 //!   slow ([`pace`](crate::pace)), or if a majority needs its vote (C22).
 //! - **L9** Full disks refuse new values, but a write that has begun can be completed, so its key stays readable
@@ -293,6 +289,7 @@ impl Register {
 
     /// Hands a client's request to the leader. A request that a peer has forwarded is led here, or declined.
     fn find_leader(&mut self, now: Now, actions: &mut RegisterActions) {
+        // A node steps down if its disk is slow or full, and a fitter replica can lead without its vote.
         let steps_down = self.plan.steps_down(&self.plan.scope.view);
         // `owns` is true if this node is one of the replicas that serve reads.
         let may_lead = self.plan.owns() && !self.is_behind(now) && !steps_down;
@@ -315,8 +312,8 @@ impl Register {
         self.answer(Err(failure), actions);
     }
 
-    /// Whether this node is slow to install a topology that other replicas have. Until it does, they refuse to follow
-    /// it.
+    /// Whether this node is slow to install a topology that other replicas have. Until it does, they refuse this node
+    /// as their leader.
     fn is_behind(&self, now: Now) -> bool {
         self.moved_at.is_some_and(|moved_at| now >= moved_at + BEHIND_AFTER)
     }
@@ -368,8 +365,8 @@ impl Register {
     /// Reports that the key may have discarded the receipt of an earlier attempt. Every other leader would say the
     /// same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
-        // A client that has not retried its request learns only that the outcome is unknown. An operation is *marked*
-        // if it is a retry, or otherwise carries data by which retries are recognised.
+        // `OutcomeForgotten` is meant for a client that retries. Any other client learns only that the outcome is
+        // unknown. `is_marked` is true for a retry, and for an operation with data by which retries are recognised.
         let is_clients_first_attempt = self.is_from_client() && !self.request.operation.is_marked();
         let failure =
             if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };

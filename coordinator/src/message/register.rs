@@ -1,12 +1,12 @@
 //! The messages between nodes about registers, the keys of linearizable buckets.
 //!
-//! The protocol is Paxos, as [`crate::register`] describes. One replica *leads* a group of keys after a majority has
-//! promised it a *round* (a ballot number). Other nodes forward their clients' requests to the leader, which asks the
-//! replicas to accept each new version. A replica that has promised a later round replies with `Outvoted` instead.
+//! The protocol is Paxos, as [`crate::register`] describes. One replica *leads* a `LeaderGroup`, the registers of one
+//! partition that have the same N, after a majority has promised it a *round* (a ballot number). Other nodes forward
+//! their clients' requests to the leader, which asks the replicas to accept each new version. A replica that has
+//! promised a later round replies with `Outvoted` instead.
 //!
-//! A `LeaderGroup` here is not the glossary's. It is the unit of leadership: the registers of one partition that have the
-//! same N. The replies `Merged`, `Missing` and `LowDisk` are not in `RegisterReply`, because ordinary requests use them
-//! too.
+//! The replies `Merged` (success), `Missing` and `LowDisk` are in `ReplicaReply` instead of `RegisterReply`, because
+//! requests on eventual buckets use them too.
 
 use bytes::Bytes;
 use rondo_ring::ReplicationFactor;
@@ -27,7 +27,7 @@ pub enum RegisterMessage {
         group: LeaderGroup,
         /// The round to promise.
         round: Round,
-        /// True if the sender was refilled, and needs the promises of all replicas.
+        /// True if the sender was refilled. Its votes count again only once all replicas have made this promise.
         after_refill: bool,
     },
     /// Grant the leader of this round a lease, with which it can answer reads from its own copy. Answered with
@@ -89,8 +89,9 @@ pub enum RegisterMessage {
     /// Let other replicas lead for a while. It is sent to a node that keeps stalling while other nodes respond. Answered
     /// with `Merged`. From cluster version 10 on.
     StepDown,
-    /// Like `Accept`, even if the free disk space is below the reserve. The leader sends it only after a refusal, if
-    /// the key would otherwise stay unreadable. From cluster version 10 on.
+    /// Like `Accept`, even if the free disk space is below the reserve. The leader sends it only after the replica has
+    /// refused an `Accept` for lack of space, and only if the key would otherwise stay unreadable. From cluster version
+    /// 10 on.
     AcceptIntoReserve {
         /// The key.
         key: Key,
@@ -119,7 +120,7 @@ pub struct ForwardedProposal {
     pub was_attempted: bool,
     /// The time left until the client's deadline when this was sent, in ms.
     pub remaining_ms: u32,
-    /// The time after sending within which the receiver must begin, in ms. By then another node has been asked.
+    /// The time after sending within which the receiver must begin, in ms. After that, the sender asks another node.
     pub start_within_ms: u32,
 }
 
@@ -140,11 +141,11 @@ pub enum RegisterReply {
 pub enum RegisterAnswer {
     /// The answer to a read.
     Read(ReadAnswer),
-    /// The answer to a write or an addition.
+    /// The answer to a write or an increment.
     Written {
         /// The write.
         write: WriteAnswer,
-        /// The new number after an addition.
+        /// The new number after an increment.
         sum: Option<i64>,
     },
     /// The answer to a step of a transaction that has not written a value.

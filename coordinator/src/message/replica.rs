@@ -14,6 +14,7 @@ impl ReplicaValue {
         let envelope = match stored {
             StoredKey::Found(envelope) => envelope,
             StoredKey::Missing => return Self::Missing,
+            // The copy is damaged or may lack writes, so the reply does not count towards R.
             StoredKey::Unknown(readable) => return Self::Unknown(readable),
         };
 
@@ -25,14 +26,14 @@ impl ReplicaValue {
 }
 
 impl ReplicaReply {
-    /// Creates the reply to a `Merge`, a `Hint` or a `Deliver` from the result of the store.
+    /// Turns the store's result into the reply to a write: a `Merge`, a `Hint` or the `Deliver` of a hint.
     pub fn to_merge(result: Result<(), StoreError>) -> Self {
         let Err(error) = result else { return Self::Merged };
 
         let refusal = match error {
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Refusal::LowDisk,
-            // These pass with time: the write queue is full, the time to begin is over, the node has yet to copy the
-            // partition, or the nodes disagree on the bucket's generation.
+            // Temporary errors: the write queue is full, the caller gave up waiting for the disk (`GivenUp`), the node
+            // has yet to copy the partition (`Late`), or the nodes disagree on the bucket's generation.
             StoreError::Engine(EngineError::Busy)
             | StoreError::GivenUp
             | StoreError::Late

@@ -1,8 +1,8 @@
 //! Chooses the fallbacks of one read or write with a sloppy quorum, and records which replica each of them replaces.
 //!
 //! All nodes ask the fallbacks in the order of the preference list, which has nodes of other zones first. Suspect nodes
-//! are asked last. Each fallback replaces one replica. A replica is never a fallback, even if it is the coordinator,
-//! because a node may count only once.
+//! are asked last. Each fallback replaces one replica. A replica is never a fallback, because a node may count only
+//! once towards the quorum.
 //!
 //! A replica gets a fallback from its own region while there is one. A replica whose vote does not count, because it is
 //! outside a local quorum, gets none. Otherwise a region that is cut off would use up the other region's fallbacks.
@@ -61,7 +61,8 @@ impl Fallbacks {
         self.available.retain(|node| !nodes.contains(node));
     }
 
-    /// Assigns the next fallback to a replica. Returns `None` if none is left, or if it would not count.
+    /// Assigns the next fallback to a replica. Returns `None` if none is left, or if the replica's vote does not count
+    /// in `quorum`.
     pub(crate) fn assign(&mut self, replica: NodeId, quorum: &mut Quorum) -> Option<NodeId> {
         let topology = self.topology.as_ref()?;
         if !quorum.counts(replica) {
@@ -79,7 +80,7 @@ impl Fallbacks {
     }
 
     /// Assigns one more fallback to each of these silent replicas, starting with those that have the fewest. Returns
-    /// the new fallbacks, each with its replica.
+    /// the new `(fallback, replica)` pairs.
     pub(crate) fn pass_over(&mut self, mut replicas: NodeList, quorum: &mut Quorum) -> Vec<(NodeId, NodeId)> {
         replicas.retain(|replica| quorum.counts(*replica));
         replicas.sort_by_key(|replica| self.asked.iter().filter(|(_, replaced)| replaced == replica).count());
@@ -93,7 +94,7 @@ impl Fallbacks {
         assigned
     }
 
-    /// Assigns this fallback to a replica.
+    /// Assigns this fallback to a replica, and lets it cast that replica's vote in `quorum`.
     pub(crate) fn assign_to(&mut self, fallback: NodeId, replica: NodeId, quorum: &mut Quorum) {
         self.asked.push((fallback, replica));
         quorum.add_fallback(replica, fallback);

@@ -1,7 +1,8 @@
 //! Decides which replica leads a register, evaluates a condition or coordinates a write when some replicas are
 //! unhealthy (C13, C21, C22).
 //!
-//! Normally that is the first replica in the preference list. If its [`VoterFitness`] is slow or unable to vote, requests
+//! A replica's [`VoterFitness`] is *prompt* (it keeps up), *slow* (it may still vote in time) or *unable* (it is down,
+//! or cannot store a write). Normally the first replica in the preference list is chosen. If it is not prompt, requests
 //! *pass over* it and go to its *successor*, the next replica. But a node is never passed over if its successor would
 //! need its vote. [`Plan::needs`] is that rule. It prevents this race among three replicas:
 //!
@@ -14,10 +15,6 @@
 //! arrive at the same successor as its own clients do.
 //!
 //! The functions here that take a `view` can be given a newer one than the plan was made from.
-//!
-//! Fitness has three grades: *prompt* (it keeps up), *slow* (it may still vote in time) and *unable* (it is down, or
-//! cannot store a write). One node *can replace* another if it is prompt, or fitter than that one. `is_met_by(test)`
-//! asks whether the votes of the replicas that pass the test would make the quorum.
 
 use std::time::Duration;
 
@@ -55,15 +52,16 @@ impl Plan {
         }
         let quorum = self.quorum_of(votes);
 
-        // The node is not needed if fitter replicas make a quorum. They must be fitter, because a successor gains
-        // nothing by waiting for one slow replica instead of another.
+        // The node is not needed if the replicas that can replace it make a quorum. `can_replace` requires them to be
+        // prompt or fitter than the node, because a successor gains nothing by waiting for one slow replica instead of
+        // another.
         let fitness = VoterFitness::of(node, view);
         if quorum.is_met_by(|other| other != node && VoterFitness::of(other, view).can_replace(fitness)) {
             return false;
         }
 
-        // If there is no quorum even with its vote, no successor can compete with it, and waiting would only delay the
-        // failure.
+        // Otherwise the node is needed, provided that a quorum is possible with its vote. If none is, waiting for the
+        // node would only delay the failure.
         quorum.is_met_by(|other| other == node || VoterFitness::of(other, view).can_vote())
     }
 
@@ -91,6 +89,7 @@ impl Plan {
         replicas.iter().map(|replica| replica.node).collect()
     }
 
+    /// Whether the replica goes to the end of the order of leaders.
     fn avoids_as_leader(&self, node: NodeId) -> bool {
         let view = &self.scope.view;
         if node == self.this { self.steps_down(view) } else { self.passes_over(node, VotesToLead::Majority, view) }
@@ -143,7 +142,8 @@ impl Plan {
         has_majority_without || !majority.is_met_by(can_vote)
     }
 
-    /// Whether this node leaves the lead and conditions to a later replica.
+    /// Whether this node declines to lead registers and evaluate conditions, in favour of a later replica in the
+    /// preference list.
     pub(crate) fn steps_down(&self, view: &View) -> bool {
         if mutant("leads with a sick disk") {
             return false;
@@ -152,8 +152,8 @@ impl Plan {
             return false;
         }
 
-        // If this node is full and the request needs its vote, a successor would store the write and then fail it. It
-        // is better that this node refuses before anything is written.
+        // If this node's disk is full and the request needs its vote, a successor would store the write and then miss
+        // its quorum. It is better that this node refuses before anything is written.
         if view.is_full(self.this) && !self.others_suffice(view) {
             return false;
         }

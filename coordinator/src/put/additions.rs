@@ -7,8 +7,9 @@
 //! The *overwrite mark* says that a version is a plain overwrite. Of two concurrent versions with the mark, readers see
 //! only one, so racing PUTs leave no siblings. With a local quorum, the mark is limited to the client's site.
 //!
-//! A blind write needs a *second round* if the acknowledgements reveal *concurrent versions*, which other replicas hold
-//! and the coordinator lacked. That round replaces them, if necessary by writing the value again with a later dot.
+//! A blind write is sent to the replicas again, in a *second round*, if their acknowledgements reveal *concurrent
+//! versions* that the coordinator lacked. That round replaces them, if necessary by writing the value again with a
+//! later dot.
 
 use std::num::NonZeroU32;
 
@@ -37,7 +38,7 @@ impl RequestIdentity {
         Self { write_id: change.metadata.write_id, is_repeated: change.attempt.is_retry, series: change.attempt.series }
     }
 
-    /// Takes a write that needs no majority out of its client's series.
+    /// Takes the write out of its client's series. Called if W is less than a strict majority.
     ///
     /// A later request of a series lets a replica forget the receipts of the earlier ones (V13). That is unsafe if the
     /// later request reaches only a minority:
@@ -97,10 +98,10 @@ pub(super) struct Rewrite {
 impl Write {
     /// Decides whether the version is marked as a plain overwrite. Called when this node begins to coordinate.
     pub(super) fn decide_overwrite_mark(&mut self, now: Now) {
-        // Once the client may have moved on, there can be no second round (C12). The write could then keep an earlier
-        // dot than a concurrent version that is already acknowledged. If both had the mark, the write would be hidden.
+        // After `exclusive_until`, the client may have given up and written again. A second round could replace that
+        // later write, so there is none (C12). This write could then keep an earlier dot than a concurrent version that
+        // is already acknowledged. If both had the mark, readers would see only that version.
         let relies_on_second_round = self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
-        // The client is certain to be waiting only until `exclusive_until`.
         let is_too_late = relies_on_second_round && now >= self.exclusive_until;
         let mark = if is_too_late { OverwriteMark::None } else { self.kind.mark };
 

@@ -53,8 +53,8 @@ impl Write {
         let version = &round.version;
         let quorum = &self.plan.quorum;
 
-        // A sloppy write succeeds where a strict one would fail or replace more versions. The client must be told that
-        // siblings may remain.
+        // A sloppy write succeeds even if it has not replaced the concurrent versions, or if the read before the write
+        // has failed. Siblings may then remain, so the response is marked as sloppy.
         let is_incomplete = self.request.quorum == QuorumKind::Sloppy
             && (self.has_concurrent_versions_left() || self.has_missed_its_read());
         let siblings_here = u32::try_from(version.siblings).unwrap_or(u32::MAX);
@@ -77,9 +77,11 @@ impl Write {
         self.answer(Ok(answer), actions);
     }
 
-    /// Whether the response may tell the client that it *replays* the result of an earlier attempt. It may only if the
-    /// client made that attempt. If this node has forwarded the write before, the attempt may be its own. A node that
-    /// has forwarded the write here knows which other replicas it has asked, and removes the mark if necessary.
+    /// Whether the response may tell the client that it *replays* the result of an earlier attempt.
+    ///
+    /// That is allowed only if the client made that attempt. If this node has forwarded the write before
+    /// (`earlier_outcome` is `Unknown`), the attempt may be this node's own. If the write was forwarded to this node,
+    /// the sender makes the same check and clears the flag if necessary.
     fn may_mark_replay(&self) -> bool {
         let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
         let is_only_attempt = self.earlier_outcome == Outcome::NotApplied;
@@ -166,6 +168,7 @@ impl Write {
         let refusal = StoreRefusal::of(error);
         if self.outcome() == Outcome::Unknown {
             return match (refusal, &self.phase) {
+                // The failure still holds if the nodes that were asked before report that they have not begun.
                 (StoreRefusal::Final(failure), Phase::Unwritten) => self.await_earlier_attempts(failure, now, actions),
                 _ => self.answer_unavailable(actions),
             };
@@ -189,13 +192,15 @@ impl Write {
         }
     }
 
-    /// Handles a write that no node has begun, and for which this node's store reports that it has no room.
+    /// Handles a write that no node has begun, and for which this node's store has no room. If possible, the write is
+    /// handed over, which means forwarded, to another replica.
     fn on_low_disk(&mut self, now: Now, actions: &mut Actions) {
         if self.may_hand_over() {
             return self.hand_over(now, actions);
         }
 
-        // A drained node takes no hints, although its disk has room.
+        // A drained node refuses hints with the same error although its disk has room, so `LowDisk` would mislead the
+        // client.
         if self.is_drained && self.is_fallback() {
             return self.answer_unavailable(actions);
         }

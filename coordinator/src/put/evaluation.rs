@@ -5,8 +5,8 @@
 //! ([`evaluators`](crate::evaluators) explains how). This file is the step between that read and the evaluation.
 //!
 //! Usually there is no other evaluator, and the step sends no message. Otherwise the write asks each of them until it
-//! gives permission, and then reads again. An evaluator that does not reply is left out, because a dead or frozen node
-//! must not hold up its successor.
+//! gives permission, and then reads again. An evaluator that does not reply is *left out*: the write continues without
+//! its permission, because a dead or frozen node must not hold up its successor.
 //!
 //! `evaluate` first asks this node's own record of evaluators, through `Action::RequestPermission`. The reply either
 //! grants permission, names the nodes to ask, or says that this node is shutting down. In the last case the write is
@@ -72,11 +72,11 @@ impl Write {
         is_supported && !is_local_renewal
     }
 
-    /// Coordinates the write, unless it has a condition that this node leaves to its successor.
+    /// Coordinates the write, unless it has a condition and this node is shutting down. Then it goes to the successor.
     pub(super) fn coordinate_unless_stopping(&mut self, now: Now, actions: &mut Actions) {
         let is_condition_while_stopping = self.request.locality.is_stopping && self.kind.is_conditional();
 
-        // This node would refuse the write permission after its read anyway. And that read would make the successor
+        // A stopping node would deny the write permission after the read anyway. And that read would make the successor
         // believe that this node is still an active evaluator.
         if is_condition_while_stopping && self.excludes_other_evaluators() && self.can_leave_to_successor() {
             return self.hand_over(now, actions);
@@ -123,7 +123,8 @@ impl Write {
 
     /// Whether another replica could evaluate the condition if this node stopped.
     fn can_leave_to_successor(&self) -> bool {
-        // The other replicas have already declined the write, or one of them may have begun it.
+        // The write was already offered to the other replicas (`Avoided`), or one of them may have begun it
+        // (`Unknown`).
         if self.own_disk == OwnDisk::Avoided || self.outcome() == Outcome::Unknown {
             return false;
         }
@@ -177,7 +178,9 @@ impl Write {
         // 1. A has restarted, and evaluates conditions again.
         // 2. B has failed to connect to A a moment ago, so its request fails at once, or waits for a handshake.
         // 3. If B continued now, it would miss the write that A is about to make.
-        // The node is presumed active for one retry pause after its last read, of which `idle` has already passed.
+        //
+        // So the node is presumed active for one retry pause (100 ms by default) after its last read. That read was
+        // `idle` ago.
         let active_for = self.timers.reaching(view.distance(node)).retry_pause();
         let awaited_until = now + active_for.saturating_sub(idle);
 
@@ -207,8 +210,8 @@ impl Write {
 
     /// Asks each awaited evaluator for permission, unless a request to it is still outstanding.
     fn send_permission_requests(&mut self, now: Now, actions: &mut Actions) {
-        // The store would refuse a forwarded write that is this late. Its sender should learn that now, and may ask
-        // again.
+        // A forwarded write must begin by `begin_until`, or the store refuses it. Failing now lets the sender ask again
+        // sooner.
         if now > self.begin_until() {
             self.fail_here(actions);
             return self.time_out(actions);
@@ -304,8 +307,8 @@ impl Write {
         self.read_for_condition(now, actions);
     }
 
-    /// Whether other evaluators of the key still have to wait for this write. The driver keeps its ticket for that
-    /// long.
+    /// Whether other evaluators of the key still have to wait for this write. Until then, the driver keeps the write's
+    /// ticket in this node's record of evaluators.
     pub fn is_evaluating(&self) -> bool {
         match self.phase {
             Phase::Unwritten | Phase::Forwarding(_) => false,
@@ -318,8 +321,8 @@ impl Write {
         self.is_answered && self.plan.quorum.decision() != Decision::Satisfied
     }
 
-    /// Whether every read for a condition finds the version from now on. With a low W, that happens only after the
-    /// client is answered.
+    /// Whether every read for a condition finds the version from now on. That takes a majority of the replicas, so with
+    /// a lower W it can happen after the client is answered.
     fn is_seen_by_next_evaluator(&self) -> bool {
         // W is a majority of all replicas, so the client's answer itself shows that a majority has the version.
         if self.kind.needs_majority && self.kind.quorum_size == QuorumSize::Majority {
@@ -342,6 +345,7 @@ fn patience_with(node: NodeId, view: &View, timers: &Timers) -> Duration {
         return STALL_CHECK_INTERVAL + 2 * view.distance(node);
     }
 
+    // A node that lags while others respond gets only the usual timeout for one reply.
     if view.is_stalled(node) {
         return timers.late_after(view);
     }

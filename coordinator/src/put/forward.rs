@@ -1,5 +1,5 @@
-//! Forwarding: a node that may not coordinate a write sends it to a replica, and to a second replica only if that is
-//! safe.
+//! Forwards a write that this node may not coordinate to a replica, and to a second replica if that is safe.
+//! `forward/attempts.rs` decides what happens after each event, and this file carries out its decisions.
 //!
 //! A replica that could not be reached, or that has refused, has not begun the write. So the next replica is asked at
 //! once (C1). A silent replica may have begun it. But if the client had to wait for that replica, one hung node would
@@ -14,7 +14,8 @@
 //! pause. That is repeated for as long as the client is certain to be waiting.
 //!
 //! In a sloppy quorum the fallbacks are asked after the replicas, in the order of the preference list. This node may be
-//! one of them (`sloppy.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
+//! one of them (`sloppy.rs`). Nodes that do not answer a *probe*, a read of the key, are left out
+//! (`forward/probes.rs`).
 //!
 //! Every node sends a conditional write to the same replica: the first in the preference list that is up. That replica
 //! evaluates the conditions of all clients one after the other (`reading.rs`). If the nodes disagree on the replica,
@@ -24,12 +25,7 @@
 //! A node that is no longer a replica refuses, and names the current replicas, which are asked instead. A node that
 //! does not know yet that it has become a replica is asked again after a while.
 //!
-//! `forward/attempts.rs` decides what happens after each event, and this file carries out its decisions.
-//!
-//! The `Forwarding` state holds the candidates and their replies. Its `Stall` says whether a node has declined because
-//! of a slow disk or a fence. A *probe* is a read that shows whether a candidate can be reached. The first attempt can
-//! be *brief*: its node has very little time to begin, so that a hung node is left early. If no other node carries out
-//! the write, this node may *take over* and coordinate it itself.
+//! If no other node carries out the write, this node may *take over* and coordinate it itself.
 
 mod attempts;
 mod candidates;
@@ -57,7 +53,8 @@ pub(super) struct EarlierAttempts {
 }
 
 impl Write {
-    /// Forwards the write to one of the candidates, or fails if there are none.
+    /// Forwards the write to one of the candidates, or fails if there are none. `stall` says whether this node has
+    /// declined the write because of a slow disk or a fence.
     pub(super) fn forward(&mut self, candidates: NodeList, stall: Stall, now: Now, actions: &mut Actions) {
         assert!(self.outcome() == Outcome::NotApplied, "C1: only a write that no node has begun is handed on");
 
@@ -71,8 +68,11 @@ impl Write {
         self.pause_doublings = None;
 
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
+        // A slow candidate is skipped only if the next one can get these `votes` without it. If all nodes must choose
+        // the same candidate, it is given more time.
         forwarding.nodes.seeks_common_node = self.goes_to_evaluator();
         forwarding.nodes.votes = self.votes_of_coordinator();
+        // A brief first attempt gives its node very little time to begin, so that a hung node is left early.
         forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_retries();
         self.phase = Phase::Forwarding(forwarding);
 
@@ -180,6 +180,7 @@ impl Write {
             now,
         };
         let decision = decide(forwarding, &context);
+        // The time at which the driver should next call `compare` and `notice_stalls`.
         let compare_at = forwarding.nodes.compare_at();
 
         match decision {
@@ -229,8 +230,8 @@ impl Write {
                 write.change.attempt.is_retry = true;
             }
 
-            // An extra line is one of very many writes that a batch has in progress. A replica may refuse it as busy
-            // rather than hold a large value, but only if it has certainly written nothing.
+            // `is_extra` lets a replica refuse a write of a large batch as busy, to save memory. Busy promises that
+            // nothing was written, but an earlier attempt may have been stored.
             write.change.attempt.is_extra = false;
         }
 
@@ -265,8 +266,8 @@ impl Write {
     /// Handles a rejection by this node's store while a node that was asked before may have the write.
     ///
     /// The rejection cannot be passed on yet, because a condition may have failed only as a result of that earlier
-    /// attempt. But a node that has merely paused soon reports that it has not begun, and then the rejection holds. So
-    /// the write returns to forwarding, and processes the replies that have arrived in the meantime.
+    /// attempt. But if the silent node was only slow, it soon reports that it has not begun, and then the rejection
+    /// holds. So the write returns to forwarding, and processes the replies that have arrived in the meantime.
     pub(super) fn await_earlier_attempts(&mut self, rejection: Failure, now: Now, actions: &mut Actions) {
         let Some(EarlierAttempts { forwarding, replies }) = self.earlier_attempts.take() else {
             return self.answer_unavailable(actions);

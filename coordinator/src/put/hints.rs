@@ -2,7 +2,7 @@
 //!
 //! In a strict quorum, hints are kept on this node and do not count as acknowledgements. If a replica is known to be
 //! down, its hint is in the same batch as this node's own write. If a replica does not acknowledge, its hint is stored
-//! once this node's own write is durable. So there is never a hint of a write that is stored nowhere (C3).
+//! once this node's own write is durable. So a write that has failed here leaves no hint (C3).
 //!
 //! In a sloppy quorum, a fallback keeps the hint (`sloppy.rs`). If no fallback is left, or if the client is already
 //! answered, this node keeps it.
@@ -22,7 +22,8 @@ impl Write {
     /// Handles a replica that will not take the write, or whose fallback will not. Asks the next fallback to keep the
     /// hint if possible, and otherwise keeps it here.
     pub(super) fn on_missed(&mut self, replica: NodeId, now: Now, actions: &mut Actions) {
-        // The replica has acknowledged or may still do so, or another fallback was asked in its place.
+        // No hint is needed yet if the replica has acknowledged or may still do so, or if another fallback was asked in
+        // its place.
         if !self.plan.quorum.has_failed(replica) {
             return;
         }
@@ -37,9 +38,8 @@ impl Write {
         self.store_hints(actions);
     }
 
-    /// Stores the hints that are due, if the write is durable here. A write that has failed here leaves no hints.
+    /// Stores a hint for each of the round's `missed_replicas`. Does nothing until the write is durable on this node.
     pub(super) fn store_hints(&mut self, actions: &mut Actions) {
-        // Hints are owed if some replica has missed the write, and the write is durable here.
         if !self.phase.owes_hints() {
             return;
         }
@@ -79,8 +79,8 @@ impl Write {
         for replica in self.plan.write_set() {
             let has_missed = replica.node != self.plan.this && self.plan.quorum.has_failed(replica.node);
 
-            // When the store makes a new version, it puts the hints for replicas that are down in the same batch.
-            // `Rewriting` means that it is about to make one, with a later dot.
+            // `Rewriting` means that this node's store is about to write the value again with a later dot. It adds the
+            // hints for replicas that are down to that batch by itself.
             let is_hinted_by_store = round.here == LocalCommit::Rewriting && replica.liveness == Liveness::Down;
             if has_missed && !is_hinted_by_store {
                 round.missed_replicas.push(replica.node);

@@ -10,8 +10,6 @@
 //!
 //! In a *second round*, the coordinator sends the write to the replicas again, this time so that it replaces the
 //! concurrent versions that they have reported. An *edit* is a change to a document, such as a PATCH or an increment.
-//! `RequestIdentity` holds the write id, which all attempts share, and whether an earlier attempt may have been carried
-//! out (`is_repeated`).
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
@@ -91,6 +89,7 @@ pub(super) enum OverwriteMark {
 }
 
 impl WriteKind {
+    /// Classifies the request. `plan` holds the key's replicas, the quorum over them, and the view of the cluster.
     pub(super) fn of(request: &WriteRequest, identity: &RequestIdentity, plan: &Plan) -> Self {
         let change = &request.change;
         let quorum_size = QuorumSize::of(request.w, plan);
@@ -106,8 +105,9 @@ impl WriteKind {
         };
         let concurrent_versions = ConcurrentVersions::of(change, first_read);
 
-        // Only a read or a second round at a majority orders the write after all writes that were acknowledged before.
-        // With W=1, a PUT on one side of a network partition could hide a later PUT from the other side.
+        // A marked version hides others, so it must be ordered after all writes that were acknowledged before it. That
+        // takes a read or a second round at a majority. With W=1, a PUT on one side of a network partition could hide a
+        // later PUT from the other side.
         let mut may_hide = needs_majority;
         if mutant("overwrites without a majority") {
             may_hide = true;
@@ -260,7 +260,7 @@ fn reads_first(request: &WriteRequest, identity: &RequestIdentity, plan: &Plan) 
 /// 3. Ann's request reaches replica B, which has missed both writes.
 /// 4. Unless B reads the receipt of x from a quorum, it writes x again, and y is lost.
 fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
-    // A request without an id was neither retried nor forwarded.
+    // All attempts of a request share its `write_id`. A request without one was neither retried nor forwarded.
     if identity.write_id == 0 {
         return false;
     }
@@ -269,14 +269,14 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
     if Metadata::is_chosen_by_client(identity.write_id) {
         return true;
     }
+    // The client or this node has made an earlier attempt, which may have been carried out.
     if identity.is_repeated {
         return true;
     }
 
     match origin {
-        // The sender has asked another replica before. Below cluster version 8, there is no other sign of that.
-        // `exclusive_until` is the time until which no other node carries out the request. Zero means that one may
-        // already be doing so.
+        // `exclusive_until` is the time until which no other node carries out the request. It is zero if the sender has
+        // asked another replica before. Below cluster version 8, there is no other sign of that.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
         // This is the first attempt, and its time limit ensures that no other attempt overtakes it. Skipping the read
         // saves a round trip.
@@ -291,7 +291,7 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
 fn is_stopped_by_receipt(change: &Change) -> bool {
     let Some(id) = change.request_id() else { return false };
 
-    // A receipt does not stop every renewal:
+    // Some renewals of a TTL are carried out again in spite of a receipt, so they need the time limit:
     //
     // 1. A client renews a lock. The first replica is slow, so a second replica answers.
     // 2. The client shortens the TTL.

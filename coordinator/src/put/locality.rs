@@ -5,8 +5,9 @@
 //! But other sites accept writes at the same time. So a local write hides only overwrites from its own site, and its
 //! store must not treat what the write has read as a majority of all replicas.
 //!
-//! The rules below are those that differ for such writes: when a write stays in its site, and which replicas it reads
-//! before it writes. A conditional write normally goes to the key's evaluator, which may be in another site.
+//! This file decides when a write stays in its site, and which replicas it reads before it writes. With `each-quorum`,
+//! a write needs a majority in every site. A conditional write normally goes to the key's evaluator, which may be in
+//! another site.
 
 use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
@@ -55,18 +56,18 @@ impl WriteRequest {
             return false;
         }
 
-        // Any other condition needs one evaluator for all sites, except that of a renewal: a new TTL conflicts with no
-        // other TTL.
+        // The bucket has one evaluator for all sites, so a conditional write may have to leave its site. Only a renewal
+        // stays, because a new TTL conflicts with no other TTL.
         self.change.renews()
     }
 }
 
 impl Write {
-    /// Whether the store has asked for a read of a majority of all replicas, because the key of a local write is full.
+    /// Whether the store has asked for a read of a majority of all replicas, because the key of a local write has no
+    /// room for another version.
     ///
-    /// A version that has expired in this site may have been renewed in another one, so only such a majority allows the
-    /// store to remove it. The write continues even if that read fails. Being *full* means that the key has no room for
-    /// another version.
+    /// The store makes room by removing expired versions. But a version that has expired in this site may have been
+    /// renewed in another one, and only such a majority can show that. The write continues even if that read fails.
     pub(super) fn asks_for_room(&self) -> bool {
         let is_local_write = self.kind.quorum_size == QuorumSize::SiteMajority;
         let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();

@@ -9,8 +9,8 @@
 //! replica. Another coordinator would give the write a second dot (C1).
 //!
 //! The write's `plan` holds the replicas, their epoch and their votes (acknowledgements). A refusal carries
-//! `MovedReplicas`: the replicas that the refusing node knows, and the epoch `since` which they have served. A *step*
-//! is an operation whose result is outstanding, and is *outdated* if its acknowledgement would no longer count.
+//! `MovedReplicas`: the replicas that the refusing node knows, and in `since` the epoch in which they last changed. A
+//! *step* is an operation whose result is outstanding, and is *outdated* if its acknowledgement would no longer count.
 //! `phase.round()` is `None` until this node's store has given the write its dot.
 //!
 //! A write also begins again if its bucket gets another N before the write is stored (`on_other_n`).
@@ -45,7 +45,8 @@ impl Write {
             return self.schedule_retry(step, now, actions);
         }
 
-        // A refused merge costs only this node's vote, because the version already exists.
+        // Give up on this node's store. A refused merge costs only this node's vote, because the version already
+        // exists. After any other refusal, the write is forwarded or fails.
         if step.task == ReplicaTask::Merge {
             self.on_commit_failed(now, actions);
         } else {
@@ -97,6 +98,7 @@ impl Write {
     pub(super) fn ask_current_replicas(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
         // If the step is outdated, the replica was already sent what it needs.
         if !refused.is_outdated {
+            // Mark the replica as not asked yet, so that it gets the write again.
             self.plan.quorum.reopen(refused.node);
         }
 
@@ -142,14 +144,15 @@ impl Write {
         // 1. D is receiving the partition, and acknowledges the write.
         // 2. The members change again, so D drops its copy and starts over.
         // 3. If its vote still counted, the client would be told of W copies, of which one is gone.
-        // In the phase `Filling`, the new replicas copy the partition while the old ones still serve reads.
+        //
+        // A receiver is a replica that serves no reads in the phase `Filling`, in which the new replicas copy the data.
         let is_receiving = phase == MovePhase::Filling && !self.plan.reads_from(node);
         if is_receiving {
             return true;
         }
 
-        // Any number of moves may have happened. A replica that was joining or leaving may have left, and returned
-        // without the write.
+        // Several moves may lie between the two plans. So a replica that was joining or leaving in the old plan may
+        // have left, and returned without the write.
         let was_moving = !old_plan.quorum.is_in_all_sets(node);
         let has_fallback = self.fallbacks.asked().iter().any(|(_, replica)| *replica == node);
         was_moving && !has_fallback
@@ -167,7 +170,7 @@ impl Write {
         // A node that is no longer a replica needs no hint.
         self.phase.round_mut().missed_replicas.retain(|replica| self.plan.takes_writes(*replica));
 
-        // `on_missed` acts only on the replicas that are marked as failed.
+        // `on_missed` arranges a hint, but only for a replica that is marked as failed.
         for replica in self.plan.down_in_write_set() {
             self.plan.quorum.fail(replica);
         }

@@ -32,17 +32,19 @@ impl Write {
             return false;
         }
 
-        // All nodes must choose the same replica to evaluate a condition, so the plan's rule for that applies.
+        // All nodes must choose the same replica to evaluate a condition, so a stricter rule applies.
         if self.kind.is_conditional() {
             // This node steps down if the others can do without its vote, and a later replica is fitter than it is.
             return self.plan.steps_down(view);
         }
 
-        // A node is passed over if it is slow or cannot vote, and the next coordinator would not need its vote.
+        // `passes_over` is true if this node is slow or full, and another coordinator would not need its vote
+        // (acknowledgement).
         self.plan.passes_over(self.plan.this, self.votes_of_coordinator(), view) && self.may_hand_over()
     }
 
-    /// Whether this node is a replica whose client's write could be completed by another replica instead.
+    /// Whether the write can be handed over: it comes directly from a client, this node is a replica (`plan.owns()`),
+    /// and other nodes can reach W without this one.
     pub(super) fn may_hand_over(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
         if !is_from_client || !self.plan.owns() || self.own_disk == OwnDisk::Avoided {
@@ -74,13 +76,14 @@ impl Write {
         self.forward(candidates, Stall::None, now, actions);
     }
 
-    /// Whether a conditional write is waiting for this node's store to sync what it has read from a quorum. No other
+    /// Whether a conditional write is waiting for this node's store to sync the result of its quorum read. No other
     /// step of a write depends on this node's disk alone.
     pub(super) fn awaits_own_sync(&self) -> bool {
         !self.is_answered && self.steps.awaits(self.plan.this, ReplicaTask::MergeRead)
     }
 
-    /// Checks in the newest view whether the disk has stalled during that sync. The next wake-up acts on the result.
+    /// Checks in the newest view whether the disk has stalled during that sync, while no node can have stored the
+    /// write. The next wake-up acts on the result, in `check_own_sync`.
     pub(super) fn notice_own_stall(&mut self, view: &View) {
         if self.awaits_own_sync() && self.outcome() == Outcome::NotApplied && self.avoids_own_disk(view) {
             self.own_disk = OwnDisk::Stalled;

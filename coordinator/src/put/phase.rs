@@ -1,4 +1,4 @@
-//! The phases of a write, and the state that it keeps in each.
+//! The phases of a write on its coordinator, and the state that it keeps in each. *Here* means in this node's store.
 //!
 //! A write is forwarded or reads a quorum if it has to. Then this node's store makes a *version*, which is the new
 //! value with its dot. In a *round*, the coordinator sends that version to the replicas and waits for W
@@ -37,6 +37,7 @@ pub(super) enum Phase {
 pub(super) struct ReplicationRound {
     /// The store's result: the dot, the encoded object, and the number of hints stored in the same batch.
     pub(super) version: Updated,
+    /// How far this node's own store has got with the version.
     pub(super) here: LocalCommit,
     /// Replicas that have missed the write. This node stores a hint for each as soon as the write is durable here.
     pub(super) missed_replicas: SmallVec<NodeId, 1>,
@@ -68,7 +69,8 @@ pub(super) struct FirstRound {
 #[derive(Debug)]
 pub(super) struct SecondRound {
     pub(super) round: ReplicationRound,
-    /// `None` if the version keeps its dot. What the store needs to write the version again with a later dot.
+    /// What the store needs to write the version again with a later dot, which is necessary if a concurrent version has
+    /// a later dot than the first round's. `None` if the version keeps its dot.
     pub(super) rewrite: Option<Rewrite>,
     /// The object with the dot of the first round. If the second round fails here, the hints contain this object.
     pub(super) first_object: Bytes,

@@ -1,5 +1,5 @@
-//! The quorum read before a write. The coordinator may have missed a write that other replicas have acknowledged, which
-//! matters in four cases:
+//! Reads the key from a quorum before a write. The coordinator may have missed a write that other replicas have
+//! acknowledged, which matters in four cases:
 //!
 //! - **A condition** is evaluated against what a quorum holds (C13). The store merges the result first, so that a later
 //!   request sees every version that a failed condition has reported.
@@ -36,7 +36,8 @@ impl Write {
     /// Reads what a quorum holds, before the condition is evaluated.
     pub(super) fn read_for_condition(&mut self, now: Now, actions: &mut Actions) {
         let mut read = self.quorum_read(None, self.request.deadline, now);
-        // If evaluators of the key wait for each other's writes, this read is also how they learn of each other.
+        // Two replicas may both be evaluating conditions on the key. `for_condition` makes this read reveal the other
+        // one, so that the write can wait for it.
         if self.excludes_other_evaluators() {
             read = read.for_condition();
         }
@@ -66,19 +67,21 @@ impl Write {
     }
 
     /// Whether the write may fail as busy rather than hold a large value in memory. That is allowed for an *extra line*
-    /// of a batch, one of very many that run at once. If it has certainly written nothing, the batch runs it again as
-    /// an ordinary request.
+    /// of a batch, one of very many that run at once. The batch then runs the line again as an ordinary request, so it
+    /// must certainly have written nothing.
     fn may_be_turned_away(&self) -> bool {
         self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
 
     fn replicas_to_ask(&self) -> ReplicasToAsk {
-        // An optional read has no time to turn to a second replica, and the write would continue without the receipts.
+        // An optional read has too short a timeout to try another replica after a silent one. The write would then miss
+        // the receipts of earlier attempts.
         if !self.needs_read() {
             return ReplicasToAsk::All;
         }
 
-        // After a failed attempt or a request from the store, a replica is usually silent or has what the others lack.
+        // On a retry, some replica is probably silent. If the store has asked for the read (`is_final`), only one
+        // replica may have the versions that it lacks.
         if self.identity.is_repeated || self.instructions.findings.is_final {
             return ReplicasToAsk::All;
         }
@@ -119,12 +122,13 @@ impl Write {
     /// How long the write waits for a read that it can do without. The read may need more distant replicas than the
     /// write does. It gets time for them, provided that the write can still begin afterwards.
     fn optional_read_timeout(&self, now: Now) -> Now {
-        // The reach is the round trip to the farthest replica that the read needs. The read gets half of the time that
-        // a forwarded write would get at that distance, but leaves an eighth of the time in which the write must begin.
-        // It always gets at least half of the write's own forwarding timeout.
+        // Half of the timeout of a forwarded write, stretched for the round trip to the farthest replica that the read
+        // needs.
         let read_distance = self.plan.anew(self.votes_to_read()).reach();
         let wanted = self.timers.reaching(read_distance).forward_timeout() / 2;
 
+        // Leave an eighth of the time in which the write must begin, but never go below half of the write's own
+        // forwarding timeout.
         let time_to_begin = self.begin_until().saturating_sub(now);
         let longest = time_to_begin / 8 * 7;
         let shortest = self.timers.forward_timeout() / 2;
@@ -138,7 +142,8 @@ impl Write {
         // 1. This node freezes during the read.
         // 2. The client gives up, and writes a newer value through another node.
         // 3. This node wakes. If the write began now, it would replace the newer value.
-        // (`exclusive_until` is set to zero when the client closes its connection.)
+        //
+        // `exclusive_until` is set to zero when the client closes its connection.
         let is_abandoned = matches!(self.request.origin, Origin::Client { .. }) && self.exclusive_until == Now::ZERO;
         if self.is_answered || is_abandoned || now >= self.request.deadline {
             self.fail_here(actions);
@@ -224,7 +229,8 @@ impl Write {
 
         let Some(learnt) = &findings.learnt else { return true };
 
-        // If the read has found an earlier attempt, that attempt stands, and it may have had no read.
+        // If the read has found the receipt of an earlier attempt, the write keeps that attempt's version, which may
+        // have been stored without a read.
         learnt.receipts().of(self.identity.write_id).is_some()
     }
 }

@@ -27,13 +27,13 @@ pub struct WriteRequest {
     pub n: FirstN,
     /// W of the request.
     pub w: ConsistencyLevel,
-    /// The nodes that count towards W.
+    /// Strict or sloppy: whether fallbacks count towards W.
     pub quorum: QuorumKind,
     /// The time by which the client is answered.
     pub deadline: Now,
     /// The sender of the request.
     pub origin: Origin,
-    /// What a local quorum depends on.
+    /// What decides where the write is coordinated, such as the node that the client has asked.
     pub locality: Locality,
 }
 
@@ -62,17 +62,17 @@ impl ForwardedWrite {
         };
         let Self { key, change, n, w, quorum, is_first, .. } = self;
 
-        // If the sender has asked another replica before, that replica may be carrying out the same request.
         let begin_until = now + time_to_begin;
-        // `exclusive_until` is the time until which no other node does so. Zero means that there is no such time.
+        // Until `exclusive_until`, no other node carries out the same request. It is zero if the sender has asked
+        // another replica before, because that replica may already be doing so.
         let exclusive_until = if is_first { begin_until } else { Now::ZERO };
         let origin = Origin::Peer { exclusive_until, begin_until };
 
         let reply_margin = (remaining / 10).min(REPLY_MARGIN_MAX);
         let deadline = now + remaining - reply_margin;
 
-        // The message carries N as a plain number. Whether that is the default N comes later, from this node's
-        // catalogue (`follow_n`).
+        // `FirstN` also says whether the bucket uses the cluster's default N, but the message carries only the number.
+        // The rest comes later from this node's catalogue, through `follow_n`.
         Ok(WriteRequest { key, change, n: n.into(), w, quorum, deadline, origin, locality: Locality::default() })
     }
 }

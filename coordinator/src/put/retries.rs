@@ -7,9 +7,9 @@
 //! The replica is asked again even if the other replicas could still meet W, because the write may need it later.
 //! Another replica may fail or hang, or the partition may begin to move.
 //!
-//! A *step* (`OpenStep`) records what one node was asked to do. During the pause, the refused step is replaced by one
-//! with `ReplicaTask::AskAgain`, and the next wake-up collects all such steps. This node's own store is retried in the same
-//! way if it has yet to learn of a move.
+//! A *step* (`OpenStep`) records what one node was asked to do. During the pause before a retry, the refused step is
+//! replaced by one with `ReplicaTask::AskAgain`, and the next wake-up collects all such steps. This node's own store is
+//! retried in the same way if it has yet to learn of a move.
 
 use std::time::Duration;
 
@@ -33,13 +33,14 @@ impl Write {
     pub(super) fn is_worth_asking_again(&self, refused: OpenStep, reply: &ReplicaReply) -> bool {
         let is_temporary = match reply {
             ReplicaReply::Refused(refusal) => *refusal == Refusal::Busy,
-            // The replica does not know yet that the partition moves, or has not raised its fences yet. Either way it
-            // names replicas that are no newer than those for which the write is planned.
+            // `Moved` names the key's replicas as of the epoch `since`. If that is no newer than the write's epoch, the
+            // refusing replica has yet to learn of the move or to finish preparing for it.
             ReplicaReply::Moved(replicas) => replicas.since <= self.plan.epoch,
             _ => false,
         };
 
-        // The next fallback is quicker than a second try.
+        // In a sloppy quorum, asking the next fallback is quicker than a retry. A fallback that has refused a hint is
+        // never retried.
         let has_alternative = refused.task == ReplicaTask::Hint || !self.fallbacks.available().is_empty();
         is_temporary && !has_alternative && !self.is_answered
     }
@@ -53,7 +54,8 @@ impl Write {
         actions.push(Action::WakeAt(retry_at.min(self.request.deadline)));
     }
 
-    /// Asks the replicas again that could not take the write yet. A write that has failed here is not sent again.
+    /// Asks the replicas again that could not take the write yet. A write that this node's own store has failed to keep
+    /// is not sent again.
     pub(super) fn retry(&mut self, now: Now, actions: &mut Actions) {
         if self.phase.is_lost_here() {
             return self.give_up_retries(now, actions);
@@ -99,7 +101,8 @@ impl Write {
         let this = self.plan.this;
         let mut paused = self.steps.close_all(ReplicaTask::AskAgain);
 
-        // If this node's store has refused the first round, the second round has already asked it again.
+        // An outdated step of this node needs no retry: the write has since begun a second round, which has asked the
+        // store again.
         let includes_own_store = paused.iter().any(|step| step.node == this && !step.is_outdated);
 
         paused.retain(|step| step.node != this);

@@ -1,4 +1,4 @@
-//! A round of a write: the coordinator sends the new version to the replicas, and counts their acknowledgements.
+//! Sends a write's new version to the replicas and counts their acknowledgements, which is called a *round*.
 //!
 //! A round begins when this node's store has queued the version. The store's own fsync runs at the same time as those
 //! of the other replicas, and counts as one vote. After each result, `Write::decide` checks whether the client can be
@@ -32,7 +32,8 @@ impl Write {
             }
             // For the second round, the store has written the version again with a later dot.
             Phase::SecondRound(second) if second.round.here == LocalCommit::Rewriting => {
-                // The store may have found the receipt of the first round, which does not make the request a retry.
+                // `is_replayed` tells the client that its request was a retry. Keep the first round's value, because
+                // the store may now have found the receipt that the first round left.
                 let is_replayed = second.round.version.is_replayed;
                 second.round.version = Updated { is_replayed, ..version };
                 second.round.here = LocalCommit::Committing;
@@ -134,6 +135,7 @@ impl Write {
         }
 
         if let Ok(ReplicaReply::Moved(replicas)) = result {
+            // The partition has moved. If the reply names newer replicas, the write continues with those.
             let can_repeat = self.follow_refusal(replicas, now, actions);
             if can_repeat {
                 return self.ask_current_replicas(step, now, actions);
@@ -176,7 +178,8 @@ impl Write {
     /// Handles a replica or a fallback that will not take the write. The failure of an outdated step counts too: the
     /// node is unlikely to take the next request, and its hint should not be delayed until that has failed as well.
     pub(super) fn on_replica_failed(&mut self, step: OpenStep, now: Now, actions: &mut Actions) {
-        // If a fallback has failed, the hint is still owed to the replica that it stood in for.
+        // `on_missed` below arranges a hint. If a fallback has failed, the hint is for the replica that it stood in
+        // for.
         let missed_replica = match self.fallbacks.replaced_replica(step.node) {
             Some(replaced) if step.task == ReplicaTask::Hint => replaced,
             _ => step.node,

@@ -28,12 +28,12 @@ impl Write {
     /// Records the versions that a replica has kept beside the write. Either a second round will cover them, or the
     /// response counts them as siblings.
     pub(super) fn note_concurrent_versions(&mut self, reported: &ConcurrentValues) {
-        // A version that is reported after the response may be the client's next write.
+        // A version that is reported after the response may be the client's next write, which must not be covered.
         if self.is_answered {
             return;
         }
 
-        // A fallback knows nothing of what the replicas hold.
+        // This node coordinates as a fallback, and knows nothing of what the replicas hold.
         if self.is_fallback() {
             return;
         }
@@ -58,7 +58,8 @@ impl Write {
         }
         let Phase::SecondRound(second) = &self.phase else { return false };
 
-        // A version that was written again has a context, so it leaves siblings like any write with a context.
+        // There is no third round. A version that was written again with a later dot has a context, so it leaves
+        // siblings like any write with a context, unless readers get only the latest version anyway.
         let readers_get_one_version = self.instructions.is_overwrite || self.request.change.conflict == Conflict::Lww;
         second.rewrite.is_some() && !readers_get_one_version
     }
@@ -82,7 +83,8 @@ impl Write {
         }
 
         // By now the client may have given up, or got its response from another node, and written again. A concurrent
-        // version may be that later write, so it must stay. But success would tell the client that it is gone.
+        // version may be that later write, so it must stay. But a successful DELETE or majority write promises that
+        // earlier versions are gone, so these fail.
         let is_delete = self.request.change.value.is_none();
         if is_delete || self.kind.needs_majority {
             return self.answer_unavailable(actions);

@@ -51,8 +51,9 @@ impl Write {
         let round = self.phase.round_mut();
         let step = self.steps.open(fallback, ReplicaTask::Hint);
 
-        // While the store makes the second version, the fallback gets the first one, in case the store refuses. Its
-        // acknowledgement is no vote in the second round.
+        // `Rewriting`: this node's store is writing the value again with a later dot, for a second round that replaces
+        // concurrent versions. The fallback gets the first version, in case the store refuses. The step is marked as
+        // outdated, so that its acknowledgement is no vote in the second round.
         if round.here == LocalCommit::Rewriting {
             self.steps.outdate(|open| open.number == step);
         }
@@ -66,9 +67,9 @@ impl Write {
         actions.push(Action::Send { step, to: fallback, request, deadline: self.replica_deadline(now) });
     }
 
-    /// Asks one more fallback for each replica whose vote is outstanding. The first of them to acknowledge counts.
-    /// Otherwise a replica that is cut off, but still believed to be up, would make the client wait until its deadline
-    /// (C18).
+    /// Asks one more fallback for each replica whose vote is outstanding. The replica or its fallback, whichever
+    /// acknowledges first, counts. Without this, a replica that is cut off, but still believed to be up, would make the
+    /// client wait until its deadline (C18).
     pub(super) fn replace_silent_replicas(&mut self, now: Now, actions: &mut Actions) {
         if self.is_answered || self.phase.round().is_none() {
             return self.wake_at_deadline(actions);

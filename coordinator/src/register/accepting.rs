@@ -1,12 +1,14 @@
-//! The leader has a majority of the replicas accept the version that its store has returned (phase 2 of Paxos).
+//! Sends the version that a register's leader has made to the replicas, and waits until a majority has accepted it
+//! (phase 2 of Paxos).
 //!
 //! Even a request that has changed nothing, such as a write whose condition has failed, needs a majority, because
 //! another node may have taken over (L1). But its value need not travel again. The replicas are only asked to *confirm*
 //! that they have the version, and a replica that lacks it is sent the value afterwards.
 //!
-//! `Register` is the state machine of one request. `LeaderResponse` is its store's result: the outcome for the client, the
-//! encoded version, and the leader's round. `plan.this` is this node, and `conclude` answers the client. If too few
-//! replicas accept, the leader turns to the reserved space of replicas with full disks, or seeks a higher round.
+//! `Register` is the state machine of one request. `LeaderResponse` is what the leader's store returns after evaluating
+//! the request: the outcome for the client, the encoded version, and the leader's round. `plan.this` is this node, and
+//! `conclude` answers the client. If too few replicas accept, the leader asks replicas with full disks to use their
+//! reserved space, or starts an election for a higher round.
 
 use bytes::Bytes;
 use rondo_ring::view::NodeList;
@@ -53,17 +55,17 @@ impl Register {
             quorum.fail(replica);
         }
 
-        // The leader's own vote. It is `None` if its disk has yet to report.
+        // The leader's own vote. `durable` is `None` if its disk has yet to report.
         match durable {
             Some(true) => quorum.ack(self.plan.this),
             Some(false) => quorum.fail(self.plan.this),
             None => quorum.ask(self.plan.this),
         }
 
-        // The step number stays the same, because the `Durable` event of the proposal may still be to come. Full disks
-        // keep a reserve for requests that only complete unfinished work.
+        // Full disks keep a reserve for requests that only complete an earlier write, such as a read.
         let may_use_reserve = self.may_use_reserve();
         let accepting = LeaderPhase::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
+        // `Register::enter` would ignore all outstanding events, but this node's disk may have yet to report.
         self.phase = RegisterPhase::Leading(accepting);
         self.count_votes(now, actions);
     }
@@ -71,7 +73,8 @@ impl Register {
     /// If the store has carried out the request, notes that the write may take effect from now on (L4).
     fn note_own_attempt(&mut self, outcome: &RegisterOutcome) {
         // A version counter that the key had reached before this attempt. A later leader needs it to recognise the
-        // attempt. For an intent, the counter known at the start of the request serves.
+        // attempt. If a transaction's intent was stored (`Laid`) or removed, the counter known at the start of the
+        // request is used.
         let counter_before = match outcome {
             RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. } => {
                 dot.counter.saturating_sub(1)
@@ -104,8 +107,8 @@ impl Register {
             return None;
         }
 
-        // A key is settled for the sake of the replicas that lack its version. To *settle* a key is to bring all
-        // reachable replicas up to date, which anti-entropy asks for.
+        // Anti-entropy *settles* a key to bring all reachable replicas up to date. Some of them lack the version, so
+        // the value is sent at once.
         if self.is_settling() {
             return None;
         }
@@ -159,6 +162,7 @@ impl Register {
                 quorum.fail(from);
                 self.full_replicas.push(from);
                 if *may_use_reserve {
+                    // If the other replicas are late by then, this one is asked to use its reserve.
                     self.wake_when_late(now, actions);
                 }
             }

@@ -14,9 +14,7 @@
 //! A node that does not succeed can *decline* (it has not begun, and another node may do better), *reject* the write
 //! (for example for its condition, as every replica would) or *fail* (it has begun, but has not reached W).
 //!
-//! A node's *turn* lasts until the next node may be asked. A *brief* first attempt has very little time to begin, so
-//! that a hung node is left early. A blind write may need a *second round* to replace versions that its coordinator
-//! lacked. In a sloppy quorum, a *probe* (a read of the key) shows whether a candidate can be reached.
+//! A node's *turn* lasts until the next node may be asked. `nodes.may_begin()` is true while a node can still begin.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -43,9 +41,11 @@ pub(super) struct ForwardContext<'a> {
     pub(super) is_repeatable: bool,
     /// Whether later attempts are marked as retries, and the first one is not.
     pub(super) is_first_unmarked: bool,
-    /// Whether a marked attempt completes a write that has had no time for its second round.
+    /// Whether a marked attempt completes a blind write that has had no time for its *second round*, in which it
+    /// replaces the concurrent versions that its coordinator lacked.
     pub(super) retry_completes: bool,
-    /// Whether the write is an extra line of a batch, which fails as busy rather than hold a large value in memory.
+    /// Whether the write is an *extra line*: one of very many writes that a batch runs at once. Such a write fails as
+    /// busy rather than hold a large value in memory.
     pub(super) is_extra: bool,
     pub(super) deadline: Now,
     /// Until this time the client is certain to be waiting.
@@ -81,13 +81,13 @@ pub(super) struct ForwardAttempt {
 /// The nodes that were asked to coordinate the write, and what they have reported.
 #[derive(Debug, Default)]
 pub(in crate::put) struct Forwarding {
-    /// The candidates, the nodes that were asked, and their time limits. After a replica has rejected the write,
-    /// `next_ask_at` is the time at which the write stops waiting for silent replicas.
+    /// The `candidates` (the next one is last), the nodes that were `asked`, and in `waiting` those that have not
+    /// replied. `next_ask_at` is the end of the current turn or, after a rejection, of the wait for silent replicas.
     pub(super) nodes: Forwarder,
     /// Nodes that get another turn, because the request reached them too late or before they knew that they are
     /// replicas.
     to_ask_again: NodeList,
-    /// Nodes whose probe has ended without a reply.
+    /// Nodes whose probe has ended without a reply. A probe is a read by which a sloppy write tests a candidate.
     pub(super) unreachable: NodeList,
     unmarked: UnmarkedAttempt,
     /// The number of nodes that may have begun the write, and whose result will not be known.
@@ -224,10 +224,11 @@ impl Forwarding {
                 self.in_doubt += 1;
 
                 match failure {
-                    // A coordinator may start a second round only within its time to begin. If that time was too short
-                    // because the attempt was a brief one, a retry at the same node completes the write.
+                    // A coordinator may start a second round only within its time to begin. A *brief* first attempt
+                    // gets very little time, so that a hung node is left early. After such an attempt, `repeat_brief`
+                    // makes the same node the next candidate, to complete the write.
                     Failure::Unavailable { .. } if self.nodes.repeat_brief(from) => {}
-                    // The coordinator has W votes, but a slow replica that it needed has used up that time (C22).
+                    // The coordinator has W votes, but a slow replica has left it no time for the second round (C22).
                     Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
                         self.nodes.candidates.push(from);
                     }
@@ -374,9 +375,9 @@ impl Forwarding {
     pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         let this = context.plan.this;
 
-        // The replicas may all have found the request late. If this node now coordinated as a fallback, it would count
-        // none of them, and could fail although they are alive. So each one that was asked only once gets a second turn
-        // first.
+        // The request may have reached every replica too late. If this node now coordinated as a fallback, it would use
+        // no replica, and could fail although they are alive. So each replica that was asked only once gets a second
+        // turn first.
         let is_this_next = self.nodes.candidates.last() == Some(&this);
         if is_this_next {
             let times_asked = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count();
@@ -419,7 +420,7 @@ impl Forwarding {
             return Some(self.nodes.candidates.remove(index));
         }
 
-        // A slow node can still carry out the write, whereas a fallback would fail it.
+        // No candidate is promising, so wait if a slow node can still reply to its attempt or its probe.
         let awaits_probe = candidates.iter().any(|&node| context.steps.awaits(node, ReplicaTask::Probe));
         if !self.nodes.waiting.is_empty() || awaits_probe {
             return None;
@@ -434,7 +435,7 @@ impl Forwarding {
         !context.steps.awaits(node, ReplicaTask::Probe) && !self.unreachable.contains(&node)
     }
 
-    /// Whether a coordinator could get W votes. Only a fallback is in doubt, because it counts only other fallbacks.
+    /// Whether a coordinator could get W votes. A replica is assumed to. A fallback gets votes only from fallbacks.
     fn could_reach_w(&self, coordinator: NodeId, context: &ForwardContext<'_>) -> bool {
         if !context.fallbacks.contains(&coordinator) {
             return true;

@@ -21,8 +21,9 @@ impl Write {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
 
-    /// The votes that any coordinator of the write needs. They decide whether a slow replica can be passed over.
-    /// `VotesToLead::Requested` is W of the request, and `VotesToLead::Sloppy` means that fallbacks can vote too.
+    /// The votes that any coordinator of the write needs. A slow replica is skipped only if the next one can get these
+    /// votes without it. `VotesToLead::Requested` is W of the request, and `VotesToLead::Sloppy` means that fallbacks
+    /// can vote too.
     pub(in crate::put) fn votes_of_coordinator(&self) -> VotesToLead {
         if self.kind.is_conditional() {
             return VotesToLead::Majority;
@@ -45,7 +46,8 @@ impl Write {
         matches!(self.request.origin, Origin::Peer { .. }) && self.fallbacks.available().contains(&self.plan.this)
     }
 
-    /// The nodes that may coordinate the write. The list ends with this node if it is one of them.
+    /// The nodes that may coordinate the write. If this node is one of them, the list ends there, because this node
+    /// then coordinates the write itself.
     pub(in crate::put) fn coordinators(&self) -> NodeList {
         let mut nodes = self.all_coordinators();
         if let Some(index) = nodes.iter().position(|&node| node == self.plan.this) {
@@ -98,7 +100,8 @@ impl Write {
             return true;
         }
 
-        // The write needs replicas in the client's site, so a replica in another site could only send it back there.
+        // Only the replicas in the client's site count towards W, so only they coordinate. A replica in another site
+        // would just have to send the write back there.
         self.plan.quorum.counts(replica)
     }
 }

@@ -17,8 +17,8 @@ use crate::put::{Phase, ReplicaTask, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
-    /// When the probes are due: after half of the time that the first node has. `None` if they were already sent, or if
-    /// no fallback may coordinate the write.
+    /// When the probes are due: halfway through the timeout of the first node that was asked to coordinate the write.
+    /// `None` if they were already sent, or if no fallback may coordinate the write.
     pub(super) fn probes_due_at(&self) -> Option<Now> {
         let fallback_may_coordinate = !self.fallbacks.available().is_empty() && !self.kind.is_conditional();
         if !fallback_may_coordinate || self.has_probed {

@@ -22,7 +22,7 @@ pub(super) enum ForwardReport {
     Rejected(Failure),
     /// It has begun, and has not reached W. So it may have the write, whatever another replica reports later.
     Failed(Failure),
-    /// It may have done anything.
+    /// There is no valid reply, so the node may or may not have stored the write.
     Unknown,
 }
 
@@ -44,9 +44,11 @@ pub(super) enum DeclineReason {
 }
 
 impl DeclineReason {
-    /// How the node has run out of time. `None` if more time would not have helped. `ForwardingFailure::Expired` means that the
-    /// request arrived too late, and `ForwardingFailure::Unfinished` that the node did not get its votes, or that its store was
-    /// not ready in time. The caller may then ask the same node again.
+    /// How the node has run out of time, in which case the caller may ask it again. `None` if more time would not have
+    /// helped.
+    ///
+    /// `Expired` means that the request arrived too late. `Unfinished` means that the node did not get its votes, or
+    /// that its store was not ready in time.
     pub(super) fn setback(&self) -> Option<ForwardingFailure> {
         match self {
             Self::Expired => Some(ForwardingFailure::Expired),
@@ -59,7 +61,7 @@ impl DeclineReason {
 }
 
 impl ForwardReport {
-    /// Classifies a reply. `epoch` is the epoch for which the write is planned.
+    /// Classifies a reply. `epoch` is the version of the layout from which this node took the key's replicas.
     pub(super) fn of(result: Result<ReplicaReply, ReplicaError>, epoch: Epoch) -> Self {
         match result {
             Ok(ReplicaReply::Forwarded(Ok(answer))) => Self::Written(answer),
