@@ -1,4 +1,5 @@
-//! Everything that can be wrong with a cluster or a member, as values. `rondo status` shows these problems.
+//! Defines `Problem`, which lists everything that can be wrong with a cluster or a member. `rondo status` shows these
+//! problems.
 //!
 //! The health checks produce [`Problem`]s, and the rules for the cluster's verdict match on them. A problem becomes
 //! text only at the end: a *sentence* that says what is wrong (`problem/sentence.rs`), and a *remedy*
@@ -54,12 +55,13 @@ pub enum Problem {
     Behind { member: String, behind: Behind },
     /// Some partitions lack a replica, and no other problem says why.
     UnderReplicated,
-    /// Requests of these buckets fail in some partitions. `sites` is empty if they fail everywhere.
+    /// Requests to these buckets fail in `failing` of all `partitions`, for clients in `sites`. An empty list means all
+    /// sites.
     NoQuorum { buckets: BucketSet, shortage: Shortage, failing: usize, partitions: usize, sites: Vec<String> },
     /// A recovery gave up most replicas of some keys of a linearizable bucket.
     BucketLost { bucket: String },
-    /// A conversion has closed a bucket. It copies the keys aside, and then writes them back. `written` is `None` until
-    /// the bucket has its new kind.
+    /// A bucket refuses clients during its conversion. `copied` counts the keys that were copied aside, and `written`
+    /// those that were written back, or is `None` before that step.
     BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<WaitReason> },
     /// The cluster is too small for the default N.
     DefaultNTooHigh { n: u8, room: ReplicaCapacity },
@@ -67,7 +69,7 @@ pub enum Problem {
     BucketNTooHigh { bucket: String, n: u8, is_linearizable: bool, room: ReplicaCapacity },
     /// Deleted objects cannot be reaped because of a member.
     ReapingDelayed { member: String, delay: ReapingDelay },
-    /// The members run these releases.
+    /// The members run different releases.
     MixedReleases { releases: Vec<String> },
 
     // Regions and zones.
@@ -81,7 +83,7 @@ pub enum Problem {
     RegionLags { region: String, seconds_max: u64 },
     /// These members are in a region without replica slots.
     RegionUnused { region: String, members: Vec<String> },
-    /// Only one of several regions has these buckets.
+    /// These buckets have all their replicas in one of several regions.
     OnlyOneRegion { region: String, buckets: Vec<String>, default_n: u8 },
     /// A member stores more than its share, which these new nodes would correct.
     ZonesUneven { n: u8, member: String, zone: String, percent: u32, fair_percent: u32, additions: Vec<NewNodes> },
@@ -97,7 +99,7 @@ pub enum Problem {
     DiskFull { member: String },
     /// A member refuses repairs and keeps no hints, so that clients can have the rest of its disk.
     RepairsPaused { missing: MissingSpace },
-    /// A member has no room for its share of the members that are down.
+    /// A member would have no room for its share of the data if the members that are down were removed.
     NoSpaceToTakeOver { missing: MissingSpace, down: Vec<String> },
     /// The last write to a disk has failed.
     DiskFailed { member: String },
@@ -105,8 +107,8 @@ pub enum Problem {
     DiskHung { member: String, wait: Duration },
     /// Syncs take this long.
     DiskSlow { member: String, sync: Duration },
-    /// Syncs take this long. That is so much longer than at its peers that the member has stepped down: other replicas
-    /// coordinate its writes.
+    /// Like `DiskSlow`, but the member is so much slower than its peers that it lets other replicas coordinate its
+    /// writes.
     DiskSlower { member: String, sync: Duration },
     /// Every member has a slow or hung disk.
     AllDisksSlow,
@@ -130,7 +132,7 @@ pub enum Problem {
     TracesLost { member: String },
     /// The program that reads a member's log has stopped taking lines.
     LogStalled { member: String },
-    /// A data directory has the folder of a former member.
+    /// A data directory still has a folder in which the data of a former member was set aside.
     DataSetAside { member: String, folder: String },
 
     // Work that is stuck.
@@ -138,7 +140,7 @@ pub enum Problem {
     NoLongerMember,
     /// A member with an old disk cannot vote again while these members are down.
     VotesStuck { member: String, down: Vec<String> },
-    /// A member that is up does not accept the hints of another one.
+    /// `target` is up, but does not accept the hints that `member` keeps for it.
     HintsStuck { member: String, target: String },
     /// Partitions should move, and do not.
     MoveStuck { member: String, why: MoveBlocker },
@@ -154,7 +156,7 @@ pub enum Problem {
     DamagedKey { member: String, bucket: String, key: String },
     /// A member is building the index of these fields.
     IndexUnfinished { member: String, bucket: String, fields: Vec<String>, percent: u8 },
-    /// A group is far larger than its share.
+    /// A group of keys is far larger than its share.
     LargeGroup { member: String, bucket: String, group: String, keys: u64, bytes: u64 },
     /// A bucket uses most of its quota.
     QuotaNear { bucket: String, quota_bytes: u64, percent: u8 },
@@ -195,7 +197,8 @@ pub enum Problem {
     PodForbidden { error: String },
 
     /// A problem from a member of another release, which this release knows only by its text. `subject` says which
-    /// readers may see that text. The two flags are the results of the methods with the same names.
+    /// readers may see that text. The two flags are what the sender's methods `stores_nothing` and `degrades` have
+    /// returned.
     Worded { advice: Advice, subject: Option<Subject>, stores_nothing: bool, degrades: bool },
 }
 
@@ -382,7 +385,7 @@ impl Problem {
         }
     }
 
-    /// Whether this problem helps to explain why a cluster is not healthy.
+    /// Whether the status lists this problem among the reasons why a cluster is not healthy.
     pub fn is_reason(&self) -> bool {
         match self {
             // A missing quorum is the effect of other problems, not a cause.

@@ -3,15 +3,12 @@
 //! Data moves when the members change, or when buckets get another N. Plans, the commands that move data, the
 //! autoscaler and the status all ask the [`Forecaster`] about such a [`ProposedMove`]. It works in three steps:
 //!
-//! 1. It asks the members how much data they have, and how much *room*: the bytes that copies may add to the disk
-//!    before they take the space that is kept for clients.
+//! 1. It asks the members how much data they have, and how much *room*: the bytes that moved data (*copies*) may add to
+//!    the disk before it takes the space that is reserved for clients' writes.
 //! 2. If buckets differ in their N, it counts their sizes, to know how the data is divided among them.
 //! 3. It compares the present layout with the final one (`forecast/growth.rs`), with the proposal and without it.
 //!
-//! The estimate can be wrong, so each store also limits its copies itself.
-//!
-//! A `BucketClass` stands for the buckets that agree in three values of N: the one with which their data is stored now
-//! (`held`), the one in the catalogue (`requested`), and the one with the proposal (`proposed`).
+//! The estimate can be wrong, so each store also refuses copies once it has no room.
 
 mod growth;
 mod own;
@@ -98,7 +95,8 @@ impl ProposedMove {
 /// How old the count of the buckets' sizes may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CountFreshness {
-    /// The buckets are counted now. A command needs this, because its bucket may just have been loaded.
+    /// The buckets are counted now. An operator's command needs this, because a bucket may just have been filled with
+    /// data.
     Fresh,
     /// A count from the last few minutes is reused. That is enough for a periodic check.
     Recent,
@@ -174,7 +172,7 @@ impl Forecaster {
             return Ok(());
         }
 
-        // This shortcut spares a cluster with little data the count of its buckets.
+        // A cluster with little data need not count its buckets.
         let disks = self.disks(view).await;
         if have_room_for_any_move(&disks) {
             return Ok(());
@@ -265,8 +263,12 @@ impl Forecaster {
     }
 
     /// The relative size of each class of buckets.
+    ///
+    /// A `BucketClass` stands for the buckets that agree in three values of N: the one with which their data is stored
+    /// now (`held`), the one in the catalogue (`requested`), and the one with the proposal (`proposed`).
     async fn weights(&self, view: &View, proposal: &ProposedMove, count: CountFreshness) -> BTreeMap<BucketClass, f64> {
         let buckets = &self.parts.buckets;
+        // Every N with which some bucket's data is stored now.
         let factors = buckets.in_force();
         let mut weights = BTreeMap::from_iter(factors.iter().map(|n| (BucketClass::unchanged(*n), EMPTY_WEIGHT)));
 
@@ -280,7 +282,7 @@ impl Forecaster {
 
         for (name, bytes) in self.bucket_bytes(count).await.iter() {
             let bucket = buckets.get(name);
-            // The topology derives the N in force from the N with which the bucket began.
+            // The bucket's N in the topology, which starts from its `first_n` and follows each resize.
             let held = view.replication(name, bucket.first_n());
             let class = BucketClass { held, requested: bucket.n, proposed: proposal.n_of(name, &bucket) };
             *weights.entry(class).or_default() += *bytes as f64;
@@ -302,6 +304,7 @@ impl Forecaster {
         let mut sizes = BTreeMap::new();
         if let Some(cluster_usage) = self.parts.usage.of_cluster().await {
             for (name, usage) in cluster_usage.buckets {
+                // `stored` includes keys and metadata, but releases up to 0.4.0 do not report it.
                 let keys_and_values = usage.bytes + usage.keys * KEY_BYTES;
                 sizes.insert(name, usage.stored.max(keys_and_values));
             }
@@ -353,8 +356,8 @@ fn share_of(view: &View, node: NodeId, n: ReplicationFactor) -> f64 {
     present_share.max(even_share.min(1.0))
 }
 
-/// Estimates a member's disk from the figures that it gossips, with the default settings. This is for a member that
-/// does not respond, or runs a release up to 0.5.0. `None` if it has not gossiped its figures yet.
+/// Estimates a member's disk from the figures that it gossips, assuming the default reserve for clients. This is for a
+/// member that does not respond, or runs a release up to 0.5.0. `None` if it has not gossiped its figures yet.
 fn gossiped_disk(info: &NodeInfo) -> Option<DiskSpace> {
     let NodeInfo { disk_used_bytes, disk_available_bytes, .. } = *info;
     if disk_used_bytes == 0 && disk_available_bytes == 0 {

@@ -8,9 +8,6 @@
 //!    submodules contribute one kind of problem.
 //! 2. It derives the health from the replicas that each partition has left, and from that list.
 //! 3. It turns the problems into text (`health/advice.rs`).
-//!
-//! Two terms recur. A `QuorumGroup` is a set of buckets with the same replicas, R and W, and has nothing to do with
-//! groups of keys. A member's `Backlog` is the writes that it lacks although it responds to requests.
 
 mod absence;
 mod advice;
@@ -90,7 +87,7 @@ pub struct Observer<'a> {
     /// Knows the sizes of buckets.
     pub(crate) usage: &'a Arc<UsageCounter>,
     pub(crate) workers: &'a BackgroundWorkers,
-    /// The protections that this node runs without.
+    /// The names of the security features that are turned off on this node.
     pub(crate) insecure: &'a [&'static str],
 }
 
@@ -101,7 +98,7 @@ struct Observations {
     partitions: Partitions,
     /// Which buckets have requests that fail.
     quorums: QuorumAssessment,
-    /// The writes that each member lacks, for the members that are behind.
+    /// For each member that responds to requests but lacks writes, what it lacks.
     backlogs: BTreeMap<NodeId, Backlog>,
     members: Vec<Member>,
     regions: Vec<Region>,
@@ -161,6 +158,7 @@ impl Observer<'_> {
 
     fn observe(&self, view: &View, findings: &BTreeMap<NodeId, OwnFindings>) -> Observations {
         let is_failing = |node| self.is_failing(node);
+        // Buckets with the same replicas, R and W form a `QuorumGroup`, and are evaluated together.
         let groups = QuorumGroup::all(self, view);
         let links = RegionLinks::of(view, findings);
 
@@ -252,8 +250,8 @@ fn count_partitions(
     findings: &BTreeMap<NodeId, OwnFindings>,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> Partitions {
-    // Only problems and backlogs count here. One late response, or a refill that requests can do without, must not
-    // change the health.
+    // Keep only the problems and backlogs of each member's findings, and drop `is_silent` and `untrusted`. Otherwise
+    // one late response, or a refill that no request depends on, would change the health.
     let mut relevant_findings = BTreeMap::new();
     for (node, found) in findings {
         let problems = found.problems.clone();
@@ -264,7 +262,8 @@ fn count_partitions(
     UsableMembers::new(view, &relevant_findings, links, is_failing).partitions(groups)
 }
 
-/// The health of the partitions, or worse if a problem degrades the cluster.
+/// The health that follows from the partition counts and the problems. `partitions.quorum` counts the partitions that
+/// lack a replica but still have a quorum.
 fn health(partitions: Partitions, problems: &[Problem]) -> Health {
     if partitions.below_quorum > 0 {
         Health::Unavailable

@@ -2,7 +2,7 @@
 //!
 //! There are two sides, and every node has both:
 //!
-//! - The [`Reporter`] speaks for this node. It samples the node's counters every second, and responds when another node
+//! - The [`Reporter`] describes this node. It samples the node's counters every second, and responds when another node
 //!   sends it a [`ReportRequest`], which is the type of all requests between the two sides.
 //! - The [`Overview`] runs on the node that a client has asked. It sends a request to every member, adds this node's
 //!   own result, and combines them. A member that does not respond within a second is left out.
@@ -181,7 +181,8 @@ impl Reporter {
         }
     }
 
-    /// Starts the background work whose results the checks and the status read later.
+    /// Starts the slow measurements that are due, in the background. The checks and the status read their results
+    /// later.
     fn start_due_surveys(&self) {
         // The first call looks for groups of keys that are far too large. The second estimates the disk space that this
         // node lacks for a move.
@@ -200,14 +201,16 @@ impl Reporter {
     }
 
     fn sample(&self) -> Sample {
-        // The result is not needed here, but the checks have to run every second to notice work that stands still.
+        // Run the health checks. Their result is not needed here, but they must run every second to notice work that
+        // makes no progress.
         self.findings();
         self.remember_writers();
 
         let store = self.parts.store.status();
         let repair = self.parts.anti_entropy.status();
 
-        // The health monitor cannot read these counters itself, because that may wait for a slow disk.
+        // Pass the disk's counters on to the health monitor, which detects a slow or hung disk. It cannot read them
+        // itself, because reading them may block on that disk.
         let totals = Totals {
             at: self.parts.clock.now(),
             paused: self.parts.membership.health.total_pause(),
@@ -288,19 +291,23 @@ impl Reporter {
             ReportRequest::History => encode(&self.history.lock().steps()),
             ReportRequest::Vitals => encode(&self.history.lock().vitals()),
 
-            // A node that is starting has not checked its disk yet. If it responded, it would count as a sound replica.
+            // A node that is starting has not checked its disk yet. If it reported no problems, it would count as a
+            // healthy replica.
             ReportRequest::Checks | ReportRequest::Problems if self.view().is_none() => Vec::new(),
             // The findings: as text below cluster version 11, and as values from then on.
             ReportRequest::Checks => encode(&self.findings().worded()),
             ReportRequest::Problems => encode(&self.findings().report()),
 
+            // The name of this node's machine.
             ReportRequest::Machine => encode(&self.machines.own()),
+            // The names of the members that have used these storage instances.
             ReportRequest::Writers(instances) => encode(&self.known_writers(&instances)),
             // How many seconds each other region is behind this node.
             ReportRequest::Lags => encode(&self.lags()),
             // The buckets that have data on this disk.
             ReportRequest::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
-            // The regions that do not respond to this node, and the partitions that it can serve without them.
+            // The regions that do not respond to this node, and the partitions in which its reads count despite a
+            // pending refill.
             ReportRequest::Reach => encode(&self.reach()),
             // The replicas that lack writes, as far as this node knows.
             ReportRequest::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),

@@ -29,8 +29,8 @@ use rondo_ring::NodeId;
 
 /// Minimum number of writes measured per replica. A 99.9th percentile of fewer writes would mean nothing.
 pub const SAMPLES_MIN: u64 = 1_000;
-/// Minimum number of reads measured per replica. With fewer, its one-way delay counts as zero, and writes seem to
-/// arrive only with their acknowledgement. That makes the estimate pessimistic.
+/// Minimum number of reads measured per replica. With fewer, its one-way delay counts as zero, so a write counts as
+/// readable there only after its whole round trip. That makes the estimate pessimistic.
 const READS_MIN: u64 = 100;
 /// Number of trials. The resolution of a probability is 1 / `TRIALS`.
 const TRIALS: usize = 20_000;
@@ -40,8 +40,8 @@ const WAIT_TRIALS: usize = 4_000;
 const SEED: u64 = 2012;
 /// The ages of a write, in milliseconds, for which the probability that a read sees it is given.
 pub const AGES_MS: [f64; 10] = [0.0, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1_000.0];
-/// All pairs of R and W up to this value are estimated. Larger pairs are estimated only if R + W ≤ N, because
-/// otherwise their quorums always overlap.
+/// Every R and W up to this value is estimated. A larger R or W is estimated only if R + W ≤ N, because otherwise the
+/// quorums overlap, and no read is stale.
 const QUORUM_MAX: usize = 2;
 /// How long a report is reused. Frequent requests therefore cost no more than one a second.
 const REUSE_FOR: Duration = Duration::from_secs(1);
@@ -284,9 +284,10 @@ fn draw_trial(own: &ReplicaLatencies, others: &mut [&ReplicaLatencies], random: 
             // The reader has its own copy at once.
             0.0
         } else if replica == 0 {
+            // The reader asks this node, which has measured the same path in the other direction.
             one_way_ms(others[reader - 1], random)
         } else {
-            // Two other nodes are assumed to be as far from each other as from this node.
+            // The delay between two other nodes is not measured, so this node's delay to the replica is used instead.
             one_way_ms(others[replica - 1], random)
         };
 

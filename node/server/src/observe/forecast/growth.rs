@@ -37,7 +37,8 @@ pub struct Growth {
     pub received_bytes: u64,
     /// The data that the member gives up.
     pub given_bytes: u64,
-    /// The bytes that copies may add to its disk now. `None` if that is unknown.
+    /// The bytes that moved data may add to its disk before it takes the space that is reserved for clients. `None` if
+    /// that is unknown.
     pub room_bytes: Option<u64>,
     /// The room that the member lacks. 0 if the move fits, or if the room is unknown.
     pub missing_bytes: u64,
@@ -80,7 +81,8 @@ impl<'a> PartitionSizes<'a> {
             }
         }
 
-        // The partitions that a member is still copying were not counted above, so their data is left out here too.
+        // `arrived_bytes` belong to partitions that a member is still copying. Those were not counted above, so their
+        // data is left out here too.
         let held_bytes: u64 = disks.values().map(|disk| disk.data_bytes.saturating_sub(disk.arrived_bytes)).sum();
         // For example, take a single class of weight 1, and 64 partitions with 3 replicas each on known disks.
         // `held_weight` is then 192, and one replica of one partition gets 1/192 of `held_bytes`.
@@ -97,7 +99,8 @@ impl<'a> PartitionSizes<'a> {
         changes: &[Change],
         n_of: impl Fn(&BucketClass) -> ReplicationFactor,
     ) -> BTreeMap<NodeId, Growth> {
-        // A resize that is under way has to end before the next one can lower N again, so it needs its room anyway.
+        // A resize that is under way (`held.changes()`) must finish before the next can lower N again. So the disks
+        // need room for the higher of the two values.
         let peak_n =
             |class: &BucketClass| if class.held.changes() { n_of(class).max(class.held.after) } else { n_of(class) };
         let n_max = self.partition_bytes.keys().map(peak_n).fold(self.topology.n(), ReplicationFactor::max);
@@ -152,8 +155,8 @@ impl MovedBytes {
             return growth;
         }
 
-        // The data that a member gives up makes room. But two full members could never swap partitions, so there must
-        // be room for at least one partition.
+        // The data that a member gives up makes room, but only after it was copied elsewhere. Two full members that
+        // swap partitions would wait for each other for ever, so each needs room for at least one partition.
         let net_growth = still_to_arrive.saturating_sub(given_bytes);
         let one_partition = still_to_arrive.min(self.largest_partition as u64);
         let needed_bytes = net_growth.max(one_partition);

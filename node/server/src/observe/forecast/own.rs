@@ -25,7 +25,7 @@ use crate::problem::{MissingSpace, MoveBlocker, Problem};
 
 /// How long an estimate is reused, as long as its occasion stays the same.
 const REUSED_FOR: Duration = Duration::from_secs(10);
-/// A copy that was refused needs some room, whatever the estimate says.
+/// The least amount that is reported as missing. A disk that refuses copies lacks some room, even if the estimate is 0.
 const MISSING_BYTES_MIN: u64 = 1_000_000;
 
 /// The reasons to make an estimate. The default value means that there are none.
@@ -125,7 +125,8 @@ impl Forecaster {
     }
 
     /// Reports that this node's disk refuses copies: those of a move if one has stalled, and otherwise those of
-    /// repairs. The store does so before it refuses clients, which `low_disk` indicates.
+    /// repairs. As a disk fills, the store first refuses copies (`are_copies_paused`), and later also clients' writes
+    /// (`low_disk`).
     pub(crate) fn paused_copies(&self, own_name: &str, store: &StoreStatus) -> Option<Problem> {
         // The room is negative on a disk that is beyond the limit for copies.
         let room_bytes = self.parts.store.copy_room_bytes()?;

@@ -89,8 +89,8 @@ fn is_too_small_for(topology: &Topology, bucket: &Bucket) -> bool {
     let slots = topology.places();
     let mut replicas_needed = usize::from(bucket.n.get());
 
-    // The N of a linearizable bucket cannot be lowered after a region has gone, so one replica in each of the remaining
-    // replica slots is enough for it.
+    // Removing a region can leave fewer replica slots than a linearizable bucket's N. The operator cannot lower that N,
+    // so the bucket only needs a replica in each remaining slot.
     if bucket.is_linearizable() && !slots.is_empty() {
         replicas_needed = replicas_needed.min(slots.total());
     }

@@ -1,4 +1,5 @@
-//! The last step in building the status of the cluster: the problems become text, and long lists are shortened.
+//! Turns the cluster's problems into the text of its status, and shortens long lists. This is the last step in building
+//! the status.
 //!
 //! The status describes the problems in three ways. The *verdict* sums up the cluster in a sentence or two. The
 //! *reasons* say why it is not healthy. The *advice* lists each problem with its remedy. The text depends on the
@@ -85,7 +86,7 @@ fn advice(cluster: &Cluster, problems: &[Problem], largest: &[(String, u64)], au
             }
         }
 
-        // Only the first full disk names the largest buckets.
+        // The largest buckets are named only once, in the advice for the first full disk.
         if is_about_space(problem)
             && let Some(text) = largest_buckets_text.take()
         {
@@ -129,7 +130,7 @@ fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
     let member_named = |name: &str| cluster.members.iter().find(|member| member.name == name);
 
     match problem {
-        // The member is running behind a network fault, so the operator should neither start it nor give it up.
+        // The member is running behind a network fault, so the operator should neither start it nor remove it.
         Problem::Absent { member, .. } if all.iter().any(|other| cuts_off(other, member)) => true,
 
         // A region that is down gets one piece of advice for all its members.
@@ -149,7 +150,7 @@ fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
             all.iter().any(|other| matches!(other, Problem::MoveStuck { why: MoveBlocker::NoSpace { .. }, .. }))
         }
 
-        // The member itself reports the state of its disk.
+        // A member that waits for a refill also reports the state of its disk, which is the cause.
         Problem::AwaitsRefill { .. } => true,
 
         _ => false,

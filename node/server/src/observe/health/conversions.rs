@@ -1,14 +1,14 @@
 //! Finds the buckets that refuse clients because they are being converted, for the status of the cluster.
 //!
-//! A conversion (`service/conversion.rs`) gives a bucket with data another kind. It copies the keys to a staging
-//! bucket, and then fills the bucket again from that copy.
+//! A conversion (`service/conversion.rs`) changes the mode of a bucket that already has data. It copies the keys to a
+//! staging bucket, and then fills the bucket again from that copy.
 
 use rondo_storage::store::ConversionStep;
 
 use crate::catalogue::buckets::Buckets;
 use crate::problem::Problem;
 
-/// A problem for each bucket that a conversion has closed, with the conversion's progress.
+/// A problem for each bucket that refuses clients during its conversion, with the conversion's progress.
 pub(super) fn problems(buckets: &Buckets) -> Vec<Problem> {
     let conversions = buckets.conversions().borrow().clone();
 

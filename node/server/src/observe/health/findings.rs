@@ -1,5 +1,5 @@
-//! [`OwnFindings`] are the results of the checks that a member makes of itself (`overview/checks.rs`). The node that
-//! builds the status of the cluster collects them from all members.
+//! Defines [`OwnFindings`], the results of the checks that a member makes of itself (`overview/checks.rs`). The node
+//! that builds the status of the cluster collects them from all members.
 //!
 //! They travel in one of two messages. From cluster version 11 on, a [`ProblemReport`] carries each problem as a value.
 //! Below that version, [`WordedFindings`] carry only the text. Neither message has the fields `lags`, `reach` and
@@ -15,13 +15,15 @@ use crate::problem::{FullAudience, Problem};
 pub struct OwnFindings {
     /// The member's problems.
     pub problems: Vec<Problem>,
-    /// The partitions in which the member's reads do not count, because it waits for a refill. They are sorted.
+    /// The partitions in which the member's reads do not count for a quorum, because it waits for a refill. They are
+    /// sorted.
     pub untrusted: Vec<u16>,
     /// Set by the collecting node if the member has not responded.
     pub is_silent: bool,
     /// How many seconds each other region is behind the member.
     pub lags: Lags,
-    /// The regions that the member cannot reach, and the exceptions to `untrusted`.
+    /// The regions that the member cannot reach, and the `untrusted` partitions in which its reads already count for
+    /// buckets with a low N.
     pub reach: Option<Reach>,
     /// The replicas that the member knows to lack writes. It may be one of them itself.
     pub backlogs: Vec<Backlog>,
@@ -39,7 +41,7 @@ impl OwnFindings {
             return true;
         }
 
-        // An untrusted partition can still be trusted for the buckets up to some N.
+        // While a partition waits for a refill, its reads may already count for the buckets with an N of up to `n_max`.
         let Some(reach) = &self.reach else { return false };
         reach.partly_trusted.get(&partition).is_some_and(|n_max| n <= *n_max)
     }

@@ -1,4 +1,5 @@
-//! Checks for the status of the cluster that look at all members together. No member could make them of itself.
+//! Finds the problems that show only when all members are seen together, such as mixed releases, for the status of the
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

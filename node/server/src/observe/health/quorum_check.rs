@@ -4,9 +4,8 @@
 //! are evaluated once. [`UsableMembers`] knows which members can serve reads and writes. It counts them with the same
 //! [`Quorum`] type as the coordinator does for a real request.
 //!
-//! A `Quorums` value holds those properties of a bucket: its N, R and W, and whether it is sloppy or linearizable. A
-//! partition's `read_set` has the replicas that reads ask. A member's `OwnFindings` are the results of the checks that it
-//! makes of itself.
+//! Do not confuse that type with `Quorums`, which holds a bucket's settings: its N, R and W, and whether it is sloppy
+//! or linearizable.
 //!
 //! Requests fail for one of three `Shortage`s. `Readers` means that too few replicas respond and have the data.
 //! `Writers` means that too few respond for a write. `Disks` means that too few can store a write.
@@ -40,8 +39,8 @@ pub(super) struct QuorumGroup {
     pub(super) quorums: Quorums,
     /// Whether these are the default quorums, which a bucket without properties has.
     pub(super) has_defaults: bool,
-    /// Whether clients may need these quorums. It is false if no bucket in the group has properties or data, while some
-    /// other bucket has properties.
+    /// Whether clients may need these quorums: a bucket in the group has properties or may have data. In a cluster
+    /// where no bucket has properties, every group counts as used.
     pub(super) is_used: bool,
     /// The buckets in the group that have properties.
     pub(super) names: Vec<String>,
@@ -64,10 +63,10 @@ impl QuorumGroup {
         let has_properties = |name: &String| buckets.get(name).state.has_properties && name != Buckets::OTHERS;
         let any_bucket_has_properties = names_by_quorums.values().flatten().any(has_properties);
 
+        // `known_data` has the buckets in which members have reported data.
         let buckets_with_data = known_data.buckets().into_iter();
         let quorums_with_data = BTreeSet::from_iter(buckets_with_data.map(|name| buckets.quorums(view, name)));
-        // `known_data` has the buckets of which members have reported data. If too few replicas have reported (`covers`
-        // is false), there may be more such buckets.
+        // If too few replicas have reported (`covers` is false), there may be more buckets with data.
         let may_have_data = |quorums| quorums_with_data.contains(&quorums) || !known_data.covers(view, quorums);
 
         let mut groups = Vec::new();
@@ -113,7 +112,7 @@ pub(super) struct UsableMembers<'a> {
 
 impl<'a> UsableMembers<'a> {
     /// Finds the members that are up and respond. `is_failing` says whether a member fails this node's requests. A
-    /// member's findings decide whether it counts for reads and for writes.
+    /// member's `findings`, the results of its checks of itself, decide whether it counts for reads and for writes.
     pub(super) fn new(
         view: &'a View,
         findings: &'a BTreeMap<NodeId, OwnFindings>,
@@ -145,6 +144,7 @@ impl<'a> UsableMembers<'a> {
         Self { view, serving, unwritable, behind, links }
     }
 
+    /// Finds the groups of buckets whose requests fail in some partition.
     pub(super) fn evaluate(&self, groups: &[QuorumGroup]) -> QuorumAssessment {
         let mut assessment = QuorumAssessment::default();
 
@@ -194,12 +194,14 @@ impl<'a> UsableMembers<'a> {
             return false;
         }
 
-        // Only the default N has to be reached. Another check reports a cluster that is too small for a single bucket.
+        // Having fewer than N replicas counts only for the default N. If the cluster is too small for one bucket's own
+        // N, another check reports that.
         !group.has_defaults || self.has_n_replicas(group.quorums, partition)
     }
 
     /// Whether the replicas of a partition serve, reach each other, can store writes, and are not behind.
     fn are_all_replicas_healthy(&self, quorums: Quorums, partition: PartitionId) -> bool {
+        // The `read_set` has the replicas that reads ask.
         let replicas = quorums.placement(self.view, partition).read_set();
 
         replicas.iter().all(|replica| {
@@ -269,6 +271,7 @@ impl<'a> UsableMembers<'a> {
     /// Whether a write succeeds if the members that `stores` selects store it. It must select only serving members.
     fn can_write(&self, quorums: Quorums, site: &str, partition: PartitionId, stores: impl Fn(NodeId) -> bool) -> bool {
         if quorums.is_linearizable {
+            // A linearizable write needs a leader, and only replicas that have the data can elect one.
             let votes = |replica| stores(replica) && self.has_data(replica, quorums, partition);
             return can_have_leader(self.view, partition, quorums.n, votes);
         }
@@ -281,7 +284,8 @@ impl<'a> UsableMembers<'a> {
             return false;
         }
 
-        // Each fallback that can store a hint replaces one missing replica whose vote counts.
+        // Each fallback that can store a hint stands in for one missing replica. Only replicas that count for this
+        // quorum are replaced: for a local quorum, those in the client's site.
         let first_token = self.view.partitions().tokens(partition).0;
         let fallbacks = self.view.fallbacks(first_token, quorums.n);
         let usable_fallbacks = fallbacks.into_iter().filter(|node| stores(*node)).count();

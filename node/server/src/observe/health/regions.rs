@@ -25,7 +25,7 @@ const LAG_SECONDS_MAX: u64 = 60;
 pub(super) struct RegionLinks {
     /// The pairs of regions that cannot reach each other, although neither is down. Each pair is in alphabetical order.
     broken: BTreeSet<(String, String)>,
-    /// The regions that at least one other region reaches.
+    /// The regions that respond to at least one other region.
     reached: BTreeSet<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Finds regions that protect less data than an operator would expect, for the status of the cluster.
+//! Finds regions that store no data, and buckets that are stored in only one of several regions, for the status of the
+//! cluster.
 //!
 //! A region stores data only if it has replica slots, and a bucket uses only the first N slots. So a cluster can have
 //! several regions, and still keep all replicas of a bucket in one of them. The topology calls the slots `places`.
@@ -43,12 +44,13 @@ fn buckets_in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option
     let defaults = observer.buckets.chosen();
     let first_region = slots.first()?;
 
-    // The warning ends once an operator has chosen the default N for these regions.
+    // There is no warning once an operator has decided, through the default N, in which regions buckets are kept.
     let has_several_regions = slots.iter().len() > 1;
     if !has_several_regions || defaults.are_chosen_for(slots) {
         return None;
     }
 
+    // The buckets in which members have reported data.
     let known_data = observer.regions.data();
     let mut buckets = Vec::new();
     for name in known_data.buckets() {

@@ -1,8 +1,8 @@
 //! Decides whether a member may stop now (docs/decisions/0101-stopping-safely.md).
 //!
-//! `service/stopping.rs` asks here for `rondo drain --wait`, and when a pod is told to stop. It first takes a
-//! [`MemberReports`] of all members, from which a [`StopScenario`] works out what the cluster would be like without the
-//! member. The member has to wait in two cases:
+//! `service/stopping.rs` asks here for `rondo drain --wait`, and when a pod is told to stop. It first collects
+//! [`MemberReports`] (`survey` in the code), from which a [`StopScenario`] works out what the cluster would be like
+//! without the member. The member has to wait in two cases:
 //!
 //! 1. Some partition would lack a quorum: a majority, or the R or W of one of its buckets. Requests that even a healthy
 //!    cluster cannot serve without the member, such as those with W=all, are no reason to wait.
@@ -39,7 +39,7 @@ pub(crate) struct MemberReports {
     pub(crate) findings: BTreeMap<NodeId, OwnFindings>,
 }
 
-/// Why requests cannot rely on a member.
+/// Why requests cannot rely on a member. `describe` says what each case means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     Lost,
@@ -100,8 +100,8 @@ impl MemberReports {
         }
     }
 
-    /// Whether a member other than `stopping` does not see `node` as up. A node that has just restarted helps only the
-    /// coordinators that have noticed its return.
+    /// Whether a member other than `stopping` does not see `node` as up. That happens just after a restart:
+    /// coordinators that have not noticed the node's return cannot use it for a quorum.
     fn is_unreached(&self, node: NodeId, stopping: NodeId) -> bool {
         let remaining_reports = self.reports.iter().filter(|(reporter, _)| **reporter != stopping);
         let mut peers = remaining_reports.flat_map(|(_, report)| &report.peers);
@@ -199,7 +199,8 @@ impl<'a> StopScenario<'a> {
     }
 
     fn may_receive_handover(&self, replica: NodeId) -> bool {
-        // A replica that cannot write may have everything already. Only the handover itself can find that out.
+        // A replica that cannot write still counts, because it may already have every write. Only the handover can find
+        // that out.
         let is_there = matches!(self.troubles.get(&replica), None | Some(Trouble::Behind | Trouble::CannotWrite));
         replica != self.stopping && is_there
     }
@@ -215,7 +216,8 @@ impl<'a> StopScenario<'a> {
             }
         }
 
-        // A member that cannot write is of no use to writes anyway, and a restart may cure it.
+        // If the stopping member can store nothing, only reads matter. Writes lose nothing when it stops, and a restart
+        // may cure it.
         if self.survey.findings.get(&self.stopping).is_some_and(OwnFindings::stores_nothing) {
             requests.retain(|request| request.usage == LevelUse::Read);
         }
@@ -265,9 +267,11 @@ impl<'a> StopScenario<'a> {
         requests
     }
 
-    /// Whether such a request needs the stopping member now, but will not need it once the cluster has recovered.
+    /// Whether the member must wait for the sake of this kind of request: the request would fail without the member
+    /// now, but would succeed once the other replicas have recovered.
     fn must_wait_for(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> bool {
         let quorum = self.quorum(bucket, partition, request);
+        // The request does not use the member: it is no replica, or is outside the site of a local quorum.
         if !quorum.counts(self.stopping) {
             return false;
         }
@@ -308,7 +312,8 @@ impl<'a> StopScenario<'a> {
     fn can_read(&self, replica: NodeId, bucket: Quorums, partition: PartitionId) -> bool {
         match self.troubles.get(&replica) {
             None => replica != self.stopping,
-            // Such a replica still serves reads of the partitions whose data it has.
+            // Such a replica still serves reads of the partitions whose data it has. `before` and `after` differ only
+            // while the bucket's N changes.
             Some(Trouble::Refilling | Trouble::CannotWrite) => {
                 let n = bucket.n.before.max(bucket.n.after).get();
                 self.survey.findings[&replica].is_trusted(partition.0, n)
@@ -333,7 +338,8 @@ impl Observer<'_> {
     /// Says why a member should not even be drained yet.
     ///
     /// Unlike [`reason_to_wait`](Self::reason_to_wait), this ignores replicas that are behind. The member's own clients
-    /// may write faster with W=1 than such a replica can follow, and only the drain ends those writes.
+    /// may be writing with W=1 faster than such a replica can follow. Only the drain ends those writes, so the member
+    /// could wait for ever.
     pub(crate) fn reason_to_keep_serving(&self, view: &View, survey: &MemberReports, node: NodeId) -> Option<String> {
         let scenario = StopScenario::new(view, survey, node);
         scenario.reason_to_wait(&self.used_quorums(view))

@@ -1,9 +1,12 @@
 //! Describes the progress of an upgrade, for the status of the cluster. The state machine in `rondo_gossip::upgrade`
 //! decides when the cluster version rises, and this file only translates its status into the API's type.
 //!
-//! An upgrade is *waiting* while obstacles keep the version from rising, and *held* if an operator has put it on hold.
-//! It is *settling* during the delay before the version rises, and *finishing* once this node has pledged to run no
-//! earlier release and waits for the voters' decision.
+//! An unfinished upgrade is in one of four stages:
+//!
+//! - *waiting*: obstacles keep the version from rising;
+//! - *held*: an operator has put it on hold;
+//! - *settling*: the version will rise after a delay;
+//! - *finishing*: this node has promised never to run an earlier release again, and waits for the voters' decision.
 
 use rondo_api::Upgrade;
 use rondo_gossip::upgrade::{Stage, Status};

@@ -7,8 +7,8 @@
 //! 3. Recover the cluster from the survivors, which may lose acknowledged writes. `rondo recover` reports that loss
 //!    with [`lost_partitions`].
 //!
-//! A member's `OwnFindings` are the results of the checks that it makes of itself. In this file, `Writes` describes no
-//! individual writes, but the values of N and W that are in use.
+//! The input is the values of N and W that are in use (`Writes`), and the results of each member's checks of itself
+//! (`OwnFindings`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use crate::observe::health::{Observer, OwnFindings, is_serving};
 use crate::problem::{Problem, WayOut};
 
 impl WayOut {
-    /// The mildest way to give up the members that are down that the cluster would accept.
+    /// Chooses the mildest of the three ways that the cluster would accept for the members that are down.
     pub(super) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, OwnFindings>) -> Self {
         let members = view.topology().members().iter();
         let down = members.filter(|member| member.role != Role::Lost && !is_serving(view, member.id));
@@ -67,8 +67,9 @@ fn needs_recovery(view: &View, removals: &[Change], writes: &Writes, findings: &
         return true;
     }
 
-    // The operator has to confirm the loss of writes that a majority or a local quorum has acknowledged. Lower levels
-    // do not count: a bucket with W=1 has accepted that the loss of any one disk can lose writes.
+    // If writes that a majority or a local quorum has acknowledged may be lost, the operator has to confirm that in a
+    // recovery. Lower levels do not count: a bucket with W=1 has accepted that the loss of any one disk can lose
+    // writes.
     let local_quorums = writes.buckets.keys().copied().filter(|(_, w)| *w == ConsistencyLevel::LocalQuorum);
     let levels = writes.majorities().chain(local_quorums);
     lost_partitions(topology, levels, findings, survives).without_quorum > 0
@@ -90,7 +91,8 @@ type WriteLevel = (Replication, ConsistencyLevel);
 
 /// The combinations of N and W with which a cluster acknowledges writes.
 pub struct Writes {
-    /// Every N in force. A request can ask for a majority in any bucket, whatever the bucket's own W is.
+    /// Every N that some bucket has now. A request can ask for a majority in any bucket, whatever the bucket's own W
+    /// is.
     pub factors: BTreeSet<ReplicationFactor>,
     /// The names of the buckets, by their own N and W. `*` stands for the buckets without properties.
     pub buckets: BTreeMap<WriteLevel, Vec<String>>,
@@ -152,7 +154,8 @@ fn has_no_survivor(
     !replicas.iter().any(|replica| survives(*replica))
 }
 
-/// Whether a lost replica could have formed a write quorum with only such replicas as may now lack the write.
+/// Whether an acknowledged write may be gone: a lost replica is in some write quorum whose members may all lack the
+/// write now.
 fn may_lose_writes(
     topology: &Topology,
     partition: PartitionId,
@@ -170,7 +173,8 @@ fn may_lose_writes(
     let mut lost_replicas = placement.read_set().iter().filter(|replica| !survives(**replica));
 
     lost_replicas.any(|replica| {
-        // W is counted as for a read, because only the replicas that reads ask have the writes from before a move.
+        // During a move, a write quorum includes the new replicas. But earlier writes are only on the replicas that
+        // reads ask, so W is counted among those (`LevelUse::Read`).
         let quorum = Quorum::of(topology, &placement, (LevelUse::Read, w), site(topology, *replica));
         quorum.is_met_by(may_lack_write)
     })

@@ -44,6 +44,7 @@ fn uneven_zones(topology: &Topology, region: Option<&str>, n: ReplicationFactor)
     let replicas = topology.replicas_in(region, n)?;
     let Overload { member, share, fair_share } = capacity::overload(&members, replicas)?;
 
+    // The new nodes that would even out the zones.
     let additions = capacity::additions(&members, replicas).into_iter();
     let additions = additions.map(|((zone, weight), count)| NewNodes { count, weight, zone: Some(zone) });
 

@@ -1,5 +1,5 @@
-//! The checks that a node makes of itself. Their results are its [`OwnFindings`], which `overview/collection.rs` collects
-//! from all members for the status of the cluster.
+//! Runs the health checks that a node makes of itself. Their results are its [`OwnFindings`], which
+//! `overview/collection.rs` collects from all members for the status of the cluster.
 //!
 //! Each check looks at the present state, so a problem disappears as soon as its cause does. The checks for work that
 //! is stuck also need to know for how long nothing has changed, which a [`Standstill`] remembers between two calls.
@@ -30,7 +30,7 @@ use crate::problem::{MoveBlocker, Problem};
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A move without a known obstacle gets much longer, because another member may be copying a large partition.
 const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
-/// The most troubled keys, and the most unfinished indexes, that a node names at a time.
+/// The maximum number of large or damaged keys, and of unfinished indexes, that a node names at a time.
 const NAMED_MAX: usize = 5;
 
 /// A check of something outside this crate.
@@ -99,7 +99,8 @@ impl Reporter {
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
             is_silent: false,
             lags: self.lags(),
-            // The regions that this node cannot reach, and the exceptions to `untrusted`.
+            // The regions that this node cannot reach, and the `untrusted` partitions in which some reads already
+            // count.
             reach: Some(self.reach()),
             // The replicas that this node knows to lack writes.
             backlogs: self.parts.anti_entropy.backlog_report().backlogs,
@@ -110,7 +111,7 @@ impl Reporter {
         let own_name = name_of(view, view.this());
         let store = self.parts.store.status();
 
-        // The disk, the network and the process.
+        // The disk, the network and the process, beginning with what the health monitor has found.
         let own_health = self.parts.membership.health.verdict();
         let mut problems = Vec::from_iter(own_health.findings.iter().map(|found| verdict::problem(view, *found)));
         if let Some(trouble) = store.data_trouble() {
@@ -138,7 +139,7 @@ impl Reporter {
         // Other members on this machine that have replicas of the same keys.
         problems.extend(self.machines.problem(view));
 
-        // Work that stands still, or would.
+        // Work that is stuck, or would get stuck.
         problems.extend(self.stuck_votes(view, &own_name));
         problems.extend(self.stuck_copies(view, &own_name, &store));
         // No room for this node's share of the data of the members that are down.
@@ -205,8 +206,10 @@ impl Reporter {
         Some(Problem::WrongClock { member: own_name.into(), error_us })
     }
 
-    /// A node whose disk is an old copy may not vote (G14), which `lacks_votes` shows. It may vote again once the other
-    /// voters, or all members, have made a decision. A member that is down can prevent both.
+    /// Reports that this node has been unable to vote for a while, because members are down.
+    ///
+    /// A node whose disk is an old copy may have forgotten its votes, and so must not vote (`lacks_votes`, G14). It may
+    /// vote again once the other voters, or all members, have made a decision. A member that is down can prevent both.
     fn stuck_votes(&self, view: &View, own_name: &str) -> Option<Problem> {
         let lacks_votes = self.parts.membership.now().lacks_votes;
         let mark = if lacks_votes { Some(view.topology().epoch()) } else { None };
@@ -251,6 +254,7 @@ impl Reporter {
     fn stuck_move(&self, view: &View, own_name: &str) -> Option<Problem> {
         let topology = view.topology();
         let progress = self.parts.transfers.progress();
+        // Look for an obstacle among the partitions that this node is receiving or giving up.
         let mut partitions = progress.receiving.iter().chain(&progress.leaving);
         let blocked_copy = partitions.find_map(|partition| Some((partition.obstacle?, partition.peer)));
 

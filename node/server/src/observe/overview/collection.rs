@@ -28,7 +28,7 @@ use crate::problem::Problem;
 /// How long to wait for the findings of a *doubtful* member: one that is suspect, or fails this node's requests.
 const DOUBTFUL_WAIT_MAX: Duration = Duration::from_millis(750);
 
-/// A member checks at least this often whether a replica is behind.
+/// A member checks at least this often whether a replica lacks writes. Its reports can be off by that much.
 const BACKLOG_NOTICED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Asks a member for its findings, with the request that all members of this cluster version know.
@@ -63,12 +63,13 @@ impl Overview<'_> {
 
     /// What the members find wrong with themselves. Waits for a second at most, and not for members that are down.
     pub async fn findings(&self, view: &View) -> BTreeMap<NodeId, OwnFindings> {
-        // Below the cluster version of release 0.2.0, members cannot be asked for their findings.
+        // Below cluster version 7 (`UPGRADES`, release 0.2.0), members cannot be asked for their findings.
         if view.cluster_version() < ClusterVersion::UPGRADES {
             return self.own_findings();
         }
 
         // The findings of the other members are reused for a moment. This node's own are always fresh.
+        // The lock is held while they are fetched, so concurrent callers share one round of requests.
         let mut collected = self.reporter.checks.collected.lock().await;
         let mut findings = match &*collected {
             Some((collected_at, recent)) if self.driver.clock.now() < *collected_at + REUSE_FOR => recent.clone(),
@@ -83,7 +84,7 @@ impl Overview<'_> {
         findings
     }
 
-    /// Whether a replica has been behind at some moment within this time, according to the members that respond.
+    /// Whether a replica has lacked writes at some moment in the last `within`, according to the members that respond.
     pub async fn was_replica_behind(&self, view: &View, within: Duration) -> bool {
         let mut reports = self.ask::<BacklogReport>(view, others(view), &ReportRequest::Backlogs).await;
         reports.insert(view.this(), self.reporter.parts.anti_entropy.backlog_report());

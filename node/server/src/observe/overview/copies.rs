@@ -14,7 +14,7 @@ use super::{Overview, others};
 use crate::base::panics::vital;
 use crate::request::local_store::LocalStore;
 
-/// The most keys whose copies are collected at the same time. Each copy may be several MiB in size.
+/// The maximum number of keys whose copies are collected at the same time. Each copy may be several MiB in size.
 pub(super) const INSPECTIONS_MAX: usize = 4;
 /// How long a further request waits for its turn.
 const INSPECTION_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -2,9 +2,9 @@
 //!
 //! An ordinary drain lasts until it is ended, and every member records it in its event history. A *provisional* drain
 //! ends by itself unless the request is repeated, and leaves no event. `service/stopping.rs` uses it while a member
-//! hands over its data, so that a caller that gives up leaves no member drained.
+//! hands over its data, so that the member does not stay drained if the caller gives up.
 //!
-//! To *hand over* is to copy to other nodes what only this member may have. A `Handover` says how far that has come.
+//! A `Handover` is the progress of that work: of copying to other nodes the writes that only this member may have.
 //!
 //! The methods of [`Overview`] send the requests, and those of [`Reporter`] handle them.
 
@@ -35,7 +35,8 @@ impl Reporter {
         let kind = if drain.is_drained { EventKind::Drained } else { EventKind::Resumed };
         let name = self.view().and_then(|view| Some(view.topology().member(node)?.name.clone()));
         let name = name.unwrap_or_else(|| node.to_string());
-        // The event has no further details. `by` says who has asked for the change.
+        // Add it to the event history. The empty text is the event's details, and `by` says who has asked for the
+        // change.
         self.parts.history.note(kind, &name, "", &drain.by);
     }
 

@@ -27,6 +27,7 @@ impl Outages {
     ) -> Lags {
         let topology = view.topology();
         let own_region = view.region(view.this());
+        // The outages that continue are put back below, so those that have ended are forgotten.
         let earlier_outages = std::mem::take(&mut self.0);
 
         let mut lags = Lags::new();

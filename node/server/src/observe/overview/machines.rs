@@ -120,7 +120,7 @@ impl Overview<'_> {
         let mut incarnations = BTreeMap::new();
         for info in membership.members.iter() {
             let is_neighbour = info.id != view.this() && view.region(info.id) == own_region;
-            // The first test means that the member has finished starting, and the second that it is neither down nor
+            // `serves` means that the member has finished starting, and `is_serving` that it is neither down nor
             // declared lost.
             if is_neighbour && info.serves() && is_serving(view, info.id) {
                 incarnations.insert(info.id, info.incarnation);

@@ -25,7 +25,7 @@ pub(super) struct Sample {
     pub(super) memory_bytes: Option<u64>,
     /// Hints that have to be delivered.
     pub(super) hints: u64,
-    /// Partitions that have to be refilled.
+    /// Partitions that have to be refilled from other replicas.
     pub(super) untrusted: u64,
     /// Nodes that share keys with this one.
     pub(super) repair_peers: u64,
@@ -40,9 +40,9 @@ pub(super) struct Sample {
 pub(super) struct Samples {
     /// The oldest sample comes first.
     kept: VecDeque<Sample>,
-    /// The highest number of hints since there were last none. Progress is measured from there.
+    /// The highest number of hints since that number was last 0. It is the total against which progress is shown.
     hints_peak: u64,
-    /// The highest number of partitions to refill since there were last none.
+    /// The same for the partitions to refill.
     untrusted_peak: u64,
 }
 

@@ -2,7 +2,8 @@
 //! busiest buckets and keys, and the progress of background work.
 //!
 //! A report has counts for a *window* of a few seconds. The windows of the members differ, so each count becomes a rate
-//! before it is added to the others. The numbers come from other nodes, so no sum may overflow, whatever they are.
+//! before it is added to the others. The numbers come from other nodes and could be anything, so sums saturate instead
+//! of overflowing.
 //!
 //! The file also builds the console's charts of the last hour. For those, each member sends its history as *steps* of
 //! ten seconds, with its requests and its *vitals*: its CPU time, the time for which it was stalled, and its disk
@@ -222,8 +223,8 @@ fn quantile_ms(rates: &[f64], quantile: f64) -> Option<f64> {
     Some(rounded(quantile_us / 1e3))
 }
 
-/// The names with the most operations in all reports together, and their rates. `counts` selects the buckets, keys or
-/// access tokens of a report.
+/// The `HOT_MAX` names with the most operations in all reports together, and their rates. `counts` selects the buckets,
+/// keys or access tokens of a report.
 fn hottest<'a, Name: Clone + Ord + 'a>(
     reports: &[&'a NodeReport],
     counts: fn(&NodeReport) -> &BTreeMap<Name, u64>,

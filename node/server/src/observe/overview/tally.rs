@@ -16,10 +16,10 @@ use rondo_storage::Key;
 const EXACT_MAX: u64 = 64;
 /// Of the further operations, one in this many is recorded, and stands for this many.
 const SAMPLED_ONE_IN: u64 = 64;
-/// The most buckets, and the most access tokens, in a period. Further ones are ignored, because a busy one is among the
-/// first that appear.
+/// The maximum number of buckets, and of access tokens, in a period. Further ones are ignored, because a busy one is
+/// almost certainly among the first that appear.
 const NAMES_MAX: usize = 64;
-/// The most keys in a period.
+/// The maximum number of keys in a period.
 const KEYS_MAX: usize = 256;
 /// The most buckets, keys and access tokens in a report, for each of the three.
 const REPORTED_MAX: usize = 32;

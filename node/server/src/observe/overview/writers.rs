@@ -16,7 +16,7 @@ use super::{Overview, Reporter, others};
 
 /// The most instances that a node remembers. It is above the maximum number of members.
 const REMEMBERED_MAX: usize = 2048;
-/// How many instances are searched in the sequence that begins with a remembered one.
+/// A node derives each new instance from its previous one. This many successors of a remembered instance are searched.
 const FOLLOWING_MAX: usize = 128;
 /// The most instances in one request.
 const ASKED_MAX: usize = 256;
@@ -37,7 +37,8 @@ impl InstanceNames {
     fn observe(&self, store: &Store, view: &View) {
         for member in view.topology().members() {
             if member.id == view.this() {
-                // Besides this node's history of starts, `peer_disks` has the last start that each peer has reported.
+                // `peer_disks` records with which instance each node has started: all of this node's `starts`, and the
+                // last one that each peer has reported.
                 let starts = store.peer_disks().starts();
                 let current = store.actor();
                 for instance in starts.instances() {
