@@ -1,4 +1,5 @@
-//! What every layer may use: the handling of panics, background tasks, the event history, and limits on memory and traffic.
+//! Utilities for all other modules of the server: the handling of panics, background tasks, the event history, and
+//! limits on memory and traffic.
 
 pub(crate) mod aside;
 pub(crate) mod budget;

@@ -6,7 +6,7 @@
 //!
 //! - `buckets.rs` has the properties in force, and `access.rs` has the tokens.
 //! - `defaults.rs` says what a bucket inherits, and `quorums.rs` which replicas and quorums it has.
-//! - `amendments.rs` keeps what must not be forgotten if the voters lose decisions.
+//! - `amendments.rs` keeps revocations and the like in force if the voters are restored from old disks.
 //! - `gaps.rs` decides whether a loss of data breaks a bucket's change feed.
 
 pub(crate) mod access;

@@ -54,7 +54,8 @@ impl PeerControl {
             return self.send_within::<M>(node, request, M::TIME_LIMIT).await;
         }
 
-        // Despite the long time limit, a frozen node is given up about as soon as for an ordinary request.
+        // This message has a long time limit. So keep checking that the node responds at all, and give up on a frozen
+        // node about as soon as an ordinary request would.
         tokio::select! {
             biased;
             response = self.send_within::<M>(node, request, M::TIME_LIMIT) => response,
@@ -126,13 +127,15 @@ impl Network for PeerControl {
         let acceptance = self.acceptance.clone();
 
         rondo_host::spawn(async move {
-            // The message is preceded by a disk report, from which a node can learn that its disk is an old copy.
+            // The message is preceded by what this node remembers of the receiver's disk, from which the receiver can
+            // learn that its disk is an old copy.
             let payload = MembershipMessage::encode_with_report(&network, expected, &message);
             let request = MembershipMessage::frame_request(&payload);
             let limit = MembershipMessage::TIME_LIMIT;
 
             let this = network.identity().node();
             let addresses = network.addresses();
+            // Use the connection to the expected node if it is known at this address. Otherwise call the address.
             let known_node = expected.filter(|&node| addresses.get(node).as_deref() == Some(address.as_str()));
             let outcome = match known_node {
                 // Only a gossip exchange measures the round trip, because other messages may wait for a disk.
@@ -169,7 +172,7 @@ impl Network for PeerControl {
         self.network.is_as_slow_as_others(node)
     }
 
-    /// The pauses of this process, and the times of its syncs.
+    /// This node's own delays: how long its process has paused, and how long its disk syncs take.
     fn own_times(&self) -> Arc<rondo_peers::OwnTimes> {
         self.network.own_times().clone()
     }

@@ -19,7 +19,8 @@ static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
 /// Runs work on `json_bytes` bytes of JSON: inline if that is little, and otherwise on another thread. A panic in the
 /// work has the same effect in both cases.
 pub async fn aside<T: Send + 'static>(json_bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
-    // A simulation has one thread, and must not wait for the nodes of another one.
+    // A simulation always works inline. It has one thread, and must not wait for permits that another simulation in the
+    // same process holds.
     if json_bytes <= LARGE_JSON_BYTES || simulation::is_running() {
         return work();
     }

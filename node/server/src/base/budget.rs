@@ -11,7 +11,7 @@
 //!   oldest waiter gets the overdraft next. So requests that wait while they hold memory cannot deadlock, and a request
 //!   that is larger than the whole budget still runs.
 //!
-//! A request must not wait for one reservation while it keeps another that has had to wait. The kept one may have the
+//! A request that holds a reservation for which it had to wait must not wait for a second one. The first may have the
 //! overdraft, and the request would then be waiting for itself.
 //!
 //! For example, with 100 MiB free, a reservation of 50 MiB fits, and one of 60 MiB needs the overdraft.
@@ -27,9 +27,9 @@ use tokio::time::timeout;
 
 /// An access token may hold this many times what is still free.
 const SHARE_FACTOR: usize = 3;
-/// The [window](MemoryBudget::window) in a large node.
+/// The upper limit of the [window](MemoryBudget::window), the bytes that one request works on at a time.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
-/// The [reservation for a value of unknown size](MemoryBudget::unknown_value_bytes) in a large node.
+/// The upper limit of the [reservation for a value of unknown size](MemoryBudget::unknown_value_bytes).
 const UNKNOWN_VALUE_BYTES_MAX: usize = 512 << 10;
 
 /// The budget of a node. All sizes are in bytes.
@@ -104,14 +104,14 @@ impl MemoryBudget {
         self.window
     }
 
-    /// The least to reserve for reading a value of unknown size, however small other values were. This limits the
-    /// number of such reads in the node.
+    /// The minimum to reserve for reading a value of unknown size, even if earlier values were smaller. This limits the
+    /// number of such reads that run at once.
     pub fn unknown_value_bytes(&self) -> usize {
         UNKNOWN_VALUE_BYTES_MAX.min(self.window / 8)
     }
 
-    /// Whether optional reads of unknown size may begin. They leave half of the budget for values that turn out to be
-    /// larger.
+    /// Whether optional reads of unknown size may begin. They stop when half of the budget is used, to leave room for
+    /// values that turn out larger than expected.
     pub fn has_room_for_unknown(&self) -> bool {
         let state = self.state.lock();
         state.used <= state.limit / 2

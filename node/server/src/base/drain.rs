@@ -18,10 +18,10 @@ use crate::time::Clock;
 /// A provisional drain ends this long after the last request for it. So a caller that gives up leaves no node drained.
 const PROVISIONAL_FOR: Duration = Duration::from_secs(10);
 
-/// How far a drained node has come in copying to other nodes what only it may have. Members send this to each other.
+/// The progress of a drained node's handover. Members send this to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Handover {
-    /// The node is looking for such data.
+    /// The node is looking for data that only it may have.
     Starting,
     /// It holds hints for the node `target`, and is not a replica of their keys.
     Hints { target: u128 },
@@ -94,7 +94,7 @@ impl DrainState {
         self.change(|drain| *drain = None);
     }
 
-    /// Ends a provisional drain that would end by this time.
+    /// Ends a provisional drain whose deadline is at or before `by`.
     pub(crate) fn end_provisional(&self, by: Now) {
         self.change(|drain| {
             let ends_at = drain.and_then(|drain| drain.ends_at);

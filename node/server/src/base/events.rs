@@ -6,8 +6,7 @@
 //!
 //! `events/changes.rs` derives events from a change of the topology.
 //!
-//! Two more things happen here. A new member inherits the older events of another member (`add_older`). And `Event` can
-//! locate the names of buckets and keys in its text, so that they can be hidden from access tokens for other buckets.
+//! A new member inherits the older events of another member (`add_older`).
 
 mod changes;
 #[cfg(test)]
@@ -112,9 +111,11 @@ pub struct Event {
 }
 
 impl Event {
-    /// The byte range of a bucket's name in `detail`. The name has to be found in the sentence, because no release
-    /// stores it separately.
+    /// The byte range of a bucket's name in `detail`, so that it can be hidden from access tokens for other buckets.
+    ///
+    /// The name has to be found in the sentence, because no release stores it separately.
     pub fn bucket_in_detail(&self) -> Option<Range<usize>> {
+        // For example, `bucket carts, n=5`, or `… keys of carts from before its mode changed`.
         let (text, before_name) = match self.kind {
             EventKind::Resizing | EventKind::Resized | EventKind::Deleted => (&self.detail[..], "bucket "),
             EventKind::Refused => (self.detail.split_once(LATE_WRITES)?.0, " keys of "),
@@ -126,7 +127,8 @@ impl Event {
         Some(start..end.max(start))
     }
 
-    /// Where the key range of a delete begins in `detail`. The range can contain the names of keys.
+    /// Where the key range of a delete begins in `detail`. The range can contain the names of keys, which not every
+    /// access token may see.
     pub fn range_in_detail(&self) -> Option<usize> {
         if self.kind != EventKind::Deleted {
             return None;

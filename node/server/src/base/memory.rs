@@ -15,7 +15,7 @@ static IS_SCARCE: AtomicBool = AtomicBool::new(false);
 
 /// How often freed memory is returned to the operating system.
 const GIVE_BACK_EVERY: Duration = Duration::from_secs(10);
-/// The same for a process above half of its limit. Above five eighths it returns memory at each check.
+/// The shorter interval for a process above half of its limit. Above five eighths it returns memory at each check.
 const GIVE_BACK_SOON: Duration = Duration::from_secs(1);
 /// How often the log says that requests are refused.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -30,8 +30,8 @@ pub fn is_scarce() -> bool {
     IS_SCARCE.load(Ordering::Relaxed)
 }
 
-/// Turns huge pages off for new memory. Each thread touches some pages of its own. At 2 MiB a page, that nearly doubles
-/// the memory of a small node.
+/// Turns huge pages off for new memory. Each thread touches a few pages of its own. If each of those takes 2 MiB, that
+/// nearly doubles the memory of a small node.
 ///
 /// If the allocator's own environment variable is set, it decides instead. Rondo cannot simply give that variable a
 /// default, because the allocator reads it before `main`.

@@ -12,8 +12,8 @@ use rondo_coordinator::{Now, TrafficLimits};
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Lets through a number of units per second, by the generic cell rate algorithm (GCRA). Each unit costs a fixed time.
-/// Taking units moves a single timestamp forward by their cost, and it may be at most one second ahead of the clock. At
-/// 100 a second, for example, a unit costs 10 ms: 100 pass at once, and then one more every 10 ms.
+/// Taking units moves a single timestamp forward by their cost, and that timestamp may be at most one second ahead of
+/// the clock. At 100 a second, for example, a unit costs 10 ms: 100 pass at once, and then one more every 10 ms.
 #[derive(Debug)]
 struct RateLimit {
     per_second: u64,
@@ -82,8 +82,10 @@ impl RateLimits {
         Ok(())
     }
 
-    /// Counts a request without checking the limit, so the next requests may have to wait. The further lines of an
-    /// admitted transaction are counted this way, or one with more lines than a second allows would never pass.
+    /// Counts a request without checking the limit, so the next requests may have to wait.
+    ///
+    /// This is for the operations of an admitted transaction after its first. If they were checked, a transaction with
+    /// more operations than one second allows would never pass.
     pub fn note_request(&self, now: Now) {
         if let Some(limit) = &self.requests {
             limit.take(1, now);

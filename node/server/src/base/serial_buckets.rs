@@ -1,15 +1,16 @@
-//! The *serial* buckets: those in which this node sends every write to the replica that evaluates its key's conditions.
+//! Tracks the *serial* buckets, in which this node sends even unconditional writes to the replica that evaluates the
+//! key's conditions. A restore of a backup makes its bucket serial.
 //!
 //! One replica evaluates the condition of a write, under the key's lock. But any replica may coordinate a write without
-//! a condition. A restore of a backup can write conditionally, so as not to replace what clients write. In a bucket
-//! where the last writer wins, it could still hide a client's write:
+//! a condition. A restore can write conditionally, so as not to replace what clients write. In a bucket where the last
+//! writer wins, it could still hide a client's write:
 //!
 //! 1. A client writes a key without a condition, and n2 coordinates that write.
 //! 2. The restore writes the same key conditionally. n1 has not received the client's write, so the condition holds.
 //! 3. The restored version has the later timestamp, and wins.
 //!
-//! So a restore makes its bucket serial, and one replica then coordinates both writes. That costs a hop, so the bucket
-//! stays serial only for a short lease, which the restore renews.
+//! In a serial bucket, one replica coordinates both writes. That costs a hop, so the bucket stays serial only for a
+//! short lease, which the restore renews.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

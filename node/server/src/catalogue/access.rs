@@ -4,7 +4,8 @@
 //! not stored, and cannot be recovered from the hash. A node also accepts the admin tokens from its own files.
 //!
 //! The membership task rebuilds the table, [`AccessTokens`], whenever the catalogue changes. The HTTP server looks up
-//! each request's token there, and gets a [`RequestSender`], which also counts what that token's requests use on this node.
+//! each request's token there, and gets a [`RequestSender`], which also counts what that token's requests use on this
+//! node.
 //!
 //! `change.rs` creates and revokes tokens, `revocations.rs` keeps revoked ones from coming back, and `expiry.rs` warns
 //! of tokens that expire soon.
@@ -32,8 +33,8 @@ use crate::base::recent_size::RecentSize;
 
 /// The name of a token's entry is this prefix and a number. No bucket can have such a name.
 const ENTRY_PREFIX: &str = "token:";
-/// The name of the entry that lists the short hashes of [declared](TokenEntry::is_declared) tokens that were revoked,
-/// newest first.
+/// The name of the entry that lists the revoked [declared](TokenEntry::is_declared) tokens, newest first, so that a
+/// client cannot set them again.
 const REVOKED: &str = "tokens:revoked";
 /// The number of hashes that the list of revoked tokens keeps.
 const REVOKED_MAX: usize = 128;
@@ -216,7 +217,7 @@ impl RequestSender {
         })
     }
 
-    /// The token as a backup has it.
+    /// The token in the form that a backup stores.
     pub fn saved(&self) -> SavedToken {
         SavedToken { name: self.name.clone(), hash: hex(&self.hash), grant: serde_json::json!(self.grant) }
     }
@@ -339,7 +340,7 @@ impl AccessTokens {
     pub(crate) fn confirm(&self, sender: &RequestSender, now_s: u64) -> Result<(), TokenRefused> {
         let current = self.find_hash(sender.hash, now_s)?;
 
-        // The request was allowed by rights that the token may have lost since.
+        // If the token's rights have changed, it may have lost those that allowed the request, so it is refused.
         if current.grant.has_same_rights(&sender.grant) { Ok(()) } else { Err(TokenRefused::Unknown) }
     }
 
@@ -372,8 +373,8 @@ impl AccessTokens {
     }
 }
 
-/// Whether the entry with this name is about access tokens, and not a bucket. `ENDED` lists the tokens that were
-/// revoked or replaced.
+/// Whether the catalogue entry with this name is about access tokens: a token, or one of the two lists of revoked
+/// tokens.
 pub(crate) fn is_token(entry: &str) -> bool {
     entry.starts_with(ENTRY_PREFIX) || entry == REVOKED || entry == revocations::ENDED
 }

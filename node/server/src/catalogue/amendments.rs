@@ -1,11 +1,13 @@
-//! What a node keeps in force when it learns of a catalogue that has forgotten earlier decisions.
+//! Computes the writes that repair a catalogue which has forgotten earlier decisions.
 //!
-//! If most voters are restored from old disks, the catalogue *branches*: they go on deciding from an old state, and
-//! their entries replace the ones that a node had. Most differences are simply accepted, but three would do harm (G25):
+//! If most voters are restored from old disks, they go on deciding from an old state, and their entries replace the
+//! ones that a node had. Most differences are simply accepted, but three losses would do harm (G25):
 //!
 //! - Without a revocation, a leaked token would be valid again.
-//! - Without the entry of the defaults, the N with which the cluster was bootstrapped would count as the one in force.
-//! - With a lower generation, stores would refuse the rows of the higher one, and no refill would ever end.
+//! - Without the entry of the bucket defaults, the default N would revert to the one with which the cluster was
+//!   bootstrapped.
+//! - If a bucket went back to a lower generation (the count of its mode changes), stores would refuse the rows written
+//!   in the higher one, and no refill would ever end.
 //!
 //! The writes that repair these three are *amendments*. The node applies them on top of the decided entries, and
 //! proposes them until they are decided too.

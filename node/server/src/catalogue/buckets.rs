@@ -12,8 +12,8 @@
 //! - A *conversion* changes the mode of a bucket that has data. It *closes* the bucket to clients for a while, and
 //!   keeps the data in a temporary *staging bucket*.
 //!
-//! The *factors* are the N that each bucket has in force. They also depend on the topology, which `follow_topology`
-//! adopts.
+//! The *factors* are a map from each bucket's name to the N that it has in force. During a resize that is still the old
+//! N, so the factors also depend on the topology.
 
 mod entry;
 mod factors;
@@ -43,7 +43,8 @@ pub struct Buckets {
     defaults: ArcSwap<Defaults>,
     /// Every bucket that has an entry.
     by_name: ArcSwap<BucketMap>,
-    /// The few buckets that are [unusual](is_unusual). Searches through the buckets look only at these.
+    /// The few [unusual](is_unusual) buckets: those that began with an N of their own, are fenced, or are marked for a
+    /// resize. Only these are needed to compute the factors and to list the fences.
     unusual: ArcSwap<BucketMap>,
     /// The buckets with limits on their traffic.
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
@@ -86,7 +87,7 @@ impl Buckets {
         self.defaults.load().bucket().clone()
     }
 
-    /// The defaults as an operator has chosen them, with what is remembered of their changes.
+    /// The defaults that an operator has chosen, with the history of their changes.
     pub fn chosen(&self) -> Arc<Defaults> {
         self.defaults.load_full()
     }
@@ -129,7 +130,8 @@ impl Buckets {
 
     /// A timestamp that changes with each conversion of any bucket. `None` while a conversion has closed its bucket.
     pub(crate) fn last_conversion_us(&self) -> Option<u64> {
-        // The timestamp is read second, because `publish` stores it before it announces that the bucket is open.
+        // The timestamp must be read after this check. `publish` stores it before it announces that the bucket is open,
+        // so an open bucket is never seen with the old timestamp.
         let is_any_closed = self.conversions.borrow().values().any(Conversion::closes_bucket);
         if is_any_closed {
             return None;
@@ -238,7 +240,8 @@ impl Buckets {
     /// Puts these properties into force. The store learns of them first, and requests last, so that no request runs
     /// under properties that the store does not know yet.
     ///
-    /// `are_decided` is true if they come from the catalogue, and false if they come from the gossiped registry.
+    /// `are_decided` is true if they come from the catalogue, and false if they come from the gossiped registry, which
+    /// precedes it below cluster version 7.
     fn put_in_force(&self, buckets: BucketMap, are_decided: bool, store: &Store) {
         // The factors, and so `factors_hash`, are computed from the unusual buckets. But a release that uses the
         // registry hashes every bucket. The hashes must be equal on all nodes, so all buckets count as unusual until
@@ -246,9 +249,9 @@ impl Buckets {
         let unusual = buckets.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
 
-        // The hash changes before the store gets the new factors (`follow_replication`). Replicas agree on a stable
-        // context for one value of the hash, since a bucket with another N has other replicas. From here on, this node
-        // refuses a context that was agreed under the old factors.
+        // The hash must change before the store gets the new factors (`follow_replication`). A stable context (the
+        // writes that every replica has seen) holds only for the factors under which it was agreed, because another N
+        // means other replicas. Once the hash has changed, this node refuses contexts agreed under the old factors.
         let factors = self.factors_with(&unusual);
         self.hash_factors(&factors);
         follow_replication(store, &factors);
@@ -263,7 +266,8 @@ impl Buckets {
         self.unusual.store(Arc::new(unusual));
         store.buckets().follow(BucketRules { by_bucket: rules_of(&buckets), are_decided });
 
-        // A node that has yet to fetch the catalogue must not drop its indexes and sizes.
+        // Only the catalogue lists indexes and quotas. A node that has yet to fetch it would find none, and drop the
+        // indexes and bucket sizes that its store has.
         if are_decided {
             self.follow_indexes_and_quotas(&buckets, store);
         }
@@ -341,9 +345,8 @@ fn is_lost_member(topology: &Topology, node: NodeId) -> bool {
     topology.member(node).is_some_and(|member| member.role == Role::Lost)
 }
 
-/// Whether the node must keep track of a bucket even when no request names it, to compute the factors or to list the
-/// fences. That is so if it began with an N of its own, as every linearizable bucket does, if it is fenced, or if it is
-/// marked for a resize.
+/// Whether a bucket matters for the factors or the list of fences. That is so if it began with an N of its own (as
+/// every linearizable bucket does), is fenced, or is marked for a resize.
 fn is_unusual(bucket: &Bucket) -> bool {
     // `first_default` is set if the bucket began with the default N, and `resized_from` once its `n` has changed while
     // it held data.
@@ -379,8 +382,8 @@ fn rule_of(bucket: &Bucket) -> BucketRule {
         converted_us: state.converted_us.unwrap_or(0),
         // When a conversion to a higher N closed the bucket. The added replicas have no receipts from before then.
         widened_us: state.widened_us.unwrap_or(0),
-        // The lowest round for the bucket's leaders. It is above all rounds from before a conversion, so that ETags do
-        // not go back.
+        // The lowest round (term number) for the leaders of the bucket's registers. It is above all rounds from before
+        // a conversion, so that ETags do not go back.
         first_round: state.first_round.unwrap_or_default(),
     }
 }

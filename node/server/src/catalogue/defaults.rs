@@ -1,7 +1,8 @@
 //! The default N, R, W and `strict`, and how buckets follow them (docs/decisions/0051-changing-the-defaults.md).
 //!
 //! A bucket *follows* each default that it has not set itself, also when an operator changes that default later. Its
-//! state records which values are its *own*. Two rules keep R + W > N from ending unnoticed:
+//! state records which values are its *own*. Two rules keep a change of the defaults from silently breaking R + W > N
+//! in a bucket:
 //!
 //! - R and W follow the defaults as a pair. A bucket that sets one of them owns both.
 //! - A bucket whose own R or W is a number also owns its N. So does a linearizable bucket.
@@ -9,9 +10,7 @@
 //! The defaults are one entry of the catalogue. Until an operator first changes them there is no entry, and they are
 //! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
 //!
-//! A *level* is a value of R or W. A *resize* moves a bucket's data when its N changes. It starts from the bucket's
-//! *first N*, with which it began; `first_default` holds that N if it was the default. `ReplicaSlots` is the replica slots of
-//! the regions.
+//! A *level* is a value of R or W. A *resize* moves a bucket's data when its N changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,11 +61,12 @@ pub struct Defaults {
 impl Defaults {
     /// The properties whose defaults can change.
     pub const FIELDS: [&str; 4] = ["n", "r", "w", "strict"];
-    /// The name of the default that is no property of a bucket.
+    /// The name of the one field of the defaults that applies to the cluster, and not to buckets.
     pub(crate) const COMPATIBILITY: &str = "compatibility";
 
     /// The defaults of a cluster that was bootstrapped with these properties, and has never changed them.
     pub(crate) fn bootstrapped(mut bucket: Bucket) -> Self {
+        // `first_default` is the N with which a bucket began, if that was the default. `first_n()` returns it.
         bucket.state.first_default = Some(bucket.n);
         Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
@@ -161,7 +161,8 @@ impl Defaults {
         let keeps_own_levels = current.state.has_own_levels && !is_reset("r") && !is_reset("w");
         let has_own_levels = given.contains_key("r") || given.contains_key("w") || keeps_own_levels;
 
-        // The default R and W depend on N, which is not known yet. Until then, `quorum` stands in for them.
+        // The default R and W depend on the bucket's N, which `changed` below has yet to determine. Until then,
+        // `quorum` stands in for them.
         let mut base = current.clone();
         if !has_own_n {
             base.n = self.bucket.n;
@@ -183,7 +184,8 @@ impl Defaults {
             }
         }
 
-        // The level that `strong` stands for depends on the other level, so it is resolved last.
+        // A client can give R or W as `strong`. What that stands for depends on the other level, so it is resolved
+        // last.
         bucket.resolve_strong(&given);
 
         // Registers cannot be resized, and a numeric R or W is only right for one N. Neither can follow the default N.
@@ -206,7 +208,7 @@ impl Defaults {
     /// The *first N* that a bucket with these properties gets if it is empty. That is the N with which a bucket begins.
     /// Once it has data, only a resize changes its replicas.
     pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
-        // Registers cannot be resized, so they must not be taken along when the default is.
+        // Registers cannot be resized, so a resize of the default N must not include them.
         if bucket.is_linearizable() {
             return FirstN::Own(bucket.n);
         }
@@ -217,7 +219,7 @@ impl Defaults {
         if !bucket.state.has_own_n || equals_unchanged_default { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
     }
 
-    /// Lets a bucket without rows start afresh with its present N, so that it needs no resize.
+    /// Makes the present N of an empty bucket its first N, so that it needs no resize.
     pub(crate) fn give_first_n(&self, bucket: &mut Bucket) {
         bucket.state.first_default = match self.first_n_of(bucket) {
             FirstN::Default(n) => Some(n),

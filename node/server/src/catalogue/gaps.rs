@@ -20,13 +20,14 @@ use rondo_storage::store::Store;
 
 use super::buckets::Buckets;
 
-/// What a partition has lost.
+/// A loss of data in one partition.
 pub(crate) struct Loss {
     pub(crate) partition: PartitionId,
-    /// The nodes whose disks have lost writes. Members that were declared lost count without being named.
+    /// The nodes whose disks have lost writes. Members that were declared lost need not be listed, because the topology
+    /// shows them.
     pub(crate) disks: Vec<NodeId>,
-    /// The loss concerns only buckets whose number of replicas is in this range. A refill can end earlier for buckets
-    /// with few replicas than for the others.
+    /// The loss concerns only buckets whose number of replicas is in this range. A loss can be reported in parts,
+    /// because a refill can end earlier for buckets with few replicas than for the others.
     pub(crate) replicas: RangeInclusive<usize>,
 }
 
@@ -74,7 +75,8 @@ fn may_set_back(topology: &Topology, name: &str, bucket: &Bucket, loss: &Loss) -
         loss.disks.contains(&node) || is_gone
     };
 
-    // A quorum can depend on the site from which it is counted, so try the site of each replica that has lost data.
+    // Check whether the replicas that have lost data make up a quorum by themselves. A quorum can be local to a site,
+    // so try the site of each such replica.
     for &replica in placement.read_set() {
         if !has_lost_data(replica) {
             continue;

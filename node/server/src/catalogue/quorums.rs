@@ -1,4 +1,4 @@
-//! Which replicas and quorums a bucket has at present.
+//! Looks up the N, R and W that are in force for a bucket, and its replicas.
 //!
 //! Each bucket can have its own N, R and W. During a *resize*, which moves its data after `n` has changed, those in
 //! force differ from its properties. So code that evaluates buckets, such as the health checks and the rule for
@@ -12,10 +12,10 @@ use rondo_simulation::mutant;
 
 use crate::catalogue::buckets::Buckets;
 
-/// The replicas of a bucket's keys in one view, and what its requests need from them.
+/// The N, R and W that a bucket has in force in one `View`, which is this node's picture of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quorums {
-    /// The N in force. It differs from the property `n` until a resize has finished.
+    /// The N in force. During a resize it holds both the old and the new N.
     pub n: Replication,
     /// R of a read that does not set it.
     pub r: ConsistencyLevel,

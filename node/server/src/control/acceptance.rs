@@ -19,7 +19,8 @@ pub(crate) enum Acceptance {
     WrongPort(String),
     /// Every node that has responded refused this one.
     Refused(JoinRefusal),
-    /// At least one node accepted this one. If another node refuses it later, that other node is the stranger.
+    /// At least one node accepted this one. Later refusals are ignored, because they come from nodes outside this
+    /// cluster.
     Accepted,
 }
 

@@ -88,7 +88,7 @@ impl RepairMessage {
     }
 }
 
-/// Requests what the receiver remembers of the sender's disk, from a token on.
+/// Requests a page of what the receiver remembers of the sender's disk. The page begins at this ring token.
 pub(crate) struct DiskRecordMessage;
 
 impl ControlMessage for DiskRecordMessage {
@@ -97,7 +97,7 @@ impl ControlMessage for DiskRecordMessage {
     type Response = DiskRecord;
 }
 
-/// Requests the age of the receiver's oldest hint. This release answers the message, but never sends it.
+/// Requests the age of the receiver's oldest hint. Only earlier releases send this message.
 pub(crate) struct HintsMessage;
 
 impl ControlMessage for HintsMessage {
@@ -144,12 +144,13 @@ impl ControlMessage for ChangeFeedMessage {
     const TAG: u8 = 15;
     const TIME_LIMIT: Duration = WATCH_LIMIT;
     const ON_MALFORMED: MalformedResponse = MalformedResponse::Empty;
-    /// The page, and the prefix of the wanted keys.
+    /// Which page to read, and the prefix of the wanted keys.
     type Request = (FeedRequest, String);
     /// `None` if the receiver cannot read its feed.
     type Response = Option<FeedPage>;
 
-    /// The prefix has no length before it, and fills the rest of the frame, where release 0.3.0 ignores it.
+    /// For compatibility, the prefix fills the rest of the frame. Release 0.3.0 knows no prefix, and ignores those
+    /// bytes.
     fn frame_request((request, prefix): &Self::Request) -> Bytes {
         let payload = [&encode(request), prefix.as_bytes()].concat();
         framed(Self::TAG, &payload)
@@ -162,7 +163,7 @@ impl ControlMessage for ChangeFeedMessage {
     }
 }
 
-/// Requests when rows that the sender has copied from the receiver were last changed.
+/// Requests the *origins* of rows that the sender has copied from the receiver: when each row was last changed.
 pub(crate) struct OriginsMessage;
 
 impl ControlMessage for OriginsMessage {

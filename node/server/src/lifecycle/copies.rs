@@ -47,7 +47,7 @@ pub(crate) async fn identify(
     let BootstrapState::Formed(bootstrap_record) = files.bootstrap_state() else { return Ok(settings.name.clone()) };
     identity.set_cluster(bootstrap_record.cluster);
 
-    // The stored records come first, so that a search finds them before the older ones from the bootstrap.
+    // The stored records come first, so that `find` returns them before the older ones from the bootstrap.
     let mut known = files.members()?;
     known.extend(bootstrap_record.members.clone());
     let Some(last_record) = known.iter().find(|info| info.id == identity.node()) else {
@@ -63,8 +63,8 @@ pub(crate) async fn identify(
     let has_moved = last_record.peer_addr != settings.advertised_peer(bound);
     // The clone of a machine advertises the same host name as its original, so only its socket address differs.
     let has_other_socket = last_record.peer_socket.is_some_and(|socket| !is_own_socket(socket, bound));
-    // `rondo fork` has made this directory part of a new cluster, in which it has no original.
-    // `NOWHERE` is the placeholder with which `rondo fork` replaces all addresses.
+    // `rondo fork` replaces all addresses with `NOWHERE`. Such a directory is part of a new cluster, in which it has no
+    // original.
     let is_forked = last_record.peer_addr == NOWHERE;
 
     if !is_forked && (has_moved || has_other_socket) {
@@ -117,8 +117,8 @@ impl SearchForOriginal {
             ));
         }
 
-        // The original may only be stopped, so the seeds are the remaining evidence. A member that has moved has a seed
-        // in its cluster, whereas copies have each other as seeds.
+        // The original has not responded, but it may just be stopped. So the seeds are the remaining evidence: a member
+        // that has moved has a seed in its own cluster, whereas a set of copies has only each other as seeds.
         let leads_to_cluster =
             |seed: &String| responders.contains_key(seed) || known.iter().any(|info| info.peer_addr == *seed);
         let has_only_foreign_seeds = !seeds.is_empty() && !seeds.iter().any(leads_to_cluster);
@@ -185,8 +185,8 @@ impl SearchForOriginal {
 
     /// Returns the socket addresses for an address, which may be a host name.
     async fn resolve(&self, address: &str) -> Option<Vec<SocketAddr>> {
-        // A pod that restarts under its old name looks up no host names, because the resolver would cache an outdated
-        // result for all nodes.
+        // If the advertised address is unchanged, as when a pod restarts under its old name, only IP addresses are
+        // tried. A DNS lookup this early would make the resolver cache an outdated result for all nodes.
         if !self.has_moved {
             let socket = address.parse().ok()?;
             return Some(vec![socket]);

@@ -57,8 +57,8 @@ impl Credentials {
         Identity::new(node, self.peer_secrets()).with_wire(wire).with_tls(self.tls.clone())
     }
 
-    /// The secrets that this node accepts from other nodes. It proves the first one itself. Nodes without a secret use
-    /// the empty one.
+    /// The secrets that this node accepts from other nodes. It authenticates itself with the first one. Nodes without a
+    /// secret use the empty one.
     fn peer_secrets(&self) -> Vec<Secret> {
         match &self.secret {
             Some(file) => file.current().all().map(Secret::new).collect(),
@@ -72,7 +72,8 @@ impl Credentials {
 
         // No token is derived from the empty secret, because anyone could compute it.
         if let Some(file) = &self.secret {
-            // The spellings include the variants of a secret that an editor may have saved on other nodes.
+            // `spellings` has each secret, and its variants with a byte order mark or CRLF. An editor may have saved
+            // the file like that on another node, and clients bring access tokens from such nodes.
             for secret in file.current().spellings() {
                 tokens.push(FileToken::OfSecret(AccessToken::of_secret(&secret)));
             }
@@ -94,7 +95,7 @@ impl Credentials {
             None => vec![Vec::new()],
         };
 
-        // Starting from the last secret, each codec is made to accept the ones after it.
+        // Chain the codecs, so that the first one also accepts contexts that any later one has encoded.
         let codecs = secrets.iter().map(|secret| ContextTokens::new(secret, cluster));
         let combined = codecs.rev().reduce(|later, earlier| earlier.accepting(later));
         combined.map(Arc::new)

@@ -8,8 +8,8 @@
 //! `join.rs` asks all members before this node serves. The members that do not respond then are asked when they are
 //! back.
 //!
-//! A page has the rows of such writes, and the ring token at which the next page begins. The store's `peer_disks()`
-//! keeps track of these exchanges. A member has *reported all* once every page of its record is merged here.
+//! A page has the rows of such writes, and the ring token at which the next page begins. A member has *reported all*
+//! once every page of its record is merged here. The store's `peer_disks()` remembers which members have.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,13 +114,13 @@ impl DiskRecords {
             page = self.peers.send::<DiskRecordMessage>(node, &next).await?;
         }
 
-        // If a record has shown that the disk is an old copy, the history of starts in memory is ahead of the one in
-        // the directory. The possible loss of votes must be stored first: once the directory has the corrected history,
-        // the next start trusts it.
+        // The disk is an old copy if the members remember starts of this node that the directory lacks. The node may
+        // then have forgotten votes, and must record that before `note_all_reported` stores the corrected history of
+        // starts. Otherwise, after a crash in between, the next start would trust the disk.
         let is_old_copy =
             self.store.directory().is_some_and(|directory| directory.starts() != self.store.peer_disks().starts());
         if is_old_copy {
-            // This records durably that the node may have forgotten its votes on the topology and the catalogue.
+            // This durably marks the node's votes on the topology and the catalogue as possibly lost.
             self.membership.distrust_disk().await.ok()?;
         }
 
@@ -141,7 +141,7 @@ impl DiskRecords {
                 let Some((_, first_page)) = self.clone().ask_member(node).await else { continue };
 
                 // The store compares what the member remembers of this disk with what the disk has. If the disk lacks
-                // writes that it once had, this node's reads stop counting.
+                // writes that it once had, this node's responses stop counting towards read quorums.
                 let report = DiskReport { sender: None, receiver: first_page.reported };
                 self.store.peer_disks().on_report(node, &report);
                 self.clone().merge_all_pages(node, first_page).await;

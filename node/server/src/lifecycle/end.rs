@@ -28,8 +28,9 @@ impl Server {
     /// Reports this node as draining. The returned future hands this node's conditional writes over to other nodes, and
     /// then announces the shutdown.
     ///
-    /// The peer port must stay open until the future has finished. The node that evaluates a key's conditional writes
-    /// next asks on that port whether this node has finished its own.
+    /// The peer port must stay open until the future has finished. One replica evaluates the conditional writes of a
+    /// key. Before another node takes that over, it asks on the peer port whether this node has finished the writes
+    /// that it began.
     pub fn drain(&self) -> impl Future<Output = ()> + Send + use<> {
         self.ready.send_replace(Readiness::Draining);
 

@@ -4,7 +4,7 @@
 //! the original cluster. The operator therefore runs [`fork`] on each copy first, with the same name for all of them.
 //!
 //! The *bootstrap record* is the file that describes how the cluster was formed: its id, the node that proposed it, and
-//! its first members. A fork changes the id both there and in the directory's own binding to its cluster.
+//! its first members. The directory also stores the cluster id by itself (`rebind`), and a fork changes both.
 
 use std::error::Error;
 use std::path::Path;
@@ -30,7 +30,7 @@ pub fn fork(name: &str, path: &Path) -> Result<u128, Box<dyn Error>> {
         return Err(not_a_member());
     }
 
-    // The folder in which a node has set aside the data of an ended membership has no `FORMAT` file.
+    // A node that was removed from its cluster sets its old data aside in a folder. Such a folder has no `FORMAT` file.
     if !path.join("FORMAT").exists() {
         let path = path.display();
         let message = format!("{path} was set aside, and no node can start on it: use `rondo restore --disks {path}`");

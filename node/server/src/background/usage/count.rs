@@ -1,12 +1,12 @@
-//! Counts the keys and bytes of each bucket in some partitions of this disk. `usage.rs` runs such a [`PartitionsCount`] on a
-//! blocking thread when a client asks for the sizes of the buckets.
+//! Counts the keys and bytes of each bucket in some partitions of this disk. `usage.rs` runs such a [`PartitionsCount`]
+//! on a blocking thread when a client asks for the sizes of the buckets.
 //!
 //! A count reads partition after partition until its [`CountBudget`] is spent. If rows remain, it estimates them:
 //!
 //! - A hash spreads the keys evenly, so the partitions that were read are a sample that stands for the others.
 //! - A sample could miss a small bucket, so its keys are looked up by name and counted exactly.
-//! - Groups do not spread evenly, so the estimates for grouped buckets come from a [survey](super::survey), which
-//!   samples every small slice of the ring instead. The caller passes them in.
+//! - All keys of a group are in one partition, so a sample of partitions misjudges grouped buckets. The caller passes
+//!   in estimates for those, from a [survey](super::survey) that samples every small slice of the ring.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,13 +23,13 @@ use crate::catalogue::buckets::Buckets;
 
 /// Maximum number of buckets in a count. The buckets that come later in the order of names are left out.
 pub(super) const BUCKETS_MAX: usize = 10_000;
-/// Maximum number of rows in a page, which is what is read at once.
+/// Maximum number of rows in a *page*, the result of one read from the store.
 pub(super) const PAGE_ROWS_MAX: usize = 1_024;
 /// Size in bytes at which a page ends.
 pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 /// A sample with this many keys of a bucket is a good estimate: it is seldom wrong by more than a tenth.
 const SAMPLED_KEYS_MIN: u64 = 400;
-/// Maximum number of keys with a value in a small bucket.
+/// A bucket is small, and can be counted exactly, if at most this many of its keys have a value.
 const SMALL_BUCKET_KEYS_MAX: usize = 1_000;
 /// Time limit for counting all small buckets.
 const SMALL_BUCKETS_TIME_MAX: Duration = Duration::from_secs(1);
@@ -171,14 +171,15 @@ impl<'a> PartitionsCount<'a> {
     /// Counts the partitions, beginning with `next`, and sets `next` to where the following count should begin. Returns
     /// `None` if nothing could be read. Waits for the disk.
     ///
-    /// The result also names the buckets whose values are all in other partitions of this disk. So no bucket is missing
-    /// from the cluster's total while the node that counts those partitions does not respond.
+    /// Each member counts different partitions, and the results are added up. The result also names, with zeros, the
+    /// buckets whose values are all in other partitions of this disk. So such a bucket is still listed if the member
+    /// that counts those partitions does not respond.
     pub(super) fn run(mut self, next: &mut PartitionId, limits: CountLimits) -> Option<BTreeMap<String, BucketUsage>> {
         let mut budget = CountBudget::new(limits);
         let (later, earlier): (Vec<_>, Vec<_>) = self.partitions.iter().partition(|partition| *partition >= *next);
         let mut remaining = later.into_iter().chain(earlier);
 
-        // This has a fraction if a partition was read only in part.
+        // The number of partitions read. It has a fraction if a partition was read only in part.
         let mut counted_partitions = 0.0;
         while !budget.is_spent() {
             let Some(partition) = remaining.next() else { break };
@@ -204,6 +205,7 @@ impl<'a> PartitionsCount<'a> {
     /// Counts a partition, and returns the fraction of it that was read, from 0 to 1. That is less than 1 if the budget
     /// runs out, or if rows cannot be read.
     fn add_partition(&mut self, partition: PartitionId, budget: &mut CountBudget) -> f64 {
+        // The first and the last ring token of the partition.
         let (first, last) = self.partitions.of().tokens(partition);
         let mut last_row: Option<Bytes> = None;
 

@@ -1,7 +1,8 @@
 //! Finds the largest buckets while a disk is almost full, so that the status can name them.
 //!
-//! Counting the buckets of the whole cluster takes seconds, and the status must not wait for that. So it starts a count
-//! in the background with [`UsageCounter::find_largest_if_due`], and shows the result of an earlier one.
+//! Counting the buckets of the whole cluster takes seconds, and the status must not wait for that. So the status
+//! request starts a count in the background with [`UsageCounter::find_largest_if_due`], and shows the result of an
+//! earlier one.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::UsageCounter;
 
 /// The number of buckets that are named.
 const NAMED_MAX: usize = 3;
-/// The pause after a count is this many times as long as it took, and at least the minimum.
+/// The pause after a count is this many times as long as the count took, and at least `PAUSE_MIN`.
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// For this long after the next count was due, the result is still shown.

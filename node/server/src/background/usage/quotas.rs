@@ -2,11 +2,11 @@
 //!
 //! Each store keeps the sizes of the buckets with a quota up to date, for its own partitions. Twice a second, every
 //! node runs a *round*: it asks one replica of each partition for the sizes that have changed, and adds them up in its
-//! [`QuotaLedger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if writes
-//! are using up a bucket's remaining room quickly.
+//! [`QuotaLedger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if
+//! writes are using up a bucket's remaining room quickly.
 //!
 //! When a bucket gets a quota, the store does not know the size of the rows that it already has. A second loop,
-//! `count_existing_rows`, has it count them. If no bucket has a quota, nothing here runs.
+//! `count_existing_rows`, makes the store count those rows. If no bucket has a quota, nothing here runs.
 
 mod ledger;
 
@@ -37,7 +37,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// A round begins early once this node has admitted writes for `1 / ROOM_PARTS` of a bucket's remaining room.
 const ROOM_PARTS: u64 = 8;
-/// The pause while a page of the count waits for writes that are in progress.
+/// The pause before the count of existing rows continues, if it has to wait for writes that are in progress.
 const WRITE_PAUSE: Duration = Duration::from_millis(2);
 /// The interval at which a node checks whether the store has rows to count.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +56,8 @@ impl ControlMessage for SizesMessage {
 pub(crate) struct SizesRequest {
     /// A [`PartitionSet`] as a bitmap, in 64-bit words.
     partitions: Vec<u64>,
-    /// The `next` of the member's previous report, to get only the sizes that have changed since. 0 at first.
+    /// The cursor (`next`) from the member's previous report, to get only the sizes that have changed since. 0 asks for
+    /// all sizes.
     since: u64,
 }
 
@@ -109,7 +110,7 @@ impl Quotas {
         Self { store, buckets, sizes: RwLock::default(), early_round: Notify::new() }
     }
 
-    /// Admits a write of about this many bytes, or returns the size of a bucket that has reached its quota.
+    /// Admits a write of about this many bytes. If the bucket has reached its quota, fails with the bucket's size.
     pub fn admit(&self, bucket: &str, quota: NonZeroU64, bytes: u64) -> Result<(), u64> {
         let sizes = self.sizes.read();
         let Some(size) = sizes.get(bucket) else { return Ok(()) };
@@ -119,7 +120,8 @@ impl Quotas {
             return Err(size.bytes);
         }
 
-        // The write may replace a value of the same size, so only a round can tell whether the room is gone.
+        // Admitted bytes never cause a refusal, because a write may only replace a value of the same size. They just
+        // bring forward the next round, which finds the real size.
         let admitted = size.admitted.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if admitted >= room / ROOM_PARTS {
             self.early_round.notify_one();
@@ -155,6 +157,7 @@ impl Quotas {
     ) -> Option<SizesResponse> {
         let partitions = PartitionSet::from_words(view.partitions(), partitions)?;
 
+        // A partition is untrusted while this disk may be missing some of its writes.
         let untrusted = self.store.recovery().untrusted();
         let is_incomplete = untrusted.into_iter().any(|partition| partitions.contains(partition));
 
@@ -173,7 +176,8 @@ impl Quotas {
             let step = worker.work(spawn_blocking(move || store.sizes().count())).await;
 
             match step.expect("invariant: the store does not panic") {
-                // A page is counted. Pause if clients would be slowed down; no peer asks for a longer pause.
+                // A page is counted. Pause if clients would be slowed down. The argument is the pause that peers ask
+                // for, and no peer takes part here.
                 Ok(Rebuild::Advanced) => pace.before_page(Duration::ZERO).await,
                 Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
                 Ok(Rebuild::Finished) => {
@@ -241,7 +245,7 @@ impl Quotas {
         let Some(totals) = ledger.add_up(answers, clock.now(), n_of_bucket) else { return false };
 
         let mut sizes = self.sizes.write();
-        // Whole totals name every bucket. Others have only the buckets whose size has changed.
+        // With `is_whole`, the totals name every bucket. Otherwise they have only the buckets whose size has changed.
         if totals.is_whole {
             sizes.retain(|name, _| totals.sizes.contains_key(name));
         }

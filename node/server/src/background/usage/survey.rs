@@ -1,8 +1,9 @@
 //! Estimates what grouped buckets hold in some partitions of this disk, and finds the groups that are far too large.
 //!
-//! For other buckets, a few partitions are a good sample of all (`count.rs`). Here such a sample could miss a large
-//! group, or take it for typical. A *survey* therefore samples differently. The ring is cut into 16,384 *slices*. All
-//! keys of a group are in one slice, and spread evenly within it, so the first rows of a slice stand for its rest.
+//! For other buckets, a few partitions are a good sample of all (`count.rs`). But all keys of a group are in one
+//! partition, so such a sample could miss a large group, or take it for typical. A *survey* therefore samples
+//! differently. The ring is cut into 16,384 *slices*, each the size of the smallest possible partition. All keys of a
+//! group are in one slice, and spread evenly within it, so the first rows of a slice stand for its rest.
 //!
 //! A survey reads the first page of every slice that has rows. It spends what is left of its budget (a limit on rows,
 //! bytes and time) on the slices with the largest unread part, and then scales up what it has read of each.
@@ -21,8 +22,8 @@ use crate::catalogue::buckets::Buckets;
 const SLICE_MASK: u64 = u64::MAX >> PartitionCount::MAX.trailing_zeros();
 /// The number of rows in the first page of a slice. Each further page doubles what was read.
 const FIRST_ROWS: usize = 16;
-/// The number of groups that are counted in a slice. Its rows come in a random order, so a large group is among the
-/// first that appear.
+/// The maximum number of groups that are counted in a slice. A slice's rows come in hash order, so a large group is
+/// among the first that appear.
 const GROUPS_MAX: usize = 8;
 /// A group is large if it is this many times the size of an average partition, not counting the group itself.
 const SHARES_MIN: u64 = 10;
@@ -213,7 +214,8 @@ impl Slice {
         let tokens_read = SLICE_MASK - self.unread_tokens() + 1;
         let fraction_read = tokens_read as f64 / SLICE_MASK as f64;
 
-        // The last row marks the end of the part that was read, so it does not count towards the density of rows.
+        // The part that was read ends exactly at a row, which makes it look too dense. So that last row is not counted:
+        // 16 rows in a tenth of the slice give an estimate of 150 rows, not 160.
         let rows_before_last = self.rows_read.max(2) - 1;
         let correction = rows_before_last as f64 / self.rows_read.max(1) as f64;
 
@@ -222,7 +224,7 @@ impl Slice {
 }
 
 impl UsageSurvey {
-    /// Scales the slices up to an estimate for all `partitions`. They come from `covered_partitions` of them.
+    /// Scales the slices up to an estimate for all `partitions`, of which only `covered_partitions` were sampled.
     fn of(slices: Vec<Slice>, partitions: usize, covered_partitions: f64) -> Self {
         let mut survey = Self { partitions: partitions as u64, ..Self::default() };
 

@@ -36,7 +36,7 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
         changes.extend(role_change(Role::Normal, joined));
     }
 
-    // The places are the replica slots of the regions.
+    // `places` is the assignment of replica slots to regions.
     if old.places() != new.places() {
         changes.push((EventKind::Moved, String::new(), format!("regions {}", new.places())));
     }
@@ -64,7 +64,8 @@ pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<I
         .map(|(name, n)| resize_event(name, n))
 }
 
-/// A bucket that stops following the default N also gets an entry in the topology, although it is not being resized.
+/// Whether the bucket got its entry in the topology only because it has stopped following the default N. Such a bucket
+/// is not being resized, and gets no event.
 fn only_stops_following_default(old: &Topology, new: &Topology, name: &str, n: Replication) -> bool {
     let is_new_bucket_entry = !name.is_empty() && old.resized(name).is_none();
     let default_has_entry = new.resized(Topology::DEFAULTS).is_some();

@@ -1,7 +1,9 @@
 //! Computes the catalogue writes that create, replace or revoke an access token.
 //!
-//! The writes are a function of the latest entries. They are computed again if the voters decide on another edit
-//! first. A token's entry is named by a number, its *slot*, and a new token can take the slot of a revoked one.
+//! The catalogue maps names to text, and `Entries` is its current content. A write is a name with its new text, or with
+//! `None` to remove the entry. The writes are computed again if the voters decide on another edit first.
+//!
+//! A token's entry is named by a number, its *slot*, and a new token can take the slot of a revoked one.
 //!
 //! A token is *declared* if a client has chosen its text, and may set it again, as `rondo apply` does on every run.
 //! That must not undo a revocation. So the catalogue lists the declared tokens that were revoked, and refuses them. The
@@ -17,7 +19,7 @@ use crate::catalogue::error::BucketError;
 pub(crate) enum TokenChange {
     /// Creates a token, unless there is one of this name.
     Create { name: String, value: String },
-    /// Creates a declared token, or replaces the token of this name by one.
+    /// Creates a declared token, or replaces the token of this name by a declared one.
     Set { name: String, value: String },
     /// Revokes the token of this name.
     Revoke(String),
@@ -79,8 +81,8 @@ fn revoke_token(entries: &dyn Entries, name: &str) -> Writes {
     let existing = tokens_named(entries, name);
     let mut writes: Writes = existing.iter().map(|&(slot, _)| (slot.into(), None)).collect();
 
-    // Entries that the voters do not decide belong to the gossiped registry. The registry gets no list of revoked
-    // tokens, because an earlier release would take that entry for a bucket.
+    // Before cluster version 7, the entries are not decided by voters but gossiped, in the *registry*. The registry
+    // gets no list of revoked tokens, because an earlier release would take that entry for a bucket.
     if entries.are_decided()
         && let Some((_, text)) = existing.first()
         && let Some(own) = declared_short_hash(text)

@@ -18,7 +18,7 @@ const WARNING_DIVISOR: u64 = 4;
 /// After a request, a token counts as in use for as long as its warning period, but within these bounds.
 const IN_USE_S_MIN: u64 = 300;
 const IN_USE_S_MAX: u64 = DAY_S;
-/// Number of tokens that a node names at a time.
+/// The maximum number of warnings that a node reports.
 const NAMED_MAX: usize = 5;
 
 impl RequestSender {
@@ -30,7 +30,7 @@ impl RequestSender {
         }
     }
 
-    /// When the token expires, if that deserves a warning.
+    /// The token's expiry time if the token is urgent, or else `None`.
     fn urgent_expiry_s(&self, now_s: u64) -> Option<u64> {
         let expires_s = self.grant.expires_s?;
         let used_s = self.used_s.load(Ordering::Relaxed);

@@ -4,8 +4,8 @@
 //! 2. Most voters are restored from disks that are older than the revocation, and go on deciding from there.
 //! 3. A node learns their entries, and finds a token that it does not have. It may be new, or the revoked one.
 //!
-//! To tell the two cases apart, the catalogue lists the tokens that have *ended*, by being revoked or replaced. If the
-//! node's own entries list an end that the voters' entries do not, the node revokes that token again.
+//! To tell the two cases apart, the catalogue lists the tokens that have *ended*, by being revoked or replaced. If a
+//! token has ended according to the node's own entries, but not according to the voters', the node revokes it again.
 //!
 //! A second list, `REVOKED`, has the revoked tokens whose text a client had chosen, so that `rondo apply` cannot set
 //! them again. The node restores that list too. Both lists name a token by its *short hash*, the first digits of the
@@ -53,7 +53,8 @@ pub(crate) fn lost(before: &dyn Entries, after: &dyn Entries) -> Writes {
     for (name, text) in tokens_in(after) {
         let Some(hash) = short_hash(text) else { continue };
 
-        // A token can end several times, so the ends are counted. One that was made valid again since stays valid.
+        // A token can end, be made valid again, and end again. So the voters have forgotten a revocation if they list
+        // the token fewer times than this node. It is revoked again unless this node has it as valid too.
         let has_forgotten_end = count_of(&hash, &ended_before) > count_of(&hash, &ended_after);
         if has_forgotten_end && !is_valid_in(before, &hash) {
             writes.push((name.into(), None));

@@ -7,9 +7,8 @@
 //! the gossiped registry. The field [`BEGAN_WITH_DEFAULT`] tells the two forms apart.
 //!
 //! The state records which values are the bucket's *own*, and so do not follow the defaults: `has_own_n`,
-//! `has_own_strict`, and `has_own_levels` for R and W together. Two more fields concern the N with which the bucket
-//! began. `first_default` has it if it was the default. `resized_from` has it once `n` has changed while the bucket
-//! held data, and asks the topology for a *resize*, which moves that data.
+//! `has_own_strict`, and `has_own_levels` for R and W together. Its `first_default` is the N with which the bucket
+//! began, if that was the default N.
 
 use rondo_coordinator::{Bucket, BucketState};
 use rondo_gossip::Entry;
@@ -30,6 +29,7 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
 
     // This also drops the properties of a later release, so that the known ones still apply during an upgrade.
     fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
+    // Start from the defaults with which the cluster was bootstrapped. The present ones are applied at the end.
     let at_bootstrap = defaults.at_bootstrap();
     let bucket = at_bootstrap.changed(&fields).ok()?;
 
@@ -45,8 +45,9 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
         None => infer_from_older_form(&mut state, &bucket, &at_bootstrap),
     }
 
-    // The bucket began with the default N, but has stopped following it, and the default has changed. Marking it as
-    // resized makes the topology name it, so that it is not resized together with the default.
+    // A *resize* moves a bucket's data when its N changes, and a resize of the default N takes along all buckets that
+    // began with that default. This bucket has since got its own N, and must be left out. Setting `resized_from`, the N
+    // that it began with, gives it its own entry in the topology.
     if state.has_own_n && defaults.was_resized() && state.resized_from.is_none() {
         state.resized_from = state.first_default;
     }
@@ -54,19 +55,22 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
     Some(defaults.applied_to(Bucket { state, ..bucket }))
 }
 
-/// Works out which values are a bucket's own, for an entry that has every property. The defaults could not change when
-/// it was written, so a value was set if it differs from the one `at_bootstrap`.
+/// Works out which values are a bucket's own, for an entry that has every property. The releases that wrote this form
+/// could not change the defaults, so a value is the bucket's own if it differs from `at_bootstrap`.
 fn infer_from_older_form(state: &mut BucketState, bucket: &Bucket, at_bootstrap: &Bucket) {
+    // A linearizable bucket always has its own N, and so does one whose R or W is a number.
     let needs_own_n = bucket.is_linearizable() || has_a_number(bucket);
     state.has_own_n = bucket.n != at_bootstrap.n || needs_own_n;
     state.has_own_levels = bucket.r != at_bootstrap.r || bucket.w != at_bootstrap.w;
 
+    // `resized_from` is the N with which the bucket began, if `n` has changed since it got data.
     let first_n = state.resized_from.unwrap_or(bucket.n);
     let began_with_default = first_n == at_bootstrap.n && !bucket.is_linearizable();
     state.first_default = if began_with_default { Some(at_bootstrap.n) } else { None };
 }
 
-/// The fields with which to store a bucket in these entries. If there are none, the bucket needs no entry.
+/// The JSON fields of a bucket's entry, in the form that suits `entries`. If there are no fields, the bucket needs no
+/// entry.
 pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String, Value> {
     let state = &bucket.state;
 

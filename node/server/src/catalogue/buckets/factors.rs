@@ -1,17 +1,14 @@
 //! Works out the replication factors (N) that buckets have in force, for repair, the store and the topology.
 //!
-//! A bucket's property `n` is only the N that it is to have. The N in force comes from two sources:
+//! A bucket's property `n` is only the requested N. The N in force comes from two sources:
 //!
 //! - The catalogue has the bucket's *first N*, with which it began. That is a number of its own, or the default N.
 //! - If `n` has changed since the bucket got data, the topology moves that data in a *resize*. From then on the
-//!   topology names the bucket, and has its N. The default N is resized in the same way, under the empty name.
+//!   topology has an entry for the bucket: a `Replication`, which is the N before and after the resize. The default N
+//!   is resized in the same way, under the empty name.
 //!
 //! Most buckets simply have the default N. So the functions here only go through the *unusual* ones
 //! (`Buckets::unusual`): those that began with an N of their own, are fenced, or are marked for a resize.
-//!
-//! A `Replication` is the N before and after a resize, and `Topology::filled` picks the one whose replicas have all
-//! writes. In a bucket's state, `resized_from` is the mark for a resize, and `first_default` is set if the bucket began
-//! with the default N.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -32,7 +29,8 @@ impl Buckets {
         }
     }
 
-    /// Like [`first_n`](Self::first_n), but `None` while the bucket is fenced, because other nodes may already use a new N.
+    /// Like [`first_n`](Self::first_n), but `None` while the bucket is fenced, because other nodes may already use a
+    /// new N.
     pub(crate) fn first_n_unless_fenced(&self, name: &str) -> Option<FirstN> {
         match self.unusual.load().get(name) {
             Some(bucket) if bucket.state.fence.is_some() => None,
@@ -53,6 +51,7 @@ impl Buckets {
         let mut factors = BTreeMap::new();
 
         for (name, first) in self.first_factors(unusual) {
+            // `filled` picks the N whose replicas have all writes: the old one until a resize has finished.
             let n = match &*topology {
                 Some(topology) => topology.filled(topology.replication(name, first)),
                 None => first.n(),
@@ -137,20 +136,21 @@ impl Buckets {
     }
 
     /// Adds the buckets that may need a resize to the `facts` from which the next topology is computed. Each is added
-    /// with its first N and the N that it is to have.
+    /// with its first N and its requested N.
     pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut TopologyFacts) {
         let by_name = self.by_name.load();
         let unusual = self.unusual.load();
         let was_default_resized = self.chosen().was_resized();
 
-        // These are the buckets that the catalogue marks for a resize, and those that the topology has resized before.
-        // A bucket of which this node has not heard is left as it is.
+        // These are the buckets that the catalogue marks for a resize (`resized_from`), and those that the topology has
+        // resized before. A bucket of which this node has not heard is left as it is.
         let marked = unusual.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| &**name);
         let resized = topology.resized_buckets().map(|(name, _)| name).filter(|name| by_name.contains_key(*name));
 
         for name in marked.chain(resized) {
             let bucket = self.get(name);
             facts.factors.insert(name.into(), Replication { before: bucket.first_n().n(), after: bucket.n });
+            // `first_default` is set if the bucket began with the default N.
             if was_default_resized && bucket.state.first_default.is_some() {
                 facts.began_with_default.insert(name.into());
             }

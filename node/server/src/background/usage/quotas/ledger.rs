@@ -2,9 +2,9 @@
 //! reports. It does no I/O. In each round, `quotas.rs` calls [`QuotaLedger::plan`], sends the requests, and passes the
 //! responses to [`QuotaLedger::add_up`].
 //!
-//! Each partition is assigned to one of its replicas, so it counts once, whatever the N of a bucket is, and also during
-//! a move. The partitions of one member are its *share*. A member's first report on its share is *whole*, with every
-//! bucket. Later reports have only the sizes that have changed.
+//! Each partition is assigned to one of its replicas, so its keys count once, whatever the N of a bucket is, and also
+//! while the partition moves. The partitions of one member are its *share*. A member's first report on its share is
+//! *whole*, with every bucket. Later reports have only the sizes that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +31,8 @@ enum Fault {
 #[derive(Debug)]
 struct Share {
     partitions: PartitionSet,
-    /// Tells the member which changes it has already reported. It is 0 before the first report.
+    /// The cursor from the member's last report. The next request carries it, to get only later changes. It is 0 before
+    /// the first report.
     since: u64,
     /// The bytes of each bucket in these partitions.
     sizes: BTreeMap<String, u64>,
@@ -102,7 +103,7 @@ impl QuotaLedger {
     /// Chooses the replica that reports on a partition: the first one without a fault, or else the first incomplete
     /// one. Also returns how many replicas precede it. Returns `None` if all are silent.
     fn choose_reporter(&self, view: &View, partition: PartitionId) -> Option<(NodeId, u8)> {
-        // The first replicas are the same for every N, so an earlier replica has the keys of more buckets.
+        // A bucket is stored on the first N replicas of this list, so an earlier replica has the keys of more buckets.
         let replicas = view.placement_of(partition, view.topology().n()).read_set();
 
         // `None` sorts before any fault, so the minimum is the replica with the least fault, and of those the first.
@@ -172,7 +173,7 @@ impl QuotaLedger {
         share.since = next;
     }
 
-    /// Recomputes the totals that may have changed, and returns them.
+    /// Recomputes the totals that may have changed, and returns them. With `is_whole`, the result has every bucket.
     fn compute_totals(&mut self, n_of: impl Fn(&str) -> u8) -> SizeReport {
         let is_reassigned = std::mem::take(&mut self.is_reassigned);
         let has_whole_report = std::mem::take(&mut self.has_whole_report);
@@ -195,7 +196,8 @@ impl QuotaLedger {
             if is_fully_reported {
                 total.unseen = 0;
             } else if is_reassigned {
-                // What has dropped out of the reports with this reassignment is assumed to be on the absent replicas.
+                // If the bucket had 100 bytes and the new reporters see 70, the other 30 are assumed to be on the
+                // absent replicas.
                 total.unseen = total.bytes.saturating_sub(reported);
             }
 
