@@ -1,4 +1,5 @@
-//! The remedy for each [`Problem`]: what an operator can do about it, usually with the command to run.
+//! Words the remedy for each [`Problem`] in a health report: what an operator can do about it, usually with the command
+//! to run.
 //!
 //! A remedy follows the sentence that says what is wrong (`sentence.rs`), and its "it" or "they" refers to that
 //! sentence. It has no final full stop. The main function is one table, in which the first arm that matches wins.
@@ -52,6 +53,7 @@ impl Problem {
                 "No key is lost. It continues once every member is up or removed, and has free disk space".into()
             }
             Self::BucketConverting { .. } => "Wait. It finishes by itself, even if its command has ended".into(),
+            // `room` is the number of members, or of replica slots, that limits N.
             Self::DefaultNTooHigh { room, .. } => {
                 format!("{}, or lower the default N: rondo bucket defaults n={}", room.enlargement(), room.replicas())
             }
@@ -63,7 +65,7 @@ impl Problem {
                 let command = format!("rondo bucket set {} n={}", bucket_arg(bucket), room.replicas());
                 format!("{}, or lower its N: {command}", room.enlargement())
             }
-            // The member does not respond, or keeps a hint for another member.
+            // Reaping waits for a member that does not respond, or that keeps a hint for another member.
             Self::ReapingDelayed { delay: ReapingDelay::NoAnswer | ReapingDelay::Hint, .. } | Self::DocumentsKept { .. } => {
                 "They are cleaned up once that member responds or is removed".into()
             }
@@ -111,6 +113,7 @@ impl Problem {
                 "Add or uncordon a machine, then delete the newest of these pods so that it is rescheduled there".into()
             }
 
+            // `relief` says which new nodes would take enough data off this disk.
             Self::DiskAlmostFull { relief: Some(nodes), .. } => {
                 format!("Add {}, make the volume larger, or delete data", nodes.in_words())
             }
@@ -244,7 +247,8 @@ fn how_to_make_room(member: &str) -> String {
     )
 }
 
-/// What to do if a member that is down does not return.
+/// What to do if a member that is down does not return. `way_out` says which procedure suits the cluster's state, and
+/// `down` names all members that are down.
 fn how_to_give_up(member: &str, way_out: WayOut, down: &[String]) -> String {
     match way_out {
         WayOut::Recover => {

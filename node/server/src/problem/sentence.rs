@@ -1,7 +1,8 @@
-//! The sentence that tells an operator what is wrong, for each [`Problem`].
+//! Words the sentence that tells an operator what is wrong, for each [`Problem`] in a health report.
 //!
 //! A sentence has no full stop, because callers join it with other text, such as the remedy. It is written for an
-//! [`Audience`], and leaves out the names of buckets, keys and access tokens that this reader may not know.
+//! [`Audience`], the client that asks, and leaves out the names of the buckets, keys and access tokens that this client
+//! may not see.
 //!
 //! The main function is one table, with the problems in about the order of their declaration.
 
@@ -290,6 +291,7 @@ fn bucket_set_in_words(buckets: &BucketSet, audience: &dyn Audience) -> String {
     }
 }
 
+/// A conversion first copies the bucket's keys aside, and then writes them back. `written` is `None` until then.
 fn conversion_progress_in_words(copied: u64, written: Option<u64>) -> String {
     match written {
         Some(written) => format!("{written} of {copied} keys are written back"),
@@ -325,7 +327,7 @@ fn backlog_in_words(behind: &Behind) -> String {
     format!("it lacks {writes}{size} from the last {} s, and {trend}", behind.oldest_seconds.max(1))
 }
 
-/// Why a move is stuck. `this` is the name of the member that reports it.
+/// Why a move of partitions is stuck. `this` is the name of the member that reports it.
 fn blocker_in_words(this: &str, blocker: &MoveBlocker) -> String {
     match blocker {
         MoveBlocker::Copy { obstacle, peer } => {

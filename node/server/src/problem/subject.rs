@@ -51,7 +51,8 @@ pub enum Subject {
     Group { bucket: String },
     /// The name of an access token.
     Token,
-    /// Something that a later release hides from some clients. This release cannot tell from which.
+    /// Something that a later release hides from some clients. This release cannot tell from which, so only
+    /// administrators see it.
     Unknown,
 }
 

@@ -5,8 +5,7 @@
 //! [`Problem::Worded`]. Below cluster version 11, members send only the text, an [`Advice`].
 //!
 //! The *consequences* are two flags: `stores_nothing` means that the member counts for no write quorum, and `degrades`
-//! that the cluster is not healthy. A problem's *subject* is the key, index, group or access token that it names, which
-//! decides who may see its text. An *audience* is such a reader.
+//! that the cluster is not healthy.
 
 use rondo_api::reports::ReportedProblem;
 use rondo_api::{Advice, Check};
@@ -14,7 +13,8 @@ use rondo_storage::store::StoreStatus;
 
 use super::{Audience, FullAudience, Problem, Subject};
 
-/// An audience that may know no name. If its text differs from the full text, a problem contains restricted names.
+/// A reader that may see no bucket, key or access token. If a problem's text for this reader differs from the full
+/// text, the problem contains restricted names.
 pub(super) struct RestrictedAudience;
 
 impl Audience for RestrictedAudience {
@@ -47,12 +47,13 @@ impl Problem {
     /// The problem that a member has sent. A variant of a later release keeps its text and its consequences.
     pub(crate) fn from_reported(reported: ReportedProblem) -> Self {
         let ReportedProblem { value, advice, is_restricted, stores_nothing, degrades } = reported;
+        // The subject decides who may see the text. `Unknown` shows it only to administrators.
         let subject = is_restricted.then_some(Subject::Unknown);
         serde_json::from_str(&value).unwrap_or(Self::Worded { advice, subject, stores_nothing, degrades })
     }
 
-    /// The problems in the text that a member sends below cluster version 11. **Only this function and its helpers
-    /// search a sentence.**
+    /// Recovers the problems from the text that a member sends below cluster version 11. `advice.check` names the
+    /// health check that found them. **No code but this function and its helpers may parse a problem's sentence.**
     pub(crate) fn from_advice(member: &str, advice: Advice) -> Vec<Self> {
         let check = Check::named(&advice.check);
         if check == Some(Check::Disk)
@@ -63,7 +64,8 @@ impl Problem {
 
         let subject = parse_subject(check, &advice.problem);
 
-        // A member of this release also sends text until the upgrade is finished.
+        // A failed disk is recognised by this release's own sentence, because a member of this release also sends text
+        // until the upgrade is finished.
         let has_failed_disk = advice.problem == Self::DiskFailed { member: member.into() }.to_string();
         let stores_nothing = has_failed_disk || check == Some(Check::HungDisk);
         vec![Self::Worded { advice, subject, stores_nothing, degrades: stores_nothing }]
@@ -83,7 +85,7 @@ fn parse_full_disk(member: &str, sentence: &str) -> Option<Vec<Problem>> {
     Some(problems)
 }
 
-/// What a sentence names that not every client may know.
+/// The *subject* of a sentence: the key, index, group or access token that it names, which not every client may see.
 fn parse_subject(check: Option<Check>, sentence: &str) -> Option<Subject> {
     // The bucket follows the key or the indexed fields. Those can contain any text, so the last mention of a bucket
     // counts.

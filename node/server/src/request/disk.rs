@@ -5,8 +5,8 @@
 //! too long, so that another replica can be asked. A refused job writes nothing (`disk/job.rs`). While the disk blocks
 //! all threads, further jobs are refused at once.
 //!
-//! Writes of *bulky* keys, such as those with much JSON, have a second pool of threads. Otherwise a few of them would
-//! use up the time of all other jobs.
+//! A key is *bulky* if a request has lately found its row so large that working on it is slow even with a good disk.
+//! Writes of such keys have a second pool of threads. Otherwise a few of them would use up the time of all other jobs.
 //!
 //! Separately, the memory of the jobs is bounded: only a few threads of a pool may load a *large row* at the same time.
 
@@ -112,7 +112,7 @@ struct ThreadPool {
 /// Carries out jobs that may wait for the disk. Shared by all workers. Dropping it ends the threads.
 pub(crate) struct Disk {
     pool: Arc<ThreadPool>,
-    /// The threads for writes of bulky keys.
+    /// A second `Disk`, with the threads for writes of bulky keys. Its own `bulky` is `None`.
     bulky: Option<Box<Self>>,
 }
 
@@ -125,9 +125,8 @@ impl Disk {
         peer_timeout_min: Duration,
         runtime: Handle,
     ) -> std::io::Result<Arc<Self>> {
-        // A long timeout for peers means that they may have to wait for the CPU, and then these threads do too. So the
-        // time limit keeps its ratio to that timeout.
-        // The limit is a fifth of the shortest timeout that peers use, and at least `PATIENCE`.
+        // The time limit is a fifth of the shortest timeout between nodes, and at least `PATIENCE`. A long timeout is
+        // configured where nodes may have to wait for the CPU, and these threads then have to wait too.
         let patience = PATIENCE.max(peer_timeout_min / 5);
         let bulky_patience = BULKY_PATIENCE.max(patience);
 
@@ -356,8 +355,8 @@ impl ThreadPool {
                 continue;
             }
 
-            // A job that was submitted since the check found `has_watchdog` set, and so started no other task. This
-            // task must stay for such a job, unless a still later job has started another one.
+            // A job may have arrived since the check. It saw `has_watchdog` set, and started no watchdog. So clear the
+            // flag and look again. If there is a job, take the flag back and continue, unless a new watchdog has it.
             self.has_watchdog.store(false, Ordering::SeqCst);
             if self.is_idle() || self.has_watchdog.swap(true, Ordering::SeqCst) {
                 return;

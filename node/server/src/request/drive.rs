@@ -1,4 +1,5 @@
-//! The [`Driver`], through which a worker thread coordinates requests, and the start of reads and writes.
+//! Starts reads and writes in eventual buckets, and defines the [`Driver`], through which a worker thread coordinates
+//! all requests.
 //!
 //! A read or write in an eventual bucket is a state machine of the `rondo-coordinator` crate, which does no I/O. This
 //! file starts the machine, and `drive/running.rs` carries out its actions on the local store, the peers and the clock.
@@ -63,7 +64,7 @@ pub(crate) struct Driver {
     /// Reads pages of listings from the local store.
     pub(crate) pages: Arc<Pages>,
     /// The memory for large siblings in replies to other nodes. It is separate from the budget for clients. Otherwise
-    /// requests that hold the budget here would block requests on other nodes, which would block them in turn.
+    /// two nodes could deadlock: each one's clients hold all its memory, and wait for a reply from the other.
     pub(crate) replies: Arc<MemoryBudget>,
     /// The memory for large siblings that forwarded writes rewrite. It is separate from `replies`, because such a write
     /// may need a reply from another node that is also coordinating a forwarded write.
@@ -79,7 +80,7 @@ pub(crate) struct Driver {
     pub(crate) buckets: Arc<Buckets>,
     /// The elections in linearizable buckets, of all workers.
     pub(crate) elections: Arc<Elections>,
-    /// The evaluators of conditions in eventual buckets, of all workers.
+    /// Orders this node's conditional writes in eventual buckets with those of other nodes. All workers share it.
     pub(crate) evaluators: Arc<SharedEvaluators>,
     /// The transactions of all workers.
     pub(crate) transactions: Arc<Transactions>,
@@ -99,11 +100,12 @@ impl Driver {
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Write for {:?}", request.key);
 
-        // The N of an empty bucket may have changed while the value was being received.
+        // The N of an empty bucket may have changed while the value was being received. Requests carry the bucket's
+        // `first_n`, the N with which it began, from which the view derives the N in force.
         request.follow_n(self.buckets.first_n(request.key.bucket()));
 
         if request.change.condition.is_some() {
-            // If this node is stopping, it leaves the evaluation of the condition to another replica.
+            // These two fields decide which replica evaluates the condition. A stopping node leaves it to another.
             request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
             request.locality.is_stopping = self.evaluators.is_stopping();
         }
@@ -143,9 +145,9 @@ impl Driver {
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<M> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
 
-        // The response must cover `at_least`, the context that the client has already seen. The read need not look for
-        // the writes that every replica is known to have seen, because their row may have been reaped. `unsettled` is
-        // the context without those writes. An earlier step may already have removed some of them.
+        // The response must cover `at_least`, the context that the client has already seen. But a write that every
+        // replica has seen may have been reaped, and the read would look for it in vain. So it looks only for
+        // `unsettled`, the context without such writes. The caller may already have removed some of them.
         if let Some(context) = &request.at_least {
             let remaining = match request.unsettled.take() {
                 Some(unsettled) => *unsettled,
@@ -159,10 +161,10 @@ impl Driver {
         self.hedges.earn();
         let now = self.clock.now();
 
-        // The bucket's `rule` says which generation is in force. `readable_since` changes whenever the bucket is
-        // converted to another mode, and a read that overlaps a conversion fails below.
+        // The bucket's `rule` is the store's record of its mode and generation. `readable_since` changes whenever the
+        // bucket is converted to another mode, and a read that overlaps a conversion fails below.
         //
-        // The future is moved several times, so it keeps only these parts of the rule and of the request.
+        // Only these parts are kept for the end of the read, so that the future stays small and is cheap to move.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let generation = rule.generation;
         let readable_since = rule.readable_since();
@@ -183,6 +185,7 @@ impl Driver {
         let reading = self.run(machine, actions, trace, now);
         reading.map(move |Answered { result, steps }| {
             let result = match driver.check_unconverted(key.bucket(), n, readable_since) {
+                // This fails too if a replica has sent an object of a later generation.
                 Ok(()) => result.and_then(|answer| answer.in_generation(generation)),
                 Err(failure) => Err(failure),
             };
@@ -237,9 +240,9 @@ impl Driver {
         is_allowed
     }
 
-    /// Calls `compare` with what a request needs to find out whether other replicas would be quicker than a late one.
-    /// `probe` checks whether the awaited replica still responds, and measures the others. `pace_of` returns the result
-    /// for one peer.
+    /// Calls `compare` with the means to measure replicas. A request uses them to find out whether other replicas would
+    /// be quicker than a late one. `probe` checks whether the awaited replica still responds, and measures the others.
+    /// `pace_of` returns the measured pace of one peer.
     pub(super) fn with_measure(&self, view: &View, compare: impl FnOnce(ReplicaTimings<'_>)) {
         compare(ReplicaTimings {
             view,
@@ -248,7 +251,8 @@ impl Driver {
         });
     }
 
-    /// The [pace] at which majorities of N replicas respond, including slow replicas that they cannot do without.
+    /// How long a majority of N replicas currently takes to respond (its [pace]). A slow replica counts only if some
+    /// majority cannot do without it.
     pub(super) fn pace_of_majorities(&self, view: &View, n: ReplicationFactor) -> Duration {
         let general_pace = self.replicas.pace();
         let majority_pace = pace::of_majorities(view, n, |peer| self.replicas.pace_of(peer));

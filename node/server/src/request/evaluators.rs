@@ -1,11 +1,12 @@
-//! Connects conditional writes, and the requests of peers, to this node's [`Evaluators`].
+//! Keeps two nodes from evaluating conditional writes of the same key at the same time.
 //!
 //! In an eventual bucket, one replica of a key evaluates the conditions of its writes. It is the key's *evaluator*.
 //! While that role moves, two nodes could both find that a key is absent, and both create it. To prevent this (C31),
 //! each replica remembers which nodes have recently read a key for a condition, and names them to the next such reader.
 //! That reader then asks them for permission. If two ask each other, the write with the lower *ticket* goes first.
 //!
-//! The rules are in `coordinator/src/evaluators.rs`. This file shares their state between the workers.
+//! The rules are in `coordinator/src/evaluators.rs`. This file puts their state, [`Evaluators`], behind a lock that the
+//! workers share, and connects it to writes and to the requests of peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub(super) struct HeldTicket {
 }
 
 impl SharedEvaluators {
-    /// Gives a conditional write on the key with this token (its hash) its position in the order of all nodes' writes.
+    /// Gives a conditional write its ticket. `token` is the hash of its key.
     pub(super) fn take_ticket(self: &Arc<Self>, token: Token) -> HeldTicket {
         HeldTicket { evaluators: self.clone(), token, ticket: self.0.lock().take_ticket(token) }
     }

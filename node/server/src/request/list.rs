@@ -1,8 +1,8 @@
 //! Coordinates a listing or an index query, by carrying out the actions of the coordinator's [`List`] state machine.
 //!
-//! The machine requests pages of keys from several nodes and merges them. A *stream* is its number for one sequence of
-//! such pages. Unlike a read or a write, a listing leaves no work behind: it ends with the response, or when the client
-//! disconnects.
+//! The machine requests pages of keys from several nodes and merges them. A *stream* is one sequence of such pages,
+//! identified by a number. Unlike a read or a write, a listing leaves no work behind: it ends with the response, or
+//! when the client disconnects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,8 +82,9 @@ impl Driver {
                 }
             };
 
-            // A query evaluates whole documents, and any later event can make it evaluate those that have arrived. So
-            // the total decides whether `aside` moves the work to another thread.
+            // An index query (a *search*) evaluates whole documents, which can take long. `aside` runs the machine on
+            // another thread if there are many bytes of JSON. It gets the total so far, because any event can make the
+            // machine evaluate the documents that arrived earlier.
             if is_search {
                 json_bytes += document_bytes(&event);
             }
@@ -114,7 +115,8 @@ impl Driver {
 
         let generation = self.local.store().buckets().generation_of(&query.range.bucket);
         let page_event = move |mut page: Box<ListPage>| {
-            // Another node may not know yet that a generation has ended, and hints outlast their generation.
+            // Drop the rows from before the bucket's last change of mode. They can come from a node that does not know
+            // of the change yet, or from old hints.
             page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
             ListEvent::Page { stream, page: Some(page) }
         };

@@ -1,4 +1,4 @@
-//! This node's store as the worker threads use it, both as coordinators and as replicas.
+//! Gives the worker threads non-blocking access to this node's store, both as coordinators and as replicas.
 //!
 //! A worker serves thousands of connections, so it must never wait for the disk. Each operation is first tried with
 //! what is in memory. If that is not enough, a disk thread repeats it (`disk.rs`). The caller's callback gets the
@@ -56,9 +56,9 @@ impl LocalStore {
 
     /// Performs a client's write ([`Store::update`]).
     ///
-    /// If memory was enough, the result is returned, so that the caller has it before it handles `durable`. Otherwise
-    /// this returns `None`, and a disk thread calls `updated` with the result. After an `Ok`, `durable` is called when
-    /// the write has ended.
+    /// There are two results. The first is the updated object: it is returned if memory was enough. Otherwise this
+    /// returns `None`, and a disk thread passes it to `updated`. The second follows an `Ok`: `durable` is called when
+    /// the write has reached the disk, or has failed.
     ///
     /// Nothing is written unless `may_begin` is true. It is checked at the start, and again once the store has admitted
     /// the write and read the current object.
@@ -99,8 +99,9 @@ impl LocalStore {
         Some(result)
     }
 
-    /// Applies a client's write to the hints that are kept for the replicas, and keeps the result as a hint for each of
-    /// `hint_for` ([`Hints::update`]). `updated` is called first, and after an `Ok` also `durable`.
+    /// Performs a client's write as a fallback: applies it to the hints that are kept for the replicas, and keeps the
+    /// result as a hint for each of `hint_for` ([`Hints::update`]). `updated` is called first, and after an `Ok` also
+    /// `durable`.
     #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
     pub(crate) fn update_hints(
         &self,
@@ -117,7 +118,7 @@ impl LocalStore {
     }
 
     /// Performs a replica's write ([`Store::merge`]). `merged` is called when the write has failed, or when it is
-    /// durable. In that case it gets the concurrent versions that were kept beside the new one.
+    /// durable. On success it gets the concurrent versions that remain as siblings.
     ///
     /// `base` is the digest of the row that the coordinator's write replaced. If this node's row has the same digest,
     /// the store can merge without decoding its receipts.
@@ -223,7 +224,8 @@ impl LocalStore {
         });
     }
 
-    /// Like [`accept`](Self::accept), for a version that this node should already have ([`Registers::confirm`]).
+    /// Like [`accept`](Self::accept), for a version that this node should already have, and that the leader only names
+    /// by its dot ([`Registers::confirm`]).
     pub(crate) fn confirm(
         &self,
         key: Key,

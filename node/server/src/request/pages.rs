@@ -25,11 +25,12 @@ const PAGE_BYTES_MAX: usize = 512 << 10;
 /// A page of a few uncached rows spends most of its time waiting for the disk. So this many small pages may be read in
 /// place of one large page.
 const PERMITS_PER_LARGE_PAGE: u32 = 8;
-/// A page takes one permit for so many rows.
+/// A page takes one permit for each 128 rows, up to `PERMITS_PER_LARGE_PAGE`.
 const ROWS_PER_PERMIT: u32 = 128;
-/// If all pages that are being read take longer than this, the disk may hang.
+/// If pages are queued and none has begun to be read for this long, the disk may be hung.
 const PAGE_MAX: Duration = Duration::from_millis(300);
-/// If a page was queued for longer than this, the disk is slow, because nodes admit only a second's worth of listings.
+/// If a page was queued for longer than this, the disk is slow. Load alone cannot cause such a wait, because nodes
+/// admit only a second's worth of listings.
 const QUEUE_MAX: Duration = Duration::from_millis(1_500);
 
 /// The reader of pages. All workers share it.
@@ -97,7 +98,8 @@ impl Pages {
     }
 
     /// Reads a page, or returns why it was refused. `planned` is the epoch that the listing was planned with.
-    /// Partitions with other replicas by now are reported as not trusted.
+    /// The page marks the partitions that have moved since then as untrusted, so that they do not count towards a
+    /// quorum.
     pub(crate) async fn read(&self, store: &Arc<Store>, query: ListQuery, planned: Epoch) -> Result<ListPage, Refusal> {
         let store = store.clone();
         self.read_with(query.rows_max, move || {

@@ -72,8 +72,8 @@ impl Driver {
         mut view: Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> (Answered<RegisterAnswer>, RegisterRequest) {
-        // The bucket's generation when the request begins. `check_unconverted` fails a read if the bucket has changed
-        // its mode since then.
+        // `rule` has the bucket's mode and generation when the request begins. `check_unconverted` fails a read if the
+        // bucket has changed its mode since then.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
 
@@ -128,7 +128,8 @@ impl Driver {
             let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
             view = (self.newest_view)().unwrap_or(view);
 
-            // A request that was waiting for replicas that are now lost must not go on with their empty successors.
+            // A request that was waiting for replicas that are now lost must not go on with their replacements, which
+            // are empty and would make the key look absent.
             let serves_lost_registers = mutant("serves lost registers");
             let has_lost_replicas = view.topology().last_loss(n) != last_loss;
             if has_lost_replicas && !serves_lost_registers {
@@ -142,8 +143,9 @@ impl Driver {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
                     steps.note_of_register(took, &event);
 
-                    // The leader may have failed the request for lack of time. It gets more time if the other replicas
-                    // are no quicker, which `compare` measures. The same happens below, when the timer expires.
+                    // The leader may have failed the request for lack of time. `compare` checks the measured response
+                    // times, and gives the leader more time if the other replicas are no quicker. The same happens
+                    // below, when the timer expires.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
                         self.with_measure(&view, |measure| register.compare(measure, now));
                     }
@@ -166,8 +168,9 @@ impl Driver {
 
     /// Records in a client's write when this node first attempts it.
     ///
-    /// None of this node's attempts leaves a receipt with an earlier time, so a second leader can use the time to tell
-    /// that the write was not carried out. That says nothing of attempts that the client has sent to other nodes.
+    /// If the write is retried at a second leader, that leader looks in the row for the receipt of an earlier attempt.
+    /// But rows forget old receipts. This node's attempts leave no receipt older than this time, so the leader can tell
+    /// whether the receipt is missing because the write was not carried out, or may have been forgotten.
     fn stamp_first_attempt(&self, request: &mut RegisterRequest, view: &View) {
         let is_first_attempt = matches!(request.origin, Origin::Client { .. }) && !request.was_attempted;
         if !is_first_attempt {
@@ -207,6 +210,7 @@ impl Driver {
         };
 
         let (sender, learnt) = oneshot::channel();
+        // Store the majority's version on this node too.
         self.local.learn(key, object.encode(), planned, move |result| drop(sender.send(result)));
         match learnt.await {
             Ok(Ok(())) => Ok(()),
@@ -223,7 +227,7 @@ impl Driver {
                 let deliver = context.deliverer(step);
                 self.elect(key.token(), n, above, failed_in, move |elected| deliver(RegisterEvent::Elected(elected)));
             }
-            // Records that a majority has this version, or a later one.
+            // Records that a majority has the version `dot`, or a later one.
             RegisterAction::NoteVersion { dot, confirmed_in } => {
                 self.local.store().registers().note_version(key, dot, confirmed_in);
             }
@@ -231,6 +235,8 @@ impl Driver {
                 let deliver = context.deliverer(step);
                 self.local.read(key.clone(), planned, move |read| deliver(RegisterEvent::ReadHere(read.ok())));
             }
+            // Carries out the request as the leader. `consulted` is what a majority holds of the key, if that was
+            // needed.
             RegisterAction::ProposeHere { step, proposal, consulted, begin_until } => {
                 let clock = self.clock;
                 let may_begin = move || clock.now() <= begin_until;
@@ -242,6 +248,7 @@ impl Driver {
 
                 self.local.propose(*proposal, consulted, planned, may_begin, on_proposed, on_durable);
             }
+            // Stores a version that a majority already has.
             RegisterAction::LearnHere(object) => self.local.learn(key.clone(), object, planned, |_| {}),
             RegisterAction::Send { step, to, request, deadline } => {
                 let deliver = context.deliverer(step);

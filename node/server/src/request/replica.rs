@@ -43,10 +43,12 @@ pub(crate) fn receive(
     reply: ReplyTo,
 ) {
     tracing::trace!(target: "rondo::step", "serve {:?}", request.subject());
+    // An upper bound on the time since the sender built the request. A forwarded write that is too old is refused.
     let age = time_queued(&request, arrival.remaining) + arrival.travelled;
 
     if let ReplicaRequest::Merge { key, .. } = &request {
-        // The sender may not have this write on its own disk yet, so the store remembers who sent it.
+        // The sender may not have this write on its own disk yet, and could lose it in a crash. So the store remembers
+        // the write, in order to send it back when the sender restarts.
         driver.local.store().peer_disks().note_write(from, key);
     }
 
@@ -130,6 +132,7 @@ fn serve(
         ReplicaRequest::Merge { key, object, base, durability } => {
             merge(driver, key, object, base, durability, planned, reply);
         }
+        // This node is a fallback, and keeps the write as a hint for the replica `target`.
         ReplicaRequest::Hint { target, key, object, durability } => {
             // A node that has left its cluster is about to stop.
             if view.topology().member(view.this()).is_none() {
@@ -168,8 +171,8 @@ fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Byt
         return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
     }
 
-    // This node was still a replica when the sender read the hint. After `NotReplica`, the sender reads it again and
-    // chooses another receiver. After `Busy`, it would send the same hint here for ever.
+    // This node is no longer a replica of the key, although it was when the sender chose it. After `NotReplica`, the
+    // sender reads it again and chooses another receiver. After `Busy`, it would send the same hint here for ever.
     if !view.may_hold(key.bucket(), key.token()) {
         return reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
     }

@@ -56,9 +56,9 @@ pub struct Transactions {
 ///
 /// The *sweeper* is the background task that looks for intents on this node's disk, and resolves those left behind.
 pub struct TransactionStatus {
-    /// Transactions whose checks and writes have succeeded, with their retries.
+    /// Transactions whose checks and writes have succeeded. A client's retry of such a transaction counts too.
     pub committed: u64,
-    /// Reads of several keys.
+    /// Read-only transactions.
     pub read: u64,
     /// Transactions of which a line was refused.
     pub refused: u64,
@@ -76,7 +76,7 @@ pub struct TransactionStatus {
     pub running: u64,
     /// Rows with an intent on this disk, at the last sweep.
     pub intents: u64,
-    /// Those of them that have had the same intent for over ten seconds.
+    /// The rows among `intents` that have had the same intent for over ten seconds.
     pub stuck_intents: u64,
 }
 
@@ -180,9 +180,9 @@ impl Driver {
 
     /// Runs a transaction to its end, but lets it keep its turn only for a limited time.
     async fn coordinate_in_turn(self: Arc<Self>, admitted: AdmittedTransaction, turns: QueuePositions) {
-        // A transaction that is stuck on one key must not hold up those that only share another key with it. After this
-        // time, they may abort it.
-        // `patience` is how long a transaction may be undecided. Large rows get extra time.
+        // A transaction that is stuck on one key must not hold up those that only share another key with it. So it
+        // loses its turn after `patience`, the time after which others may abort an undecided transaction. Large rows
+        // get extra time.
         let patience = self.patience() + admitted.sizes.time_to_write();
 
         let turns = Mutex::new(turns);
@@ -224,7 +224,8 @@ impl Driver {
                 break;
             }
 
-            // Sizes are unknown only in the first round of reads, so a transaction that waits here has no intents.
+            // Reserve memory for the values of unknown size. Waiting for it blocks no other request: sizes are unknown
+            // only in the first round of reads, when the transaction has no intents yet.
             if only_reads && !sizes.are_known() {
                 let bytes = sizes.bytes_to_read(memory.budget());
                 if !self.resize_in_time(&memory, bytes, errand.deadline).await {
@@ -246,9 +247,9 @@ impl Driver {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
 
-            // `last_key` returns the primary's key while the other intents are being applied, and their turns can then
-            // pass on. The primary's key keeps its turn until its intent is removed. Otherwise this node's transactions
-            // could hold a busy key without any pause, and other requests would starve.
+            // While the other intents are being applied, `last_key` returns the primary's key. The transaction then
+            // gives up its turn on all other keys. It keeps the primary's key until that intent is removed. Otherwise
+            // this node's transactions could lock a busy key without any pause, and other requests would starve.
             if let Some(primary) = transaction.last_key() {
                 turns.lock().keep_only(Some(primary));
             }
@@ -306,7 +307,8 @@ impl Driver {
 
         let mut replies = Vec::new();
         for chunk in chunks {
-            // After the deadline no call waits for its reply, so all remaining rows would be sent at once.
+            // Send no further chunks after the deadline. No call would wait for its reply, so all remaining rows would
+            // go out at once.
             let is_first_chunk = replies.is_empty();
             if !is_first_chunk && self.clock.now() >= errand.deadline {
                 replies.extend(chunk.iter().map(|call| Err(self.not_sent(call))));

@@ -1,9 +1,9 @@
-//! Watches: any node can stream every write of a bucket to a client, whichever nodes stored it.
+//! Streams every write of a bucket to the clients that watch it, whichever nodes stored the write.
 //!
 //! Each node keeps a *log* in memory of its last writes to watched buckets (`log`). Each entry has a *stamp*, which is
 //! close to that node's wall clock. A node with watchers polls all members for their logs, in this file. It reports
-//! each write as one *event*, once reads show the write (`bucket`, `keys`). It is enough that one replica of each write
-//! can be reached.
+//! each write as one *event*, as soon as enough replicas have it for reads to show it (`bucket`, `keys`). No write is
+//! missed as long as one of its replicas can be reached.
 //!
 //! The *id* of an event is a stamp up to which all logs had been read before the event. A client that comes back with
 //! that id, to any node, gets everything after it (`missed`). It may get an event twice, but it misses none without
@@ -13,9 +13,6 @@
 //!
 //! A watch covers a *scope*, which is a whole bucket or one partition of it (`scope`, `groups`). It depends only on the
 //! members that may have the scope's writes, its *witnesses* (`witnesses`).
-//!
-//! A `WatchedBucket` holds what all watchers of one scope share, including how far each member's log has been read. A
-//! *page* is one response's part of a log.
 
 mod backlog;
 mod bucket;
@@ -71,13 +68,13 @@ const PAUSE: Duration = Duration::from_millis(5);
 const FAILED_PAUSE: Duration = Duration::from_millis(200);
 /// How often this node looks for new members and for buckets that are no longer watched.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while no bucket is watched here. Other nodes may still be using this node's logs.
+/// The interval while no bucket is watched here. Logs that other nodes have stopped polling must still be dropped.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A change of a key, for the watchers of its bucket.
 #[derive(Debug)]
 pub struct WatchEvent {
-    /// Everything up to this stamp was reported before.
+    /// All writes up to this stamp were reported before this event.
     pub id: u64,
     /// The key. It is empty if the event is a gap, which means that writes may be missing.
     pub key: String,
@@ -102,6 +99,7 @@ pub struct Watches {
     control_runtime: Handle,
     /// The runtime of the thread for watches.
     own_runtime: Handle,
+    /// What all watchers of each scope share, including how far each member's log has been read.
     watched: Mutex<BTreeMap<WatchScope, Arc<WatchedBucket>>>,
     /// Signals that a scope has been added to `watched`.
     added: watch::Sender<()>,
@@ -218,7 +216,7 @@ impl Watches {
                 let position = bucket.state.lock().position(node);
                 requests.push(LogRequest { scope: scope.to_string(), after: position.upto });
 
-                // A new watch is waiting for this node's first response.
+                // The member has not responded for this scope yet, and a new watch is waiting for that.
                 if position.since.is_none() {
                     if_unchanged = IfUnchanged::RespondAtOnce;
                 }
@@ -249,8 +247,9 @@ impl Watches {
         }
     }
 
-    /// Requests pages of the logs of a node, which can be this one. Returns `None` if the node does not respond.
-    /// Otherwise there is one element for each request, which is `None` if the node cannot keep that log.
+    /// Requests the next *page* of entries from each of these logs of a node, which can be this one. Returns `None` if
+    /// the node does not respond. Otherwise there is one element for each request, which is `None` if the node cannot
+    /// keep that log.
     async fn request_pages(
         &self,
         node: NodeId,
@@ -306,6 +305,7 @@ impl Watches {
     fn update_witnesses(&self, scope: &WatchScope, watched: &WatchedBucket) {
         let Some(view) = self.membership.now().view.clone() else { return };
         let bucket = self.buckets.get(&scope.bucket);
+        // What the choice of witnesses depends on.
         let basis = Some((view.topology().epoch(), bucket.clone()));
 
         let mut state = watched.state.lock();
@@ -313,8 +313,8 @@ impl Watches {
             return;
         }
 
-        // With another `conflict` property, reads show other values without any write, so that is a gap. A change feed
-        // reports this gap itself, by beginning a new *period*, in which the earlier ids are not valid.
+        // If the `conflict` property has changed, reads show other values although nothing was written, so watchers are
+        // told of a gap. A change feed reports this gap itself.
         let has_other_conflict = state.witnesses_basis.as_ref().is_some_and(|(_, old)| old.conflict != bucket.conflict);
         if has_other_conflict && state.feed.is_none() {
             watched.report(WatchEvent::gap(state.id));

@@ -1,4 +1,4 @@
-//! The kinds of job that the disk threads run.
+//! The jobs that disk threads run for requests, when a read or write of a key has to wait for the disk.
 //!
 //! A job that takes too long is refused by a watchdog task, while its thread may still be waiting for the disk. The
 //! caller is then told that nothing was written, so the following must not happen:
@@ -31,7 +31,8 @@ pub(crate) trait Job: Send + Sync + 'static {
         None
     }
 
-    /// The key, if the job may load the values of this node's own row.
+    /// The key, if the job may load the values of this node's own row, rather than only a digest or a hint. The pool
+    /// limits how many jobs load a large row at once.
     fn loaded_key(&self) -> Option<&Key> {
         self.key()
     }
@@ -235,7 +236,8 @@ pub(crate) struct MergeJob<F> {
 }
 
 impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> MergeJob<F> {
-    /// `reply` is called once. `Ok` means that the object is durable. It lists the versions that were kept beside it.
+    /// `reply` is called once. `Ok` means that the object is durable. It lists the concurrent versions that remain as
+    /// siblings.
     pub(crate) fn new(
         key: Key,
         object: Bytes,
@@ -349,7 +351,7 @@ where
         }
     }
 
-    /// Writes nothing if the fence of the key's partition refuses this epoch.
+    /// Writes nothing if the key's partition has moved since this epoch.
     pub(crate) fn planned(self, planned: Epoch) -> Self {
         Self { planned, ..self }
     }
@@ -359,7 +361,8 @@ where
         Self { may_begin: Box::new(may_begin), ..self }
     }
 
-    /// Applies the change to the hints that are kept for the replicas. Writes only hints, for each of `hint_for`.
+    /// A write on a fallback, when no replica can be reached. It applies the change to the hints that this node keeps
+    /// for the key, and stores the result as a hint for each of `hint_for`.
     pub(crate) fn hints(key: Key, change: Change, hint_for: SmallVec<NodeId, 1>, reply: F, durable: D) -> Self {
         Self { hints_only: true, ..Self::new(key, change, hint_for, reply, durable) }
     }

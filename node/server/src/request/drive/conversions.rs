@@ -1,4 +1,4 @@
-//! Reads in a bucket that is being converted to another mode, for example from eventual to linearizable.
+//! Keeps reads correct while their bucket is converted to another mode, for example from eventual to linearizable.
 //!
 //! A conversion begins a new generation of the bucket. The replicas switch to it at different times, and may lack keys
 //! just after that. So a client's read that overlaps the switch fails instead of returning a wrong result.
@@ -19,8 +19,8 @@ impl Driver {
     /// That value changes with each conversion, and is `None` while a replica may be between two generations. So a read
     /// is valid only if the value is the same, and not `None`, before and after it.
     ///
-    /// It is enough to check on this node, because no replica begins the next generation until this node has confirmed
-    /// the previous step of the conversion.
+    /// It is enough to check on this node. No replica begins the next generation until this node has confirmed the
+    /// previous step of the conversion, so this node always knows of a switch first.
     ///
     /// [`readable_since`]: rondo_storage::store::BucketRule::readable_since
     pub(crate) fn check_unconverted(
@@ -32,6 +32,7 @@ impl Driver {
         let since_now = self.local.store().buckets().rule_of(bucket).readable_since();
         let was_readable_throughout = since_now.is_some() && since_now == since_at_start;
 
+        // The error says that no replica was available.
         if was_readable_throughout { Ok(()) } else { Err(without_replicas(n, Outcome::NotApplied)) }
     }
 
@@ -49,6 +50,7 @@ impl Driver {
         let (machine, actions) = Read::start(request, view, read_p95, &self.options, now);
         let answer = self.run(machine, actions, None, now).await.result?;
 
+        // Fails if a replica has sent an object of a later generation than the bucket had when the read began.
         answer.in_generation(generation)
     }
 }

@@ -1,4 +1,4 @@
-//! Holds back reads and listings while their bucket is fenced.
+//! Holds back reads and listings while their bucket is *fenced*: paused so that its N can change.
 //!
 //! An empty bucket gets another N in two steps. First every member fences it, so that it stays empty. Then one edit of
 //! the catalogue lifts the fence and sets the new N. The members learn of that edit at different times:
@@ -8,7 +8,7 @@
 //! 3. Ann GETs the key at n2. With N=3, it could ask just the two former replicas, and respond with a 404.
 //!
 //! So a node with a fence cannot know which replicas to ask. It waits until the fence is lifted, and uses the N that is
-//! in force then. That includes a read with R=1, which must see a write with W=`all`.
+//! in force then. Even a read with R=1 waits, because it must see a write with W=`all`.
 //!
 //! A fence normally lasts for a few round trips. But a node that is cut off from the others keeps it until it
 //! reconnects. A strict read fails there. A sloppy read prefers an old value to an error, so it goes ahead.
@@ -26,7 +26,8 @@ use crate::request::register::without_replicas;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Driver {
-    /// Whether a read that was planned for this N may begin at once. If not, it needs [`n_after_fence`](Self::n_after_fence).
+    /// Whether a read may begin at once: the bucket has no fence, and still has the N for which the read was `planned`.
+    /// If not, it needs [`n_after_fence`](Self::n_after_fence).
     pub(crate) fn may_read_with(&self, bucket: &str, planned: FirstN) -> bool {
         if mutant("reads for the former N") {
             return true;
@@ -57,7 +58,8 @@ impl Driver {
         let sloppy_wait_end = start + deadline.saturating_sub(start) / 3;
 
         while self.clock.now() < deadline {
-            // One version of the properties has to tell both that the fence is gone and what has changed with it.
+            // The properties are read only once per iteration, so that the fence, the mode and N all come from the same
+            // edit.
             let properties = self.buckets.get(bucket);
             if properties.state.generation != generation {
                 return Err(unavailable);

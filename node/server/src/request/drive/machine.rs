@@ -30,15 +30,17 @@ pub(super) trait Machine: Send + 'static {
     /// Records that the client has disconnected before it had its response.
     fn abandon(&mut self);
 
-    /// Gives a late node more time if the other replicas would be no quicker. `ReplicaTimings` tells how long each of them
-    /// currently takes. It is called before each wake-up, and before each reply which says that another node may have
-    /// run out of time.
+    /// Gives a late node more time if the other replicas would be no quicker. `ReplicaTimings` tells how long each of
+    /// them currently takes. It is called before each wake-up, and before each reply which says that the sender may
+    /// have hit the deadline.
     fn compare(&mut self, _: ReplicaTimings<'_>, _: Now) {}
 
-    /// Checks in the newest view whether the awaited nodes have stalled. It is called before each wake-up.
+    /// Checks in the newest view whether the awaited nodes have *stalled*, that is, stopped responding altogether. It
+    /// is called before each wake-up.
     fn notice_stalls(&mut self, _: &View, _: Now) {}
 
-    /// Tells a read how large other requests have found the key's siblings to be. It is called before each wake-up.
+    /// Tells a read how large other requests have found the key's siblings to be, so that it can fail early instead of
+    /// fetching more than it can hold. It is called before each wake-up.
     fn notice_siblings(&mut self, _: &SiblingSizes) -> Actions {
         Actions::new()
     }
@@ -47,12 +49,14 @@ pub(super) trait Machine: Send + 'static {
     /// this node is drained.
     fn notice_drain(&mut self) {}
 
-    /// Whether this is a conditional write for which other replicas that evaluate conditions on the key must wait.
+    /// Whether this is a conditional write in progress. Conditional writes of the same key on other nodes must wait for
+    /// it.
     fn is_evaluating(&self) -> bool {
         false
     }
 
-    /// Whether this read serves to evaluate the condition of a write. The replicas must then be told so.
+    /// Whether this read serves to evaluate the condition of a write. The replicas are then told so, in order that they
+    /// can name this node to other nodes that evaluate a condition on the key.
     fn reads_for_condition(&self) -> bool {
         false
     }
@@ -105,7 +109,8 @@ impl Machine for Write {
         match action {
             Action::AnswerWrite(answer) => Ok(answer),
             Action::MergeHere { ref key, ref object, .. } => {
-                // Only the simulator's checkers receive this.
+                // A merge into this node's store. `tell` shows it to the simulator's checkers, and does nothing in
+                // production.
                 tell(|| (key.clone(), object.clone()));
                 Err(action)
             }

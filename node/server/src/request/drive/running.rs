@@ -1,4 +1,4 @@
-//! One read or write while it runs: the loop between its state machine and the rest of the node.
+//! Runs the state machine of one read or write: carries out its actions, and feeds it their results.
 //!
 //! The state machine returns *actions*, such as "send this to that replica". [`RunningMachine`] starts each action with
 //! a callback that puts the result into the machine's mailbox as an *event*. It hands each event to the machine, which
@@ -152,7 +152,8 @@ impl<M: Machine> RunningMachine<M> {
         Poll::Ready(())
     }
 
-    /// Lets the machine give a late node more time, if the other replicas would be no quicker.
+    /// Gives the machine the replicas' measured response times. It then waits longer for a late node if the others
+    /// would be no quicker.
     fn compare_replicas(&mut self) {
         if let Some(view) = (self.driver.newest_view)() {
             self.driver.with_measure(&view, |measure| self.machine.compare(measure, self.now));
@@ -162,7 +163,8 @@ impl<M: Machine> RunningMachine<M> {
     fn on_wake(&mut self) {
         self.now = self.driver.clock.now();
 
-        // Before the machine decides what to do about late replicas, it gets what this node has learnt meanwhile.
+        // Before the machine decides what to do about late replicas, it gets what this node has learnt meanwhile: the
+        // size of the key's siblings, the replicas' response times, and which nodes have stopped responding.
         let actions = self.machine.notice_siblings(self.driver.local.store().sibling_sizes());
         self.carry_out(actions);
         self.compare_replicas();
@@ -183,11 +185,12 @@ impl<M: Machine> RunningMachine<M> {
 
         let elapsed = self.elapsed();
         self.steps.note(elapsed, &event);
+        // Record the latency of local commits.
         if matches!(event, Event::Durable(Ok(()))) {
             self.driver.commits.record(self.now, elapsed, 1);
         }
 
-        // The other node may have failed the request for lack of time. It gets more if the others are no quicker.
+        // The replica may have failed only for lack of time. The machine gives it more if the others are no quicker.
         if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
             self.compare_replicas();
         }
@@ -203,6 +206,7 @@ impl<M: Machine> RunningMachine<M> {
     /// Carries out actions. If the key can be updated without the disk, the machine gets the result at once, so the
     /// write is sent to the other replicas before this returns.
     fn carry_out(&mut self, actions: Actions) {
+        // The conditional write has ended, so those of other nodes may go ahead.
         if self.ticket.is_some() && !self.machine.is_evaluating() {
             self.ticket = None;
         }
@@ -212,6 +216,8 @@ impl<M: Machine> RunningMachine<M> {
             // `Ok` is the response for the client. `Err` is no failure, but any other action.
             match M::answer(action) {
                 Ok(answer) => self.answer = Some(answer),
+                // Apply the client's write to this node's row, unless `begin_until` has passed. The result is also kept
+                // as a hint for the unreachable replicas in `hint_for`.
                 Err(Action::UpdateHere { step, key, change, n, hint_for, begin_until }) => {
                     let planned = self.machine.planned();
                     let may_begin = self.may_update(&key, n, begin_until);
@@ -241,6 +247,7 @@ impl<M: Machine> RunningMachine<M> {
         let step = action.step();
 
         match action {
+            // No replica is reachable, so this node applies the write as a fallback, to the hints that it keeps.
             Action::UpdateHints { key, change, hint_for, begin_until, .. } => {
                 let is_in_time = self.is_in_time(begin_until);
                 let on_updated = self.deliver(step, self.store_event(&key, Event::Updated));

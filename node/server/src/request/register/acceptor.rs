@@ -26,8 +26,8 @@ use tokio::time::timeout;
 use super::lacks_promise;
 use crate::request::drive::Driver;
 
-/// How long a consultation waits for this replica's promise. It travels in a batch with reads, which must not wait for
-/// a slow sync. The leader has the promises of a majority without this one.
+/// How long a consultation waits for this replica's promise. Its reply shares a batch with the replies to reads, which
+/// must not wait for a slow sync. The leader has the promises of a majority without this one.
 const PROMISE_WAIT_MAX: Now = Now::from_millis(50);
 
 /// Serves a message that was sent at most `age` ago, and planned for the epoch `planned`. Calls `reply` once.
@@ -140,8 +140,8 @@ fn accept(driver: Arc<Driver>, version: NewVersion, planned: Epoch, reply: Reply
 
     driver.local.clone().accept(key, n, round, object, durability, planned, move |accepted| {
         if lacks_promise(&accepted) {
-            // A task can be started here, because this is a worker or a disk thread. The engine's writer has no
-            // runtime, but it reports only on writes that were queued.
+            // `spawn` needs a runtime. This error comes from a worker or a disk thread, which have one. The engine's
+            // writer has none, but it calls back only for writes that were queued, and so never with this error.
             rondo_host::spawn(promise_and_accept(driver, version, planned, reply));
             return;
         }
@@ -249,7 +249,8 @@ impl Driver {
         self.promise(group, round, Candidacy::Elected, planned).await
     }
 
-    /// Reads this node's copy of a key, so that the leader of `round` can rely on it.
+    /// Reads this node's copy of a key for a `Consult`. The read happens under a promise of `round`, so that no earlier
+    /// leader can change the copy afterwards.
     async fn copy_for_leader(
         self: &Arc<Self>,
         key: &Key,

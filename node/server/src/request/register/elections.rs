@@ -6,8 +6,8 @@
 //!
 //! Requests that need an election in the same group share one.
 //!
-//! A node also holds elections after a refill (`elect_after_refill`). Its votes count again only once all replicas have
-//! promised it a new round.
+//! A node also holds elections after a refill (`elect_after_refill`). It may have forgotten its earlier promises, so
+//! its votes count again only once all replicas have promised it a new round.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -34,7 +34,8 @@ type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 pub(crate) struct Elections {
     /// The callbacks of the requests that wait for each election.
     waiting: Mutex<HashMap<LeaderGroup, Vec<Elected>>>,
-    /// When another candidate last asked this node for a promise. There are at most nine groups for each partition.
+    /// When another candidate last asked this node for a promise. The map is bounded, because a partition has one group
+    /// for each N, and N is at most 9.
     pub(super) competitors: Mutex<HashMap<LeaderGroup, Now>>,
     /// The groups for which this node is currently asking for a lease, which lets a leader serve reads alone.
     pub(super) leases: Mutex<HashSet<LeaderGroup>>,
@@ -44,8 +45,9 @@ impl Driver {
     /// Makes this node the leader of a key's group, and then calls `elected`
     /// ([`RegisterAction::Elect`](rondo_coordinator::register::RegisterAction::Elect)).
     ///
-    /// No election is held if this node already leads a round that is at least `above`, and later than the round in
-    /// which the request has failed.
+    /// No election is held if this node already leads a round that is at least `above`, and later than `failed_in`, the
+    /// last round in which this node has tried the request. Say the request failed in round 4, because this node has
+    /// won round 5 for another request. It can then use round 5.
     pub(crate) fn elect(
         self: &Arc<Self>,
         token: Token,
@@ -113,6 +115,7 @@ impl Driver {
     async fn begin_rounds(self: Arc<Self>, partition: PartitionId, n_max: ReplicationFactor) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
 
+        // Each N that some linearizable bucket has.
         for n in self.buckets.register_factors() {
             if n <= n_max && view.placement_of(partition, n).takes_writes(view.this()) {
                 // `Round(0)` sets no lower limit for the new round.
@@ -139,8 +142,8 @@ impl Driver {
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
 
         // `patience` is the election's time limit for a given *pace*, the time that the nodes currently take to
-        // respond. The deadline begins as that for quick nodes, and is extended if they turn out to be slow. So
-        // messages get the latest deadline that is possible.
+        // respond. The deadline starts at the shortest limit, and is extended below if the nodes turn out to be slow. A
+        // message's deadline cannot be extended, so messages get `deadline_max`.
         let began = self.clock.now();
         let mut deadline = began + election.patience(Now::ZERO);
         let deadline_max = began + election.patience(Now::MAX);
@@ -229,6 +232,7 @@ impl Driver {
             let on_written = Box::new(move |result| drop(sender.send(result)));
 
             match store.registers().promise(group, round, candidacy, planned, on_written) {
+                // `earlier_writes` identifies the writes that are still in flight, and may be from earlier rounds.
                 Ok(earlier_writes) => break (earlier_writes, written),
                 Err(StoreError::Leased(left)) if self.clock.now() + left < give_up_at => tokio::time::sleep(left).await,
                 Err(error) => return Err(error),

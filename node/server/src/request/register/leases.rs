@@ -24,7 +24,7 @@ impl Driver {
         request: &mut RegisterRequest,
         view: &Arc<View>,
     ) -> Option<RegisterAnswer> {
-        // `is_leased` is set at first if the bucket has `lease_reads`.
+        // The caller sets `is_leased` if the bucket has `lease_reads`. It is cleared below if this node has no lease.
         if !request.is_leased || !matches!(request.operation, Operation::Read) {
             return None;
         }
@@ -39,7 +39,8 @@ impl Driver {
         let Some((round, time_left)) = store.registers().lease(group, planned) else {
             request.is_leased = false;
 
-            // If this node should be the leader, it takes over in the background while this read asks a majority.
+            // If this node is the group's preferred leader, it takes over in the background while this read asks a
+            // majority.
             if is_first(group, view) {
                 // Any round will do, so both lower limits are 0. The result of the election is ignored.
                 self.elect(token, n, Round(0), Round(0), drop);
@@ -81,7 +82,8 @@ impl Driver {
     }
 
     async fn ask_for_lease(&self, group: LeaderGroup, round: Round, view: &Arc<View>) {
-        // The lease counts from before the requests are sent, so it begins here earlier than on any other replica.
+        // The lease counts from before the requests are sent, so it ends here earlier than on any replica that grants
+        // it. This node has then stopped serving reads alone before another can be elected.
         let store = self.local.store();
         let mut lease_start = store.clock().steady();
 

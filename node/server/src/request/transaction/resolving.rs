@@ -1,4 +1,5 @@
-//! The one loop that resolves intents. Every client request on a register passes through it.
+//! Runs a request on a register, and retries it until no unfinished transaction blocks its key. Every client request on
+//! a register passes through here.
 //!
 //! An *intent* is the lock that an unfinished transaction has written into a key. One of a transaction's intents is the
 //! *primary*, which records whether it commits, and the others are *secondaries*. To *resolve* an intent is to ask the
@@ -37,7 +38,8 @@ use crate::request::steps::Answered;
 pub(crate) enum Caller {
     /// A lost bucket refuses the requests of clients.
     Client,
-    /// A restore fills a lost bucket again. So if the bucket lacks a primary, the restore takes that primary for gone.
+    /// A restore fills a lost bucket again. So if the bucket lacks a primary, the restore treats that primary as
+    /// already removed.
     Restore,
 }
 
@@ -84,6 +86,7 @@ impl Driver {
 
     /// Makes a call of a transaction, and resolves the intents that are in its way.
     pub(super) async fn call_resolving(self: &Arc<Self>, call: RegisterCall, errand: &CallContext) -> Reply {
+        // `waits` says whether the call may wait for another transaction. For `precedence`, see `resolve_and_retry`.
         let RegisterCall { waits, is_held, precedence, .. } = call;
         let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
 
@@ -105,7 +108,8 @@ impl Driver {
         self.obstacle(&mut Obstacles::default(), reply).is_some()
     }
 
-    /// The intent that was in the way of the request that got this reply, if there was one.
+    /// The intent that was in the way of the request that got this reply, if there was one. `obstacles` remembers the
+    /// first intent that the request has met.
     fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<BlockingIntent> {
         obstacles.find(reply, || self.local.store().clock().now_us())
     }
@@ -138,13 +142,17 @@ impl Driver {
             let now = self.clock.now();
             let wall_us = self.time_for_ages(errand);
 
-            // The abort_policy says what to do if the primary is undecided: `Patient` leaves it to its coordinator, and
-            // `by_age` aborts it if it is overdue or has a lower rank. With `None`, the primary is not asked this time.
-            // `meet` returns that while the intent's coordinator is most likely about to resolve it.
+            // Choose what to do if the primary is undecided:
+            // - `Patient` leaves the transaction to its coordinator.
+            // - `by_age` aborts it if it is overdue or has a lower rank.
+            // - `None` does not even ask the primary this time.
+            //
+            // `meet` returns `None` at first, later `by_age`, and after `patience` a policy that always aborts.
             let abort_policy = match on_undecided {
                 _ if may_pass => Some(AbortPolicy::Patient),
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
-                // The transaction may have waited for a dead coordinator, whose other intents it resolves concurrently.
+                // The caller's transaction has already waited long, perhaps for a dead coordinator. So it may abort
+                // this intent too, although it may not wait for it.
                 OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
                 OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(AbortPolicy::Patient),
                 OnUndecided::GiveUp => None,
@@ -169,7 +177,8 @@ impl Driver {
                 }
             }
 
-            // A failure to reach the primary is not passed on, because it is about a key that the client may not know.
+            // At the deadline, the error is always `Locked`. A failure to reach the primary is not passed on, because
+            // it is about a key that the client may not know.
             if self.clock.now() >= errand.deadline {
                 return Failure::Locked(Box::new(lock)).into();
             }
@@ -284,8 +293,8 @@ impl Driver {
         Ok((request, view))
     }
 
-    /// Whether the operation must be refused because its bucket is lost. A primary that is missing from such a bucket
-    /// may have committed.
+    /// Whether the operation must be refused because its bucket is lost. A missing primary normally means that its
+    /// transaction was aborted, but in such a bucket it may have committed.
     fn is_closed_by_loss(&self, view: &View, key: &Key, operation: &Operation, errand: &CallContext) -> bool {
         if mutant("serves lost registers") {
             return false;
@@ -309,8 +318,8 @@ impl Driver {
         // The *pace* is the time that nodes currently take to respond. It counts so that transactions do not abort each
         // other for ever if all nodes are slow.
         //
-        // The other keys of a transaction are not known here, so they may have any replicas. The bucket with the lowest
-        // N can do without the fewest slow replicas.
+        // The other keys of the transaction are not known here, so assume the worst: the linearizable bucket with the
+        // lowest N above 1, whose majorities can leave out the fewest slow replicas.
         let lowest_n = self.buckets.register_factors().into_iter().find(|n| n.get() > 1);
         let pace = match lowest_n {
             Some(n) => self.pace_of_majorities(&view, n),

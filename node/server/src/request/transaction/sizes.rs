@@ -21,8 +21,8 @@ use super::{CallContext, Caller};
 use crate::base::budget::{MemoryBudget, Reservation};
 use crate::request::drive::Driver;
 
-/// How many keys of unknown size are measured on this node's disk. If more than this many remain unknown, a transaction
-/// that writes also reads up to this many from their replicas.
+/// The size of a sample. Up to this many keys of unknown size are measured on this node's disk. If more than this many
+/// are still unknown, a transaction that writes reads another sample from the replicas.
 const SAMPLE_KEYS: usize = 8;
 /// The window for resolving the intents of another coordinator.
 const RESOLVING_WINDOW_BYTES: usize = 2 << 20;
@@ -151,6 +151,7 @@ impl Driver {
     /// Whether this node is a replica of the key.
     fn has_replica(&self, key: &Key) -> bool {
         let Some(view) = (self.newest_view)() else { return false };
+        // The bucket's present N, which the view derives from the N with which the bucket began.
         let n = view.replication(key.bucket(), self.buckets.get(key.bucket()).first_n());
         view.replicas(key.token(), n).contains(&view.this())
     }
