@@ -39,8 +39,8 @@ impl AntiEntropy {
         }
 
         let now_us = SystemClock.now_us();
-        // The peers with which a page of a repair has been in flight for a long time. Like a hint, such a page could
-        // bring a deleted value back, so it delays reaping.
+        // The peers with which a page of a repair has been in flight for a long time. That delays reaping, because a
+        // complete round with such a peer would only send the same rows again.
         let slow_repairs = self.slow_repairs();
         // This runs on a blocking thread. `pair` has the store, and knows the keys that are shared with `from`.
         self.on_disk(view, from, move |pair| {
@@ -76,8 +76,8 @@ impl AntiEntropy {
     /// `replication` is the leader's value of [`replication`](Self::replication), a hash of the N of all buckets. The
     /// contexts are valid only for that value, because a bucket with a different N has different replicas.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
-        // A bucket's N can still change after the check below, and the store then resets its stable contexts. `moment`
-        // counts those resets, and `join` fails if there has been one since.
+        // `moment` counts how often the store has reset a stable context. It is read before the check, so that `join`
+        // fails if a reset follows the check.
         let before_check = self.store().stability().moment();
         if self.replication() != replication {
             return false;
