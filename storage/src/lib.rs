@@ -15,7 +15,7 @@
 //! Paths are relative to `src/store/`.
 //!
 //! - `write.rs` applies a client's write under the key's lock, and `merge.rs` a write from another node. `facts.rs`
-//!   supplies the rules of a row with the time, new dots and the stable context.
+//!   gives the rules in `versions` what they need from the node: the time, new dots and the stable context.
 //! - `scan.rs` reads keys, and `list.rs` lists them.
 //! - `partitions/fence.rs` and `buckets/generations.rs` reject writes for an outdated topology or bucket mode.
 //! - For linearizable buckets, `register.rs` serves writes, `rounds.rs` keeps promises and leases, and `intents.rs`

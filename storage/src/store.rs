@@ -175,8 +175,7 @@ impl ServingState {
 
 /// The state that the [`Store`], its handles and the callbacks of queued writes share.
 ///
-/// Each part is defined in the module of its subject, with the methods that need only that part. The methods of this
-/// type are the operations that span several parts, such as reading, writing and reaping a row.
+/// Each part has a module of its own. The methods of this type span several parts, such as writing or reaping a row.
 ///
 /// Fields are dropped in this order. The engine must come before the life cycle, which keeps the data directory locked.
 struct StoreCore {
@@ -217,9 +216,11 @@ struct WriteLimits {
 /// [`registers`](Self::registers).
 pub struct Store {
     core: Arc<StoreCore>,
-    /// With `sweep` and `upkeep`, the progress of background work: rebuilds, rows of ended generations, and indexes.
+    /// The progress of background rebuilds.
     passes: Mutex<rebuild::Passes>,
+    /// The progress of removing the rows from before a change of their bucket's mode.
     sweep: Sweep,
+    /// The progress of background work on secondary indexes.
     upkeep: Mutex<indexes::Upkeep>,
 }
 
@@ -292,7 +293,7 @@ impl Store {
         starts.count(actor);
 
         let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
-        // The argument lists the values of N for which leaders of registers hold leases: none.
+        // No leader of registers holds a lease: the list of the N values with leases is empty.
         store.registers().follow_leases([]);
         store
     }
@@ -362,8 +363,8 @@ impl Store {
         // The counter of the last dot that an earlier process made.
         let counter = lifecycle.as_ref().map_or(0, Lifecycle::counter);
 
-        // Expired values are dropped only up to the time that the members agree on. A store without a directory has no
-        // members to agree with, so its own clock alone decides.
+        // Expired values are dropped only up to the time that the members agree on, at first 0. A store without a
+        // directory has no members to agree with, so its own clock alone decides.
         let agreed_us = if lifecycle.is_some() { 0 } else { u64::MAX };
 
         let core = StoreCore {
@@ -403,7 +404,7 @@ impl Store {
         core.recovery.eligibility.set(lifecycle.directory.untrusted());
         core.serve(lifecycle.directory.start().instance, trees)?;
 
-        // The reports of peers can be checked only now, because that needs the partitions.
+        // The disk reports of peers can be checked only now, because that needs the partitions.
         core.recovery.begin_checking_reports(lifecycle.directory.starts());
         Ok(())
     }
@@ -464,8 +465,8 @@ impl Store {
         self.core.scan(tokens, after, rows_max, bytes_max)
     }
 
-    /// Returns the published envelope of a row, even if this node's reads do not count. For anti-entropy, which only
-    /// merges. Does not use the cache of recent values.
+    /// Returns the published envelope of a row, even in a distrusted partition. That is safe for anti-entropy, which
+    /// only merges. Does not use the cache of recent values.
     pub fn row(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.core.published_row(row)
     }

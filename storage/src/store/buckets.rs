@@ -1,12 +1,10 @@
-//! What the store knows of buckets. The node passes the bucket properties that concern storage to the store as *rules*,
-//! whenever the catalogue changes.
+//! Holds the store's state for buckets. Whenever the catalogue changes, the node passes the store the bucket properties
+//! that concern storage, called *rules*.
 //!
 //! - [`generations`] defines the rules, and checks each write against them.
 //! - [`late_writes`] keeps values that were written for a bucket's previous mode.
 //! - [`sizes`] tracks the sizes of the buckets with a quota.
 //! - [`bucket_names`] and [`deleted_keys`] list the buckets on this disk, and the deleted keys of a bucket.
-//!
-//! A change feed orders its entries by *stamps*: times in µs that this disk assigns when it stores a change.
 
 pub(super) mod bucket_names;
 pub(super) mod deleted_keys;
@@ -27,7 +25,8 @@ use sizes::SizeTable;
 /// The rules of the buckets, and the bookkeeping that some rules need: for change feeds, and for quotas.
 pub(super) struct BucketState {
     rules: ArcSwap<BucketRules>,
-    /// The stamps and gaps of the change feeds.
+    /// The bookkeeping of the change feeds: the times that order their entries, and the gaps where changes may be
+    /// missing.
     pub(super) ledger: Ledger,
     sizes: SizeTable,
 }
@@ -47,8 +46,8 @@ impl BucketState {
 
     /// Puts new rules into force, and returns the previous ones.
     fn replace_rules(&self, engine: &dyn Engine, rules: &Arc<BucketRules>) -> Arc<BucketRules> {
-        // The ledger learns which change feeds begin on an empty disk. After the swap it learns which have been turned
-        // off, so that their entries are cleaned up.
+        // Tell the ledger which change feeds begin on an empty disk, before any write can see the new rules. After the
+        // swap, tell it which feeds have been turned off, so that their entries are cleaned up.
         self.ledger.note_coming_rules(engine, &self.rules.load(), rules);
         let before = self.rules.swap(rules.clone());
         self.ledger.note_ended_periods(&before, rules);

@@ -10,10 +10,11 @@
 //! | `quarantine-…` | a damaged engine that was moved aside, and whose readable rows are merged back |
 //! | `left-…` | the files of an earlier node that has left its cluster or was declared lost |
 //!
-//! Other modules keep further small files here, called *records*, with [`DataDirectory::put_record`].
+//! Other modules keep further small files here, called *records*, with [`DataDirectory::put_record`]. Like `node.json`,
+//! they are *sealed*: JSON with a checksum.
 //!
 //! Each *start* of the node gets a number, which is recorded with its storage instance. Peers remember the starts that
-//! they have seen, which reveals a directory that is an old copy. A *sealed* file is JSON with a checksum.
+//! they have seen, which reveals a directory that is an old copy.
 
 pub(super) mod copy_room;
 pub(super) mod disk_space;
@@ -70,7 +71,7 @@ pub const SEEDS_FILE: &str = "seeds.json";
 pub struct DataDirectory {
     path: PathBuf,
     identity: Mutex<Identity>,
-    /// True if this start created the instance, so that no peer can have seen a write of it.
+    /// True if this start created the storage instance, so that no peer can have seen a write of it.
     instance_is_new: bool,
     /// Kept open for its lock.
     _lock: File,
@@ -154,9 +155,9 @@ impl DataDirectory {
     /// process can go on as before.
     ///
     /// The next [`open`](Self::open) moves the node's files into a folder `left-<seconds>`, and begins with a new id
-    /// and without a cluster. No node reads the folder, because its data has missed deletes. It is there for operators,
-    /// who can [read](super::OldDisks) or delete it at any time. It replaces earlier such folders. The record
-    /// [`SEEDS_FILE`] stays where it is, so the new node can find the cluster.
+    /// and without a cluster. No node reads the folder, because its data has missed deletes and could bring deleted
+    /// keys back. It is there for operators, who can [read](super::OldDisks) or delete it at any time. Earlier such
+    /// folders are deleted. The record [`SEEDS_FILE`] stays where it is, so the new node can find the cluster.
     pub fn leave(&self) -> Result<(), DirectoryError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut folders = (now.as_secs()..).map(|seconds| format!("{LEFT_PREFIX}{seconds}"));
@@ -211,8 +212,9 @@ impl DataDirectory {
         files::read_sealed(&self.file(name))
     }
 
-    /// Records the engine's highest sequence number at this start. The number becomes durable with the next
-    /// [`change`](Self::change), which every start makes before it serves.
+    /// Records the number of the engine's last write at this start. If a peer remembers a higher one, the directory is
+    /// an old copy. The number becomes durable with the next [`change`](Self::change), which every start makes before
+    /// it serves.
     pub(super) fn note_opened(&self, published: u64) {
         self.identity.lock().starts.note_opened(published);
     }
@@ -240,8 +242,9 @@ impl DataDirectory {
     }
 
     /// Records that the directory may lack writes that this node once acknowledged. The node gets a new instance,
-    /// because a new dot of the old instance could cover a lost write. Its reads do not count towards a quorum until it
-    /// has been refilled. `aside` names the quarantined engine that may have the missing writes.
+    /// because a new write of the old instance could reuse the dot of a lost write, or seem to replace it. Its reads do
+    /// not count towards a quorum until it has been refilled. `aside` names the quarantined engine that may have the
+    /// missing writes.
     pub(super) fn declare_lost(&self, aside: Option<String>) -> Result<(), DirectoryError> {
         let instance = new_instance()?;
         self.change(|identity| {

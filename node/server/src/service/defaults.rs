@@ -2,8 +2,8 @@
 //!
 //! The defaults are one entry of the catalogue. `catalogue/defaults.rs` validates them, and applies them to buckets.
 //!
-//! `compatibility` names the release whose API results the cluster gives. A *resize* changes the N of the buckets that
-//! follow the default, by moving their data.
+//! `strict` turns likely mistakes in requests into errors instead of warnings. `compatibility` names the release whose
+//! API behaviour the cluster presents to clients.
 
 use rondo_ring::{ClusterVersion, Compatibility};
 use serde_json::{Map, Value};
@@ -23,7 +23,8 @@ impl Service {
     pub fn plan_defaults(&self, fields: &Map<String, Value>) -> Result<Defaults, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
 
-        // Each of these fields came with a cluster version. The request needs that of the newest field that it sets.
+        // Each field was introduced in some cluster version. The cluster must have reached the version of the newest
+        // field that the request sets.
         let needed_version = if fields.contains_key(Defaults::COMPATIBILITY) {
             ClusterVersion::COMPATIBILITY
         } else if fields.contains_key("strict") {
@@ -35,22 +36,27 @@ impl Service {
             return Err(BucketError::Upgrading(needed_version));
         }
 
-        // `chosen` returns the present defaults. The fields are validated against the replica slots of the regions.
+        // `chosen` returns the present defaults. The new N is validated against `places`, the replica slots of the
+        // regions.
         self.buckets().chosen().changed(fields, view.topology().places()).map_err(BucketError::Refused)
     }
 
-    /// Changes the defaults. Another N takes effect by a resize, which begins within seconds.
+    /// Changes the defaults. If N changes, the buckets that follow the default are *resized* by moving their data,
+    /// which begins within seconds.
     pub async fn set_defaults(&self, fields: Map<String, Value>) -> Result<Defaults, BucketError> {
         let planned = self.plan_defaults(&fields)?;
         let view = self.view().ok_or(BucketError::NotServing)?;
 
+        // `edit` runs the closure on the latest catalogue `entries`, and has the voters decide its `writes`.
         let editing = self.shared.membership.edit(move |entries, writes| {
-            // Only the catalogue can hold defaults, not the registry that it replaces.
+            // Early in an upgrade, the entries still come from the older, gossiped registry, which cannot hold
+            // defaults.
             if !entries.are_decided() {
                 return Err(BucketError::Upgrading(ClusterVersion::CHANGING_DEFAULTS));
             }
 
-            // The plan may rest on outdated defaults, so the fields are applied again to those in the latest entries.
+            // `planned` may rest on outdated defaults. So read the defaults again from the entries (`of`), and apply
+            // the fields to those.
             let latest = planned.of(entries);
             let changed = latest.changed(&fields, view.topology().places()).map_err(BucketError::Refused)?;
             writes.push(changed.entry());

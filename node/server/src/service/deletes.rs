@@ -55,7 +55,8 @@ struct Period {
 pub(crate) struct RecentDeletes(Mutex<BTreeMap<String, Period>>);
 
 impl RangeDelete {
-    /// The text of an event. [`Event`](crate::Event) parses the bucket and the range out of it, so the format is fixed.
+    /// The text of an event, such as `bucket logs, 12 keys: <range>`. [`Event`](crate::Event) parses the bucket and the
+    /// range out of it, so the format is fixed.
     fn detail(&self, remark: &str) -> String {
         let keys = counted(self.keys, "key", "keys");
         let end = if self.is_complete { "" } else { ", stopped early" };
@@ -129,12 +130,13 @@ async fn end_period(shared: Arc<SharedServices>, sender: String) {
 async fn publish(shared: Arc<SharedServices>, detail: String, by: String) {
     let Some(view) = shared.membership.now().view.clone() else { return };
 
-    // Release 0.4.0 could read neither the file nor a page of the history with such an event.
+    // A node of release 0.4.0 cannot read a history that contains such an event, whether from its disk or from a peer.
     if view.cluster_version() < ClusterVersion::DELETE_EVENTS {
         return;
     }
 
     let notice = Notice::Deleted { node: shared.history.node().into(), detail, by };
+    // `take` records the event on this node, and `broadcast` sends it to the others.
     shared.notices.take(&notice, shared.clock.now());
     shared.notices.broadcast(&view, &notice).await;
 }

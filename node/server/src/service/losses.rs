@@ -1,12 +1,12 @@
 //! Linearizable buckets that have lost most copies of some keys (docs/decisions/0098-the-day-after-a-loss.md).
 //!
 //! A *recovery* lets the cluster continue without members that are gone for good. If they were a majority of a key's
-//! replicas, the key's counter could go back, and its lock could seem to be free. The bucket is then *lost*: it refuses
-//! requests until an operator accepts the loss.
+//! replicas, its latest write may be gone: a counter could go back, or a held lock could seem free. The bucket is then
+//! *lost*: it refuses requests until an operator accepts the loss.
 //!
-//! The recovery's topology closes the bucket, and the bucket's entry in the catalogue opens it again. A node can lag
-//! behind in either, and both cases are safe. With an old topology, it still needs the lost replicas for a quorum. With
-//! an old catalogue, it goes on refusing requests. So a lagging node never hands out a number twice.
+//! The recovery is recorded in the topology, and the acceptance in the catalogue. A node can lag behind in either, and
+//! still never serves a stale value. With an old topology, it needs the lost replicas for a quorum, and fails. With an
+//! old catalogue, it goes on refusing requests.
 
 use rondo_simulation::reached;
 use serde_json::Value;
@@ -38,6 +38,7 @@ impl Service {
 
         let name = name.to_owned();
         let defaults = self.buckets().chosen();
+        // `edit` runs the closure on the latest catalogue `entries`, and has the voters decide its `writes`.
         let accepting = self.shared.membership.edit(move |entries, writes| {
             let Some(entry) = entries.value(&name) else { return Ok(false) };
             let Some(mut bucket) = read_entry(entry, &defaults.of(entries)) else { return Ok(false) };

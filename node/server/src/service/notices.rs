@@ -4,9 +4,10 @@
 //! many keys to the event history (`deletes.rs`). The other makes a bucket *serial* for a few seconds.
 //!
 //! In an eventual bucket, one replica of each key evaluates its conditional writes, but any replica may coordinate an
-//! unconditional write. The two can miss each other, and the conditional write can then hide the other one. A restore
-//! uses conditional writes, and must not hide a client's write. So it makes the bucket serial: every node sends all
-//! writes of a key to the replica that evaluates its conditions.
+//! unconditional write. So a condition can pass although an unconditional write has just changed the key on another
+//! replica, and the conditional write can then hide that write. A restore uses conditional writes, and must not hide a
+//! client's write. So it makes the bucket serial: every node sends all writes of a key to the replica that evaluates
+//! its conditions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +67,7 @@ impl Notices {
         Self { peers, history, serial: SerialBuckets::default(), announced: Default::default() }
     }
 
-    /// Acts on a notice of this node or of another one.
+    /// Applies a notice on this node, whichever node it comes from.
     pub(crate) fn take(&self, notice: &Notice, now: Now) {
         match notice {
             Notice::Serial { bucket } => {

@@ -7,8 +7,7 @@
 //! A read can demand a result that covers the client's context. If the replicas cannot provide one, the read is retried
 //! here with a smaller context: see [`retry_with_reduced_context`].
 //!
-//! A read also waits here while its bucket is fenced. A write gets an `Attempt`, which tells the replicas whether it is
-//! a retry and when its first attempt began, so that they can look for its receipt.
+//! A read also waits here while its bucket is *fenced*: paused for a change of its mode or N.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +46,9 @@ impl Service {
 
     /// The greatest age that the first attempt of a retried request can have, if the client has stated `stated_age`.
     ///
-    /// The retry may have waited in a socket since, so the longest time in transit is added. With too low an age, a row
-    /// that has forgotten the first attempt's receipt would carry out the write again (V15).
+    /// The retry may have waited in a socket since the client stated the age, so the longest time in transit is added.
+    /// If the age were too low, a replica that has already discarded the first attempt's receipt would conclude that
+    /// there never was one, and write again (V15).
     pub fn age_on_arrival(&self, stated_age: Duration) -> Duration {
         if mutant("takes a retry for instant") {
             return stated_age;
@@ -56,9 +56,11 @@ impl Service {
         stated_age.saturating_add(self.shared.membership.health.longest_transit())
     }
 
-    /// Describes a client's attempt at a write. `age` is set for a retry, and says how long ago the first attempt was.
+    /// Builds the `Attempt` of a write, from which the replicas learn whether to look for the receipt of an earlier
+    /// attempt. `age` is set for a retry, and says how long ago the first attempt was.
     pub fn attempt(&self, age: Option<Duration>, series: Option<Series>) -> Attempt {
-        // No row has receipts until the upgrade has finished, so every request counts as a first attempt.
+        // No row has receipts until the cluster has reached the version `EXACT_WRITES`, so every request counts as a
+        // first attempt.
         let has_receipts = self.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_WRITES);
         if !has_receipts {
             return Attempt::default();
@@ -121,7 +123,8 @@ impl Service {
         }))
     }
 
-    /// Carries out a read for a follower of the change feed. It returns only once R replicas have stored its result.
+    /// Carries out a read for a client that follows the change feed. It returns only once R replicas have stored its
+    /// result.
     pub async fn read_settled(&self, mut request: ReadRequest) -> Result<ReadAnswer, Failure> {
         if !self.driver.may_read_with(request.key.bucket(), request.n) {
             request = wait_for_fence(&self.driver, request).await?;
@@ -199,8 +202,8 @@ async fn retry_with_reduced_context(
         return response;
     }
 
-    // These are the storage instances that members still use. They are only returned if no member keeps a hint for the
-    // key's partition.
+    // Then leave out the writes that are lost. Get the storage instances that members still use. This yields `None` if
+    // a member does not respond, or keeps a hint in the key's partition, which could hold the missing write.
     let Ok(Some(live_instances)) = timeout_at(deadline, shared.anti_entropy.instances_at_rest(key)).await else {
         return response;
     };
@@ -208,8 +211,9 @@ async fn retry_with_reduced_context(
         return response;
     }
 
-    // An instance that has ended sends nothing more. So if none of the replicas has one of its writes, that write is
-    // lost for good, and a read of all replicas returns everything that is left.
+    // An instance that is no longer in use sends nothing more. So if none of the replicas has one of its writes, that
+    // write is lost for good. Drop those instances from the context, and read all replicas to get everything that is
+    // left.
     needed.keep_actors(|actor| live_instances.contains(&actor));
     let request = ReadRequest { r: ConsistencyLevel::All, quorum: QuorumKind::Strict, ..request };
     let from_all_replicas = read_needing(&shared, &driver, request, needed).await;
@@ -221,7 +225,8 @@ async fn retry_with_reduced_context(
     from_all_replicas
 }
 
-/// Runs a read whose result has to cover only `needed`, a part of the request's context.
+/// Runs a read whose result has to cover only `needed`, a part of the request's context. The request carries that part
+/// as `unsettled`.
 async fn read_needing(
     shared: &SharedServices,
     driver: &Arc<Driver>,

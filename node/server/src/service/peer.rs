@@ -5,8 +5,7 @@
 //! or a status report. Its first byte, the tag, says which [`ControlMessage`] it is.
 //!
 //! `answer::<M>` decodes a frame as the request of message `M`, passes it to a closure, and encodes the closure's
-//! result as the response. A *disk report* is what a node says about its own disk, and travels with each membership
-//! message. A *disk record* is what a node remembers of another node's disk, which that node asks for when it starts.
+//! result as the response.
 
 #[cfg(test)]
 mod releases;
@@ -74,7 +73,7 @@ pub(crate) struct Handler {
     pub(crate) changes: Arc<ChangeLog>,
     /// Reports this node's state to other nodes.
     pub(crate) reporter: Arc<Reporter>,
-    /// Provides and processes the disk report of each message.
+    /// Provides and processes the *disk report*, in which a node describes its own disk in each membership message.
     pub(crate) network: Arc<rondo_peers::Network>,
 }
 
@@ -99,15 +98,15 @@ impl PeerHandler for Handler {
     }
 
     fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
-        // Only a backup request can ask its sender to keep waiting.
+        // The transport asks this about a message whose response is slow. True tells the sender to keep waiting, which
+        // only a backup request needs.
         let Some(payload) = message.strip_prefix(&[BackupMessage::TAG]) else { return false };
         self.backups.is_at_work_on(payload, waited)
     }
 }
 
 impl Handler {
-    /// Returns the response to a control message. Each arm says how one kind of message is answered. Where it gives
-    /// `None`, the response has no payload.
+    /// Returns the response to a control message. If a closure returns `None`, the response has no payload.
     async fn answer_control(&self, from: NodeId, frame: &Bytes) -> Bytes {
         let Some(&tag) = frame.first() else { return Bytes::new() };
 
@@ -126,6 +125,7 @@ impl Handler {
             DiskRecordMessage::TAG => {
                 answer::<DiskRecordMessage>(frame, async |start| self.disk_record(from, start).await).await
             }
+            // The age of this node's oldest hint. Only earlier releases ask for it.
             HintsMessage::TAG => {
                 answer::<HintsMessage>(frame, async |request| Some(handoff::oldest(self.store(), request))).await
             }
@@ -140,6 +140,7 @@ impl Handler {
                 answer::<WatchMessage>(frame, async |request| Some(self.changes.answer_peer(request).await.into()))
                     .await
             }
+            // This node's status, or another report on it.
             OverviewMessage::TAG => {
                 answer::<OverviewMessage>(frame, async |request| {
                     Some(self.reporter.answer(&self.driver.local, request).await.into())
@@ -186,7 +187,8 @@ impl Handler {
         MembershipMessage::encode_with_report(&self.network, Some(from), &response)
     }
 
-    /// Reads one page of what this node remembers of another node's disk. Returns `None` if the read fails.
+    /// Reads one page of what this node remembers of another node's disk. That node asks when it starts, to find out
+    /// whether its disk is an old copy. Returns `None` if the read fails.
     async fn disk_record(&self, node: NodeId, start: Token) -> Option<DiskRecord> {
         let store = self.store().clone();
         let reading = spawn_blocking(move || store.peer_disks().record_of(node, start, ROWS_BYTES_MAX).ok());
@@ -198,7 +200,8 @@ impl Handler {
         self.changes.feed_page(self.store().clone(), request, &prefix).await
     }
 
-    /// Reads when the rows with these encoded keys were last changed. Returns `None` if the request is malformed.
+    /// Reads when the rows with these encoded keys were last changed, for the change feed of a node that has copied
+    /// them. Returns `None` if the request is malformed.
     async fn origins(&self, rows: RawPayload) -> Option<Vec<Option<Origin>>> {
         let store = self.store().clone();
         let reading = spawn_blocking(move || origins::answer(&store, &rows));

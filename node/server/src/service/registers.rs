@@ -23,10 +23,9 @@ impl Service {
     pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
         let Some(view) = self.view() else { return Failure::Busy.into() };
 
-        // After a recovery has given up most copies of some keys, counters could go back and locks could seem free.
+        // A bucket is *lost* if most replicas of some of its keys are gone for good, so that counters could go back and
+        // locks could seem free. It fails as if no replica could be reached, until an operator accepts the loss.
         if self.buckets().is_lost_in(&view, request.key.bucket()) {
-            // The bucket is then *lost*, and fails as if no replica could be reached until an operator accepts the
-            // loss.
             return without_replicas(request.n, Outcome::NotApplied).into();
         }
 
@@ -44,9 +43,10 @@ impl Service {
         vital(self.driver.register_resolving(request, view, trace, Caller::Restore)).await
     }
 
-    /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
+    /// The latest version counter that this node knows for a key of a linearizable bucket, or 0.
+    ///
+    /// A request that begins now can only write a higher one, so a leader knows where to look for its earlier attempts.
     pub fn counter_reached(&self, key: &Key) -> u64 {
-        // The counter numbers the key's versions. An attempt that begins now can only write a higher one.
         vital_call(|| self.driver.local.store().registers().counter_reached(key))
     }
 
@@ -67,8 +67,8 @@ impl Service {
         queued
     }
 
-    /// Runs a transaction: applies all of its lines or none, or reads all of its keys at one instant. The reservation
-    /// `memory` is resized to cover the stored values.
+    /// Runs a transaction: applies all of its lines or none, or reads all of its keys at one instant. `memory` is the
+    /// request's share of the node's memory budget, and is resized to cover the stored values.
     #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub async fn transaction(&self, ready: ReadyTransaction, memory: Arc<Reservation>) -> TransactionResult {
         let result = self.driver.transaction(ready, memory).await;

@@ -4,14 +4,12 @@
 //! other members can still form every quorum, and if it has handed over the data that only it may have. The decision
 //! rests on a *survey*: a status report from every member.
 //!
-//! There is no lock. A member is drained first and surveys the others afterwards, and drained members count as
-//! stopped. So if two members try at once, at least one sees the other, and steps back. This is a *collision*.
+//! There is no lock. A member is first *drained*, so that it turns its clients away but still serves its peers. The
+//! survey comes afterwards, and drained members count as stopped. So if two members try at once, at least one sees the
+//! other, and steps back. This is a *collision*.
 //!
 //! Until all checks have passed, the drain is *provisional*: it ends by itself a few seconds after the last request.
 //! A caller that gives up therefore leaves no member drained.
-//!
-//! A *drained* member turns its clients away, but still serves its peers. A replica is *behind* if it lacks writes that
-//! it has yet to receive. `Overview` sends the requests to other members, and `Observer` judges their reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +40,7 @@ const NOT_RESPONDING: &str = "it is not responding";
 /// What would happen if a member stopped now.
 #[derive(Clone, Debug)]
 pub struct StopOutlook {
-    /// The partitions of the bucket that would suffer most.
+    /// How the partitions would fare, counted for the bucket that would suffer most.
     pub partitions: Partitions,
     /// Why the member must not stop yet. `None` if it may.
     pub reason_to_wait: Option<String>,
@@ -60,18 +58,20 @@ pub enum Copies {
 impl Service {
     /// Drains a member if it may stop now. Otherwise the error says why it has to wait.
     ///
-    /// While the member waits for its handover or for a replica that is behind, it stays drained for a few seconds
-    /// after each call.
+    /// While the member waits for its handover or for a replica that is *behind* (that lacks writes), it stays drained
+    /// for a few seconds after each call.
     pub async fn drain_if_safe(&self, node: NodeId, by: &str) -> Result<Copies, String> {
+        // The overview sends requests to other members, and the observer evaluates their reports.
         let overview = self.overview();
         let drain = |is_drained| Drain { node: node.0, is_drained, by: by.into() };
 
-        // The first survey only keeps a member that clearly has to wait from turning its clients away.
+        // The first survey avoids a needless drain of a member that clearly has to wait. It ignores replicas that are
+        // behind.
         let (view, survey) = self.survey().await?;
         if let Some(reason) = self.observer().reason_to_keep_serving(&view, &survey, node) {
             return Err(reason);
         }
-        // `reason_to_keep_serving` ignores replicas that are behind, whereas `reason_to_wait`, below, counts them.
+        // A drain from before this call is not undone after a collision.
         let was_drained = survey.is_drained(node);
 
         overview.set_drained_provisionally(&view, drain(true)).await.ok_or(NOT_RESPONDING)?;
@@ -88,7 +88,8 @@ impl Service {
 
         let copies = self.await_handover(node, by).await?;
 
-        // The last survey also counts replicas that are behind. They may only catch up once the member is drained.
+        // The last survey also counts replicas that are behind. Earlier surveys cannot, because such a replica may
+        // never catch up while the member's clients keep writing.
         let (view, survey) = self.survey().await?;
         if let Some(reason) = self.observer().reason_to_wait(&view, &survey, node) {
             return Err(reason);
@@ -165,7 +166,7 @@ fn what_is_left(view: &View, handover: Handover) -> Option<String> {
     match handover {
         Handover::Starting => Some("it is checking its disk".into()),
         Handover::Hints { target } => Some(format!("it is delivering its hints for {}", name_of(view, NodeId(target)))),
-        // A late write was made in a generation of its bucket that has ended. It is moved to a special bucket.
+        // A late write has missed a change of its bucket's mode, and is moved to a special bucket.
         Handover::LateWrites => Some("it has late writes that are not in their bucket yet".into()),
         Handover::Partitions { left } => {
             Some(format!("it is copying {} to other replicas", counted(left, "partition", "partitions")))

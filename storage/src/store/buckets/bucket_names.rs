@@ -57,8 +57,8 @@ impl Buckets<'_> {
     }
 }
 
-/// The end of a bucket in the names index. It is above each of the bucket's names, and below those of all later
-/// buckets.
+/// The end of a bucket in the names index: its name and the byte 1. It is above each of the bucket's names, and below
+/// those of all later buckets.
 fn end_of(bucket: &[u8]) -> Vec<u8> {
     [bucket, &[1]].concat()
 }

@@ -1,8 +1,8 @@
-//! Finds the deleted keys of a bucket whose receipts are still needed to recognise a retry. The conversion of a bucket
-//! has to copy these receipts, but no listing shows deleted keys. So they are taken from the index of *dead* rows,
-//! which names the rows without a value, in all buckets, until they are reaped.
+//! Finds the deleted keys of a bucket whose receipts are still needed to recognise a retry.
 //!
-//! A *conversion* changes the mode or N of a bucket that has data, by copying its keys.
+//! A *conversion*, which changes a bucket's mode or N by copying its keys, has to copy these receipts too. No listing
+//! shows deleted keys, so they are taken from the index of *dead* rows. That index names the rows without a value, in
+//! all buckets, until they are reaped.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -7,13 +7,14 @@
 //! the rule, the [`Gate`].
 //!
 //! Before its mode changes, a bucket is *fenced*, and refuses the writes of requests. As with the
-//! [fences](crate::store::partitions::fence) of partitions, a write is checked only after it has been counted as in
-//! flight. So once the writes that were in flight are done, a fenced bucket acknowledges nothing new.
+//! [fences](crate::store::partitions::fence) of partitions, a write first counts itself as in flight, and only then
+//! checks the rule. So a write either sees the fence, or is among those that the change waits for.
 //!
 //! A bucket that has data changes its mode by a *conversion*, which copies the values aside and writes them into the
-//! next generation (`ConversionStep`). Rows of an *ended* generation are removed when a write meets them, or by a
-//! background *sweep* of the bucket. Any of their values that the change may have missed are kept for an operator, as
-//! *late writes*.
+//! next generation (`ConversionStep`).
+//!
+//! Rows of an *ended* generation are removed when a write meets them, or by a background *sweep* of the bucket. Any of
+//! their values that the change may have missed are kept for an operator, as *late writes*.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -57,7 +58,8 @@ pub struct BucketRule {
     /// When a conversion to a higher N closed it for writes, in µs since 1970. The new replicas have never had the
     /// receipts from before that time.
     pub widened_us: u64,
-    /// The lowest round in which its registers may be written.
+    /// The lowest leader round in which its registers may be written. It is above all rounds from before a conversion,
+    /// so that ETags do not go back.
     pub first_round: Round,
 }
 
@@ -76,8 +78,8 @@ pub enum ConversionStep {
 }
 
 impl BucketRule {
-    /// A stamp that changes with each conversion. `None` while a replica may be between the generations, and lack keys.
-    /// A read is valid only if the stamp is the same before and after it.
+    /// A number that changes with each conversion, or `None` while a replica may lack keys because they are being
+    /// copied. A read is valid only if the number is the same before and after it.
     pub fn readable_since(&self) -> Option<u64> {
         match self.conversion {
             Some(ConversionStep::Copying | ConversionStep::Filling) => None,
@@ -91,7 +93,8 @@ impl BucketRule {
 pub struct BucketRules {
     /// The rules that differ from the default.
     pub by_bucket: HashMap<String, BucketRule>,
-    /// Whether the voters have decided them. If not, any bucket may be linearizable on the other nodes.
+    /// Whether the rules come from a catalogue that the voters have decided. If not, any bucket may be linearizable on
+    /// the other nodes.
     pub are_decided: bool,
 }
 
@@ -162,7 +165,8 @@ impl Gate {
         if writes_document == self.rule.holds_documents { Ok(()) } else { Err(StoreError::OtherGeneration) }
     }
 
-    /// Refuses a client's write during a conversion, and a conversion's write at any other time.
+    /// Refuses a client's write during a conversion, and a conversion's write at any other time. A conversion's writes
+    /// have a reserved write id.
     pub(in crate::store) fn check_author(self, metadata: &Metadata) -> Result<(), StoreError> {
         let is_allowed = match self.rule.conversion {
             Some(ConversionStep::Draining | ConversionStep::Copying) => false,
@@ -307,12 +311,13 @@ impl StoreCore {
         envelope: &Bytes,
         object: &Object,
     ) -> Result<(), StoreError> {
-        // Save the values that must not be lost, and the time of the row's latest receipt, so that older retries are
-        // refused once the receipts are gone.
-        // Both writes are queued before the removal. If either fails, the engine fails the removal too (E6).
+        // Save any late writes. Also note the time of the row's latest receipt, so that a retry from before then is
+        // refused instead of being applied twice. Both writes are queued before the removal, so if either fails, the
+        // engine fails the removal too (E6).
         self.keep_late_write(&access, key, object, Box::new(|_| ()))?;
         self.note_removal(&access, key, object, Removal::Ended)?;
 
+        // An empty object removes the row, and this change removes its index entries.
         let index = IndexChange { before: Some(IndexEntries::of(object)), after: IndexEntries::default() };
         let removal = QueuedRow {
             replaced: digest_of(envelope),

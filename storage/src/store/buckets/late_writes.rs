@@ -1,7 +1,9 @@
-//! Keeps *late writes*: values of a bucket's generation that has ended. They arise like this:
+//! Keeps *late writes*: values that were written for a bucket's previous mode, and turn up only after the mode has
+//! changed. They arise like this:
 //!
 //! 1. A node that is cut off acknowledges a write.
-//! 2. The other nodes find the bucket empty and change its mode, which begins a new generation.
+//! 2. The other nodes find the bucket empty and change its mode. That ends the bucket's generation, and begins a new
+//!    one.
 //! 3. The write turns up. It must not change a row of the new generation, but it must not be lost either (S10).
 //!
 //! So the store keeps the value in [`Keyspace::Meta`]. A background task of the node reads it from there, stores it
@@ -81,8 +83,8 @@ impl Buckets<'_> {
 }
 
 impl StoreCore {
-    /// Keeps those values of an ended object that the change of the bucket's mode may have missed. Calls `done` once
-    /// they are durable, or at once if there are none. On `Err`, `done` is not called.
+    /// Takes an object of an ended generation, and keeps those of its values that the change of the bucket's mode may
+    /// have missed. Calls `done` once they are durable, or at once if there are none. On `Err`, `done` is not called.
     pub(in crate::store) fn keep_late_write(
         &self,
         access: &KeyAccess<'_>,
@@ -108,14 +110,14 @@ impl StoreCore {
         Ok(())
     }
 
-    /// A copy of an ended object with only the live values that the change of the mode may have missed. That change
-    /// either found the bucket empty, or converted its values.
+    /// A copy of the object with only the live values that the change of the mode may have missed. That change either
+    /// found the bucket empty, or converted its values.
     fn missed_values(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Object {
         let mut object = object.clone();
         // A time that every member's clock has reached.
         let now_us = self.clock.slowest_us();
 
-        // The check for emptiness has missed nothing that every replica had seen.
+        // Drop the versions that every replica had seen (the stable context). The change cannot have missed those.
         if let Some(serving) = self.serving.get()
             && object.generation < access.gate.generation()
         {
@@ -123,10 +125,11 @@ impl StoreCore {
             object.drop_replaced(&serving.stable.of(key).seen, &Object::default());
         }
 
-        // Nor has it missed an acknowledged version of a register.
+        // Drop deleted and expired versions, and those of registers. An acknowledged version of a register is on a
+        // majority, so the change has not missed it.
         object.siblings.retain(|version| version.is_live(now_us) && version.dot.actor != ActorId::REGISTER);
 
-        // A conversion has missed nothing that was written before it.
+        // Drop the versions from before the end of the last conversion (`converted_us`), which has copied them.
         let converted_us = access.gate.rule.converted_us;
         if converted_us != 0 {
             object.siblings.retain(|version| version.metadata.modified_us > converted_us + CLOCKS_APART_US);

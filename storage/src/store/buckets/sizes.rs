@@ -70,7 +70,7 @@ struct Tally {
     bytes: BTreeMap<PartitionId, u64>,
     /// The stamp at the last change.
     changed: u64,
-    /// The second of the first change that is not saved.
+    /// When the first unsaved change was made, in seconds since the store was opened.
     unsaved_since: Option<u64>,
 }
 
@@ -98,6 +98,7 @@ pub(in crate::store) struct SizeTable {
     buckets_changed: Mutex<u64>,
     /// The buckets whose saved sizes are to be removed.
     dropped: Mutex<Vec<String>>,
+    /// The state of the background count.
     counter: count::Counter,
 }
 
@@ -115,7 +116,7 @@ impl Store {
 }
 
 impl QuotaSizes<'_> {
-    /// Keeps the sizes of these buckets from now on, and of no others.
+    /// Tracks the sizes of these buckets from now on, and of no others.
     pub fn follow(&self, wanted: BTreeMap<String, Footprint>) {
         let table = self.table;
         let mut buckets_changed = table.buckets_changed.lock();
@@ -158,8 +159,8 @@ impl QuotaSizes<'_> {
         let buckets_changed = self.table.buckets_changed.lock();
         let next = self.table.stamp.fetch_add(1, Ordering::SeqCst) + 1;
 
-        // The changes alone are not enough if the set of buckets has changed, or if this process never gave out
-        // `since`.
+        // Report all buckets if the set of buckets has changed since the last report, or if `since` did not come from
+        // this process.
         let is_whole = since <= *buckets_changed || since >= next;
 
         let mut sizes = BTreeMap::new();
@@ -175,8 +176,8 @@ impl QuotaSizes<'_> {
 }
 
 impl BucketState {
-    /// Notes that the envelope of a key goes from one length to another. The key must be locked, and the write in
-    /// flight.
+    /// Notes that the envelope of a key goes from one length to another. The key must be locked, and the write counted
+    /// as in flight, so that the background count can wait for it.
     pub(in crate::store) fn note_size(
         &self,
         serving: &OnceLock<ServingState>,

@@ -94,7 +94,7 @@ impl DiskGuard {
         self.evaluate(available, total)
     }
 
-    /// The default reserve, also used as the default for other limits.
+    /// 1/20 of the file system, at most 1 GiB. It is the default for the reserve, and for the size of the hints.
     pub(in crate::store) fn share_bytes(&self) -> u64 {
         match self.space() {
             Some((_, total)) => share_of(total),

@@ -104,8 +104,8 @@ fn seal_of(content: &impl Serialize) -> String {
     format!("{:016x}", xxh3_64(&compact))
 }
 
-/// The seal of the content as it stands in the file. A record of an earlier release lacks the fields that were added
-/// since, so it would have another seal if it were encoded again.
+/// The seal of the content's bytes in the file, for records of earlier releases. Such a record lacks the fields that
+/// were added since, so it would have another seal if it were encoded again.
 fn seal_as_written(file: &[u8]) -> Option<String> {
     const CONTENT_FIELD: &[u8] = br#""content":"#;
 

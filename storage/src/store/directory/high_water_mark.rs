@@ -1,7 +1,8 @@
 //! The high-water mark: the engine's last durable sequence number, stored outside of the engine. It reveals at the next
 //! start that an engine has lost acknowledged writes, because an older copy was restored or the disk ignored an fsync.
 //!
-//! `lifecycle.rs` reads the mark at a start, and writes it. The mark may contain only numbers that are durable in the
+//! The engine numbers its batches of writes consecutively. `lifecycle.rs` compares the engine's last number with the
+//! mark at a start, and updates the mark while the node runs. The mark may contain only numbers that are durable in the
 //! engine. Otherwise a power loss would look like lost writes.
 //!
 //! The file has three slots, each in its own 4 KiB block, so a write that a power loss cuts short damages at most one.
@@ -11,9 +12,6 @@
 //!   write never damages the last durable mark.
 //! - Slot 2 is written about once a second without an fsync. It may lag, which only makes the comparison with the
 //!   engine more lenient.
-//!
-//! The engine numbers its batches of writes consecutively, and *publishes* a number when readers can see that batch.
-//! The mark also has the counter of the last dot, and says whether the last shutdown was clean.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -35,9 +33,9 @@ const CHECKSUM_OFFSET: usize = RECORD_BYTES - 8;
 /// The content of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct HighWaterMark {
-    /// The engine's published sequence number. Everything up to it was durable.
+    /// The engine's sequence number up to which all writes were visible to reads (*published*) and durable.
     pub(in crate::store) published: u64,
-    /// The highest counter of any dot.
+    /// The highest counter that this node has used in a dot.
     pub(in crate::store) counter: u64,
     /// The last process shut down cleanly: every accepted write is in the engine, and `counter` is exact.
     pub(in crate::store) clean: bool,

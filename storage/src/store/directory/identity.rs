@@ -50,7 +50,7 @@ impl Identity {
         })
     }
 
-    /// Counts one more start with the same instance. The first start creates the instance.
+    /// Counts one more start with the same storage instance. The first start creates the instance.
     pub(in crate::store) fn count_start(&mut self) -> Result<(), DirectoryError> {
         let instance = match self.starts.instance() {
             Some(instance) => instance,

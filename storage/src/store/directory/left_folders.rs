@@ -26,7 +26,8 @@ pub(super) fn set_aside(path: &Path, folder: &str) -> Result<(), DirectoryError>
 
     let earlier_folders = names.iter().filter(|name| name.starts_with(LEFT_PREFIX) && *name != folder);
     for name in earlier_folders {
-        // An earlier folder that may have the only copies of writes gives way only to another such folder.
+        // Delete the earlier folder if its data was handed over, or if this node's data was not. So only the latest
+        // folder that may have the only copies of writes is kept.
         let earlier = path.join(name);
         if has_data || is_handed_over(&earlier) {
             fs::remove_dir_all(&earlier).map_err(DirectoryError::io("remove", &earlier))?;
@@ -42,8 +43,8 @@ pub(super) fn set_aside(path: &Path, folder: &str) -> Result<(), DirectoryError>
 }
 
 fn stays_for_next_node(name: &str) -> bool {
-    // The format and the seeds serve the new node too.
-    // The reserve is still needed to replace files on a full disk.
+    // The format and the seeds serve the new node too. The reserve file holds the space that is needed to replace files
+    // on a full disk.
     let is_still_needed = [FORMAT_FILE, SEEDS_FILE, files::RESERVE_FILE].contains(&name);
     is_still_needed || name.starts_with(LEFT_PREFIX) || is_unrelated(name)
 }

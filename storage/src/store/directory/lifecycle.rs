@@ -1,4 +1,4 @@
-//! The life cycle of a store in its data directory. It has four steps:
+//! Starts and stops a store in its data directory, and detects writes that were lost in between. There are four steps:
 //!
 //! 1. [`Lifecycle::open`] opens the engine, and finds out whether it has lost writes.
 //! 2. [`Lifecycle::begin`] records the peers' verdict on this start and chooses the storage instance. Then the store
@@ -127,8 +127,8 @@ impl Lifecycle {
         Ok((lifecycle, engine))
     }
 
-    /// The last dot counter. It is exact after a clean shutdown. After a crash the node takes a new instance, so the
-    /// value hardly matters.
+    /// The counter of the last dot that the previous process made. It is exact after a clean shutdown. After a crash
+    /// the node takes a new instance, so the value hardly matters.
     pub(in crate::store) fn counter(&self) -> u64 {
         self.opened_mark.map_or(0, |mark| mark.counter)
     }
@@ -191,7 +191,8 @@ impl Lifecycle {
             && barrier[..] == mark.published.to_le_bytes()
             && let Some(trees) = digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark)
         {
-            // The tick still needs to know whether the last flush has saved complete trees.
+            // `Store::tick` still needs to know whether the last flush has saved complete trees, to request another if
+            // not.
             self.flushed_trees.check_last_record(partitions, engine);
             return Some(trees);
         }
@@ -230,7 +231,8 @@ fn open_or_replace_engine(
 
     let exists = path.try_exists().map_err(DirectoryError::io("look for", &path))?;
     if !exists {
-        // The loss is recorded first. After a crash, the next start would take an empty engine for this node's data.
+        // Record the loss before creating the engine. Otherwise, after a crash in between, the next start would take
+        // the empty engine for this node's data.
         if directory.starts().has_served() {
             directory.declare_lost(None)?;
         }
@@ -285,6 +287,7 @@ impl Store {
     /// Lets the store use the formats of a cluster version. Call it only when that version is decided and on this disk,
     /// because there is no way back.
     pub fn follow_cluster_version(&self, version: ClusterVersion) {
+        // From this version on, large values are stored in tables of their own.
         if version >= ClusterVersion::VALUE_TABLES {
             self.core.engine.keep_values_apart();
         }
@@ -301,7 +304,7 @@ impl Store {
         }
         self.core.indexes.follow_cluster_version(version);
 
-        // From this version on, the store notes on disk up to when it has removed receipts with their rows.
+        // From this version on, the store saves the time of the latest receipt that it has removed with a row.
         if version >= ClusterVersion::REMOVED_RECEIPTS {
             self.core.writes.removed_receipts.make_durable();
         }
@@ -361,7 +364,8 @@ impl StoreCore {
     }
 
     /// Whether rows copied from other nodes have arrived since the last tick, and no other writes. The tick then saves
-    /// nothing, because any other row would hold up the copies until they are flushed.
+    /// nothing, because copies bypass the commit log, and any other write would have to wait for them to be flushed,
+    /// holding up further copies.
     fn is_only_copying(&self) -> bool {
         if !self.writes.sync_progress.take_is_copying() {
             return false;
@@ -445,9 +449,8 @@ impl StoreCore {
             self.record_loss(&serving, &without_promises)?;
         }
 
-        // A retry is refused if its receipt may have been removed with its row. `allow_reaping` changes nothing: it
-        // tells whether any partition has a stable context, without which no row is reaped.
-        // If rows may have been reaped and the disk does not say when, any receipt up to now may have gone with them.
+        // A retry is refused if its receipt may have been removed with its row. If rows may have been reaped
+        // (`allow_reaping`) and the disk does not say when, assume that any receipt up to now may be gone.
         let now_us = self.clock.now_us();
         let knows_removal_times = self.writes.removed_receipts.load(&*self.engine, now_us);
         if !knows_removal_times && serving.stable.allow_reaping() {
@@ -456,7 +459,8 @@ impl StoreCore {
 
         self.handle_damage(&serving)?;
 
-        // With its stable context, a partition that lacks writes would take the missing versions for replaced ones.
+        // A version that the stable context covers, but the row lacks, is normally taken to be replaced. An untrusted
+        // partition may simply have lost it, so it must not use its stable context until it is refilled.
         for partition in self.recovery.eligibility.untrusted() {
             serving.stable.suspend(partition);
         }

@@ -129,7 +129,8 @@ impl DataDirectory {
         tracing::info!("the migrated engine has been verified, and replaces the old one");
 
         // The old release must not start here from now on: it would take the new engine for a damaged one, and begin
-        // with an empty one. It refuses a `node.json` that contains the engine's sequence number.
+        // with an empty one. So record the engine's sequence number in `node.json`: the old release does not know that
+        // field, and refuses the file.
         self.change(|identity| identity.starts.note_opened(engine.published()))?;
 
         self.record_old_damage(&old, ledger.damage.as_deref())
@@ -150,7 +151,8 @@ impl DataDirectory {
     /// Records a loss if the old engine is damaged or behind the high-water mark, the file with its last durable
     /// sequence number. Returns the name to which the old engine is to be renamed.
     fn record_old_damage(&self, old: &OldEngine, damage: Option<&str>) -> Result<&'static str, DirectoryError> {
-        // The mark cannot be left to the usual check at the start, because the copy raises the new engine above it.
+        // The usual check of the mark at a start would miss the loss, because the copy's own writes raise the new
+        // engine's sequence number above the mark.
         let (_, mark) = HighWaterMarkFile::open(&self.file(MARK_FILE))?;
         let is_behind_mark = mark.is_some_and(|mark| mark.published > old.last_sequence());
 

@@ -90,7 +90,7 @@ impl OldDisks {
         self.disks.iter().filter(|disk| disk.is_damaged.get()).map(Disk::damaged)
     }
 
-    /// Whether one of the disks has stored a part of a transaction, or cannot tell.
+    /// Whether one of the disks has ever stored a part of a transaction. Also true if a disk cannot tell.
     pub fn have_seen_transactions(&self) -> bool {
         // `MARK_ROW` exists once the disk has stored the intent of a transaction that may change keys.
         self.disks.iter().any(|disk| !matches!(disk.engine.get(Keyspace::Meta, MARK_ROW), Ok(None)))
@@ -147,8 +147,8 @@ impl Disk {
                 return Ok(scanned?);
             }
 
-            // To give up a damaged range is to let the engine drop the rows in it that it cannot read. A scan can then
-            // pass the range. So a failed scan is tried again.
+            // `give_up` lets the engine drop the unreadable rows in a damaged range, so that a scan can pass it. If
+            // this scan has failed, the loop tries it again.
             self.note_damage()?;
             for damage in &damaged_ranges {
                 self.engine.give_up(damage);

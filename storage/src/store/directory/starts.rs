@@ -173,7 +173,7 @@ impl StartHistory {
         !is_known && !self.has_forgotten(start.counter)
     }
 
-    /// Whether a start after `counter` and before the current one has served.
+    /// Whether some start has served whose number is above `counter` and below the current one.
     fn has_served_after(&self, counter: u64) -> bool {
         let current = self.counter();
         self.entries.iter().any(|entry| entry.served && counter < entry.start.counter && entry.start.counter < current)
@@ -189,8 +189,10 @@ impl StartHistory {
     }
 }
 
-/// Assesses a start by what each reachable peer remembers of this node (`None`: nothing). Ask a peer before this node
-/// reports anything about this start to it.
+/// Assesses this start. `seen` has what each reachable peer remembers of this node, or `None` if it remembers nothing.
+///
+/// Ask each peer before this node reports the present start to it. Otherwise the peer would remember this start, and
+/// the directory would seem stale.
 pub fn assess_start(ours: &StartHistory, seen: impl IntoIterator<Item = Option<ReportedDisk>>) -> StartVerdict {
     let mut seen: Vec<ReportedDisk> = seen.into_iter().flatten().collect();
     if mutant("believes its disk") {

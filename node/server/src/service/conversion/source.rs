@@ -1,15 +1,14 @@
-//! Reads the keys of a bucket that is to be converted, and finds those that its new kind cannot hold.
+//! Reads the keys of a bucket that is to be converted, and finds those that cannot be converted.
 //!
-//! A plan uses this to check the keys while the bucket is still open. The runner of a conversion uses it to copy them,
-//! once the bucket is closed. A key is refused if it has siblings or conflicting fields, because only its client can
-//! choose between them. It is also refused if the bucket is to hold documents, and the value cannot be one.
+//! A *conversion* gives a bucket another N or another *kind*: plain values, documents or registers. It closes the
+//! bucket to clients, copies each key as an `Item` to a temporary *staging bucket*, and writes the keys back.
+//!
+//! This file serves both that copy, and the operator's dry run, which checks the keys while the bucket is still open. A
+//! key is refused if it has siblings or conflicting fields, because only its client can choose between them. It is also
+//! refused if the bucket is to hold documents, and the value cannot be one.
 //!
 //! A key's recent receipts are copied together with its value, so that a retry is still recognised afterwards. That is
 //! why deleted and expired keys are read too.
-//!
-//! A *conversion* gives a bucket another *kind*: plain values, documents or registers. Its *plan* is a dry run for the
-//! operator. Its *runner* is the node that copies each key, as an `Item`, to a temporary *staging bucket*. A *group* in
-//! this file is just a batch of keys that are read together.
 
 use std::sync::Arc;
 
@@ -112,8 +111,8 @@ impl SourceBucket {
         list(&self.driver, &self.name, self.before.conflict, R, now_us, after).await.map_err(|_| UNREADABLE)
     }
 
-    /// Reads keys that some replica has deleted. A key that turns out to have a value is left out, because it was
-    /// already copied from the listing.
+    /// Reads keys that some replica has reported as deleted, for their receipts. A key that turns out to have a value
+    /// is left out, because it was already copied from the listing.
     pub(super) async fn read_deleted(&self, keys: &[Key]) -> Result<Vec<Item>, &'static str> {
         let reads = Vec::from_iter(keys.iter().map(|key| self.read(key.key())));
         let mut reads = stream::iter(reads).buffered(KEYS_AT_ONCE);
@@ -141,7 +140,7 @@ impl SourceBucket {
         let conflict = self.before.conflict;
         let needs_json = self.wanted.holds_documents();
 
-        // The amount of JSON to parse decides whether the work moves to another thread.
+        // `aside`, below, moves the work to another thread if there is much JSON to parse.
         let mut json_bytes = object.document_bytes();
         if needs_json {
             let values = object.siblings.iter().filter_map(|version| version.value.as_ref());
@@ -149,13 +148,14 @@ impl SourceBucket {
         }
 
         let name = name.to_owned();
+        // The encoded receipts of the writes that clients may still retry.
         let requests = object.requests_to_inherit(self.closed_us);
         let examining = aside(json_bytes, move || examine(name, *object, requests, conflict, needs_json, now_us));
         Ok(examining.await)
     }
 }
 
-/// Divides listed keys into groups of up to [`GROUP_BYTES_MAX`], whose values are read together.
+/// Divides listed keys into batches (*groups*) of up to [`GROUP_BYTES_MAX`], whose values are read together.
 pub(super) fn groups(mut items: &[ListItem]) -> Vec<&[ListItem]> {
     let mut groups = Vec::new();
     while !items.is_empty() {
@@ -228,7 +228,8 @@ pub(super) async fn read(driver: &Arc<Driver>, key: &Key, r: ConsistencyLevel) -
     .await
 }
 
-/// Takes the only value of a key. A key with several values is refused, because only its client can choose one.
+/// Turns a key's object into the item to copy. A key with several values is refused, because only its client can choose
+/// one.
 ///
 /// `requests` are the receipts that the key takes along, and `needs_json` says whether it is to become a document.
 fn examine(
@@ -268,7 +269,7 @@ fn without_value(key: String, requests: Bytes) -> KeyContent {
 }
 
 /// Why a bucket of documents would refuse the value. This check must miss nothing, because the value is written back
-/// after the old rows are gone.
+/// only after the old rows are gone, when it is too late to refuse.
 fn why_no_document(value: &[u8], content_encoding: &[u8]) -> Option<String> {
     if !content_encoding.is_empty() {
         return Some("it has a Content-Encoding".into());

@@ -1,12 +1,14 @@
 //! The staging bucket, which holds a bucket's keys while that bucket is converted.
 //!
-//! It is an ordinary eventual bucket, so it is replicated and repaired like any other. Its keys are page numbers, from
-//! 0, and each value is a *page*: a list of [items](Item), one for each key of the converted bucket. The conversion
-//! writes each page once, reads it to write the keys back, and finally deletes it.
-//!
 //! A *conversion* gives a bucket another mode or N, by copying its keys here, dropping its rows, and writing the keys
-//! back. An error is a `WaitReason`, which says what the conversion has to wait for. `WaitReason::Copy` means that a
-//! page is missing or cannot be decoded.
+//! back.
+//!
+//! The staging bucket is an ordinary eventual bucket, so it is replicated and repaired like any other. Its keys are
+//! page numbers, from 0, and each value is a *page*: a list of [items](Item), one for each key of the converted bucket.
+//! The conversion writes each page once, reads it to write the keys back, and finally deletes it.
+//!
+//! An error is a `WaitReason`, which says what the conversion has to wait for. `WaitReason::Copy` means that a page is
+//! missing or cannot be decoded.
 
 use std::sync::Arc;
 
@@ -21,7 +23,8 @@ use super::source::{self, BEFORE_ANY_EXPIRY_US};
 use crate::control::encode;
 use crate::request::drive::Driver;
 
-/// The number of pages that are deleted at the same time. A replica reads each before it deletes it.
+/// The number of pages that are deleted at the same time. It is small, because a replica reads each page before it
+/// deletes it.
 const DELETES_AT_ONCE: usize = 16;
 
 /// The staging bucket of one conversion.
@@ -65,6 +68,7 @@ impl Staging {
         let delete = plain_change(None);
         let quorum = ConsistencyLevel::Quorum;
 
+        // `BEFORE_ANY_EXPIRY_US` makes the listing treat no value as expired.
         let mut after = None;
         loop {
             let listed =

@@ -1,11 +1,9 @@
-//! The background task that decides which conversions this node runs.
+//! The background task that decides which conversions this node runs. A *conversion* writes every key of a bucket anew,
+//! for another mode or N.
 //!
 //! The catalogue names one node as the *runner* of each conversion. Every node watches those entries, and starts a
 //! [`Runner`] for each that names it. A runner reports its progress to the catalogue every few seconds. If a
 //! conversion's entry stops changing, a voter takes over by naming itself as the runner.
-//!
-//! A *conversion* writes every key of a bucket anew, for another mode or N. A `Worker` is the handle through which a
-//! background task shows the health checks that it is busy or has failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +35,7 @@ const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(2);
 ///
 /// A conversion keeps a core busy. It has a thread of its own so that it delays neither gossip nor the clients of other
 /// buckets. `new_driver` is called on that thread, because a driver's connections belong to the thread that makes them.
+/// `worker` shows the health checks that this task is busy or has failed.
 pub(crate) async fn run(
     shared: Arc<SharedServices>,
     new_driver: impl Fn() -> Arc<Driver> + Clone + Send + 'static,
@@ -103,7 +102,8 @@ async fn supervise(shared: Arc<SharedServices>, driver: Arc<Driver>, worker: Wor
     }
 }
 
-/// Makes this node the runner of a conversion whose entry has been `seen` unchanged for too long.
+/// Makes this node the runner of a conversion whose catalogue entry, `seen`, has not changed for too long. `silence` is
+/// the time since this node first saw that entry.
 async fn take_over_if_silent(
     shared: &SharedServices,
     driver: &Driver,
@@ -118,7 +118,7 @@ async fn take_over_if_silent(
         return;
     }
 
-    // Only voters take over, so that a large cluster does not flood them with edits.
+    // Only voters take over, so that the nodes of a large cluster do not flood the voters with catalogue edits.
     if !view.topology().voters().contains(&shared.node) {
         return;
     }
@@ -127,6 +127,7 @@ async fn take_over_if_silent(
     let bucket = name.to_owned();
     let defaults = shared.buckets.chosen();
     let node = shared.node;
+    // `edit` runs the closure on the latest catalogue `entries`, and has the voters decide its `writes`.
     let editing = shared.membership.edit(move |entries, writes| {
         BucketEntry::read(&bucket, &defaults, entries).take_over(&seen, node, writes);
         Ok(())

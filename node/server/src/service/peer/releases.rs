@@ -1,5 +1,9 @@
 //! Messages that released binaries have sent each other (docs/internals/peers.md). Those of a release from which an upgrade rolls must
 //! be read, and be written again with the same bytes.
+//!
+//! These tests decode such recorded messages with the present code, and compare the bytes after encoding them again.
+//! Each fixture has one exchange per line: the route (`hello`, `ops` or `control`), the request and the response, both
+//! in hex.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,9 +27,10 @@ use crate::problem::Problem;
 use crate::request::watch::WatchPageRequest;
 use crate::service::notices::Notice;
 
+/// The recording of the first release, from which there is no rolling upgrade.
 const FIRST: &str = include_str!("../../../fixtures/wire/167efcc.txt");
 const RELEASE_0_5_0: &str = include_str!("../../../fixtures/wire/084d085c.txt");
-/// The releases from which an upgrade rolls, each with its highest cluster version.
+/// The recordings of the releases from which a rolling upgrade is possible, each with its highest cluster version.
 const ROLLING: [(&str, ClusterVersion); 5] = [
     (include_str!("../../../fixtures/wire/f0c303f.txt"), ClusterVersion::FIRST),
     (include_str!("../../../fixtures/wire/cd124273.txt"), ClusterVersion::UPGRADES),
@@ -33,7 +38,7 @@ const ROLLING: [(&str, ClusterVersion); 5] = [
     (include_str!("../../../fixtures/wire/a39f4eae.txt"), ClusterVersion::TRANSACTIONS),
     (RELEASE_0_5_0, ClusterVersion::QUOTAS),
 ];
-/// The prefix of a recorded follower. It follows the question for kept changes since release 0.4.0.
+/// The key prefix of the recorded watch. Since release 0.4.0, it is appended to a request for the change feed.
 const WATCHED_PREFIX: &[u8] = b"room/";
 
 /// The requests on a route, with their answers.
@@ -46,6 +51,7 @@ fn exchanges(recorded: &str, route: &str) -> Vec<(Bytes, Bytes)> {
     found
 }
 
+/// Decodes a message, and asserts that encoding it gives the same bytes.
 #[track_caller]
 fn recode<T: serde::Serialize + DeserializeOwned>(bytes: &[u8]) -> T {
     let message = postcard::from_bytes(bytes).unwrap();
@@ -65,9 +71,13 @@ fn a_member_of_an_earlier_release_is_greeted_in_its_words_until_the_version_rise
     ROLLING.into_iter().for_each(check_greetings);
 }
 
+/// Checks the handshake with one release. `fuzzing::answer` computes this release's response (*challenge*) to a hello.
+/// It must equal the recorded one at that release's cluster version. At the highest version, old members are refused.
 fn check_greetings((recorded, version): (&str, ClusterVersion)) {
     let mut of_members = BTreeSet::new();
     for (hello, challenge) in exchanges(recorded, "hello") {
+        // Rebuild the responder from its challenge: the node id is at byte 6, and the cluster id at byte 23 if byte 22
+        // is 1. The nonce comes last.
         let id = |at: usize| u128::from_le_bytes(*challenge[at..].first_chunk().unwrap());
         let identity = Identity::new(NodeId(id(6)), Vec::new());
         if challenge[22] == 1 {
@@ -137,13 +147,14 @@ fn check_page(bytes: &[u8]) {
     assert_eq!(if page.digest.is_some() { page.encode() } else { encode(&page) }, bytes);
 }
 
-/// The stored bytes of the buckets follow since release 0.5.0.
+/// Since release 0.5.0, the buckets' sizes on disk are appended to the usage.
 fn check_usage(bytes: &[u8]) {
     let (usage, stored) = postcard::take_from_bytes::<NodeUsage>(bytes).unwrap();
     let again = if stored.is_empty() { encode(&usage) } else { NodeUsage::decode(bytes).unwrap().encode() };
     assert_eq!(again, bytes);
 }
 
+/// Asserts that a control message with the tag `kind`, and its response, keep their bytes.
 fn check_control(kind: u8, request: &[u8], answer: &[u8]) {
     match kind {
         MembershipMessage::TAG => {

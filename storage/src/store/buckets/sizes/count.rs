@@ -1,6 +1,8 @@
-//! Counts the sizes of the buckets with a quota from their rows, in the background, while clients write. A *round*
-//! counts every partition once, one after the other and page by page. At the end of a partition, its sums replace the
-//! sizes that were tracked for it.
+//! Counts the sizes of the buckets with a quota from their rows, in the background, while clients write.
+//!
+//! Writes keep these sizes up to date, but miss the rows from before the quota, and can be wrong after a crash. A
+//! *round* counts every partition once, one after the other and page by page. At the end of a partition, its sums
+//! replace the sizes that were tracked for it.
 //!
 //! A write to a row that has been counted adjusts the sum. A write to a later row is left to the page that will read
 //! the row. But that page misses a write which is still queued when it is read. So each page takes these steps:
@@ -35,9 +37,10 @@ const PAGE_BYTES: usize = 4 << 20;
 pub(super) struct Counter {
     /// Whether all partitions must be counted again.
     is_due: AtomicBool,
-    /// Locked during a step.
+    /// Locked during each call of `count`.
     schedule: Mutex<Schedule>,
-    /// The [`tag_of`] the partition in `current`, or 0. It lets the writes of other partitions avoid that lock.
+    /// The partition in `current`, encoded by [`tag_of`], or 0. It lets the writes to other partitions avoid the lock
+    /// of `current`.
     counting: AtomicU32,
     current: Mutex<Option<PartitionCounter>>,
 }
@@ -56,13 +59,12 @@ struct Schedule {
     awaited: Option<EarlierWrites>,
 }
 
-/// Changes with the events that make the tracked sizes wrong, and so call for another round.
+/// Evidence that the store has lost writes. If it changes, the tracked sizes may be wrong, and another round is due.
 #[derive(PartialEq)]
 struct Losses {
     /// Changes when a write fails.
     engine_generation: u64,
-    /// The partitions that may lack writes until they are refilled.
-    /// Changes when rows are lost.
+    /// The partitions that await a refill. The list changes when rows are lost.
     untrusted: Vec<PartitionId>,
 }
 
@@ -101,7 +103,8 @@ impl Counter {
     }
 
     /// Tells the count that a row's size goes from `before` to `after`. If the row's partition is being counted,
-    /// returns the lock of that count.
+    /// returns the lock of that count. The caller holds it while it adjusts the tracked size, so that the count cannot
+    /// replace that size in between.
     pub(super) fn note_write(
         &self,
         partition: PartitionId,
@@ -169,6 +172,7 @@ impl Schedule {
 impl QuotaSizes<'_> {
     /// Counts the next page, if a count is due. Waits for the disk. After an error, the partition keeps its sizes until
     /// the next round.
+    ///
     /// The result says when to call again: at once (`Advanced`), a little later because earlier writes are still queued
     /// (`Waiting`), or not for now (`Finished`).
     pub fn count(&self) -> Result<Rebuild, StoreError> {
@@ -181,7 +185,7 @@ impl QuotaSizes<'_> {
         let losses =
             Losses { engine_generation: core.engine.generation(), untrusted: core.recovery.eligibility.untrusted() };
 
-        // A request begins a new round at once. A loss does so only after the running round has ended.
+        // `request_round` begins a new round at once. A loss does so only after the running round has ended.
         let is_requested = counter.is_due.swap(false, Ordering::SeqCst);
         let is_outdated = schedule.left == 0 && schedule.losses.as_ref() != Some(&losses);
         if is_requested || is_outdated {
@@ -195,6 +199,7 @@ impl QuotaSizes<'_> {
             return Ok(Rebuild::Finished);
         }
 
+        // Steps 1 and 2: open a page unless one is open, and wait for the writes that began before.
         let awaited = match schedule.awaited {
             Some(awaited) => awaited,
             None => {
@@ -265,8 +270,8 @@ impl QuotaSizes<'_> {
         let engine = &self.core.engine;
         let rows = engine.scan_summaries(from, to, PAGE_ROWS)?;
 
-        // A *head* is a row without its values and their metadata. The summary of a large row may contain one.
-        // A summary without a head does not tell the length of its row, so the whole row has to be read below.
+        // A summary tells the length of its row only if it has a `Head`, which older summaries lack. Without one, the
+        // whole row has to be read below, so load those rows into the page cache together.
         let mut without_length = Vec::new();
         for (row, scanned) in &rows {
             let lacks_length = matches!(scanned, ValueOrSummary::Summary(summary) if !Head::is_in(summary));

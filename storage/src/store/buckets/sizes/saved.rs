@@ -2,7 +2,7 @@
 //! quota would not hold until the rows have been counted again, which takes hours on a large disk.
 //!
 //! A bucket's *tally* is its bytes in each partition. Its *footprint* is the number of entries on disk for each of its
-//! keys, from which the sizes were computed. A *second* is counted from the opening of the store.
+//! keys, from which the sizes were computed. Times are in seconds since the store was opened.
 
 use std::sync::Arc;
 
@@ -50,8 +50,8 @@ impl SizeTable {
         Self {
             has_tallies: (!tallies.is_empty()).into(),
             tallies: ArcSwap::from_pointee(tallies),
-            // The stamp numbers the reports of sizes to other nodes. It begins above those of an earlier process, so
-            // that the first report has all buckets.
+            // `stamp` numbers the size reports that this node sends to others. Starting it and `buckets_changed` above
+            // the numbers of any earlier process makes the first report include all buckets.
             stamp: now_us.into(),
             buckets_changed: now_us.into(),
             dropped: Mutex::default(),
@@ -128,7 +128,7 @@ impl QuotaSizes<'_> {
 
         let queued = self.core.write_entries(batch, self.core.engine.generation(), Durability::Interval);
         if queued.is_err() {
-            // The buckets keep their place in the line for the next call.
+            // Mark the buckets as unsaved again, with their original times, so that the next call retries them first.
             for unsaved in &due {
                 unsaved.bucket.tally.lock().unsaved_since = Some(unsaved.since);
             }

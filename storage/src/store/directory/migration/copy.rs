@@ -1,8 +1,8 @@
 //! The first step of a migration: copies the rows of an engine of format 1 into a new engine. Objects and hints keep
 //! their bytes, and so their contexts and ETags.
 //!
-//! The rows are written in batches. Each batch includes the [`MigrationLedger`], which says how far the copy has come, so a
-//! migration that is interrupted resumes after its last batch.
+//! The rows are written in batches. Each batch includes the [`MigrationLedger`], which says how far the copy has come,
+//! so a migration that is interrupted resumes after its last batch.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::versions::Object;
 
 /// A batch ends after this many bytes, or at the size of a memtable if that is smaller.
 const BATCH_BYTES: u64 = 1 << 20;
-/// The objects come last, because their tokens tell the progress.
+/// The keyspaces to copy, each with its new counterpart. The objects come last, because `progress` measures only them.
 const KEYSPACES: [(OldKeyspace, Keyspace); 3] = [
     (OldKeyspace::Meta, Keyspace::Meta),
     (OldKeyspace::Hints, Keyspace::Hints),
@@ -86,7 +86,8 @@ impl NewEngine {
         self.engine.status().table_bytes
     }
 
-    /// Copies the remaining rows, and closes the engine. All of them are then on disk.
+    /// Copies the remaining rows, and closes the engine. All of them are then on disk. `ledger.after` has the last key
+    /// that was copied in each keyspace.
     pub(super) fn fill(
         mut self,
         old: &OldEngine,
@@ -113,16 +114,16 @@ impl NewEngine {
         Ok(self.ledger)
     }
 
-    /// Adds an object with its index entries, such as its name and its expiry times. They are derived from the object,
-    /// because format 1 keeps the names of deleted keys, and has no entries for expired or dead rows.
+    /// Adds an object with its index entries, such as its name and its expiry times. They are derived from the object
+    /// instead of being copied, because format 1 keeps the names of deleted keys, and has no entries for expiry or
+    /// reaping.
     fn add_object(&mut self, row: Bytes, envelope: Bytes) {
         let Ok(object) = Object::decode(&envelope) else {
             self.ledger.damage.get_or_insert_with(|| "the envelope of an object is damaged".into());
             return;
         };
 
-        // The key had no entries before, so the change consists of all that the object needs. A *dead* row is one
-        // without a value, which waits to be reaped.
+        // The key had no entries before, so the change consists of all that the object needs.
         let index = IndexChange { before: Some(IndexEntries::default()), after: IndexEntries::of(&object) };
         let mut writes = Batch::new();
         index.write(&row, &mut writes);
