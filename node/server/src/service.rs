@@ -1,7 +1,7 @@
 //! The operations that the HTTP router and other nodes can call.
 //!
 //! Each worker thread has its own [`Service`], with its own connections to peers. Everything else is in the
-//! [`SharedServices`], of which a node has one. This file has the questions about the node's state, such as its
+//! [`SharedServices`], of which a node has one. This file has the methods that report the node's state, such as its
 //! readiness. The submodules add the operations to `Service`, by subject:
 //!
 //! - Data: `objects.rs` for eventual buckets, `registers.rs` for linearizable ones, and `listings.rs`.
@@ -9,8 +9,7 @@
 //! - The cluster: `admin.rs` for its members, `stopping.rs` for drains, and `access.rs` for access tokens.
 //! - Other nodes: `peer.rs` serves their requests, and `notices.rs` and `deletes.rs` broadcast to them.
 //!
-//! A *view* is this node's snapshot of the topology and of which members are up. A *resize* changes a bucket's N by
-//! moving data. It starts from the bucket's *first N*, the one with which the bucket began.
+//! A *view* is this node's snapshot of the topology and of which members are up.
 
 mod access;
 pub(crate) mod admin;
@@ -96,7 +95,7 @@ pub(crate) struct SharedServices {
     pub(crate) history: EventLog,
     /// Broadcasts short messages to all other members, and acts on theirs.
     pub(crate) notices: Arc<Notices>,
-    /// Counts each sender's recent deletes of many keys, to limit their events in the history.
+    /// Counts the recent range deletes of each sender, to limit their events in the history.
     pub(crate) recent_deletes: RecentDeletes,
     /// What this node knows about conversions, which rewrite a bucket's data in another mode.
     pub(crate) conversions: Conversions,
@@ -249,15 +248,17 @@ impl Service {
         self.shared.buckets.get(name)
     }
 
-    /// The N that is in force for a bucket in this view. It differs from the property `n` until a resize has finished.
+    /// The N that is in force for a bucket in this view. It differs from the property `n` during a *resize*, which
+    /// changes N by moving data.
     pub fn replication(&self, view: &View, bucket: &str) -> Replication {
+        // The topology derives the N in force from the N with which the bucket began.
         view.replication(bucket, self.bucket(bucket).first_n())
     }
 
     /// The R or W to use for a request that asks for `level`.
     ///
     /// A numeric level is meant for the bucket's property `n`. While a resize has yet to reach that N, the number is
-    /// replaced by the named level that means the same for any N, such as `quorum`.
+    /// replaced by the named level that means the same for any N, such as `quorum` for 2 out of 3.
     pub fn level(&self, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
         let suits_any_n = level.for_any_n(bucket.n) == level;
         if suits_any_n {

@@ -3,7 +3,8 @@
 //! A token is checked against this node's table, without any message. Creating, replacing or revoking a token is an
 //! edit of the catalogue, on which the voters decide. `catalogue/access.rs` has the table and the edits.
 //!
-//! A `RequestSender` is the holder of a valid token, as requests are attributed to it, and a `Grant` is what a token permits.
+//! A `RequestSender` is the identity behind a valid token, to which requests are attributed. A `Grant` is what a token
+//! permits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

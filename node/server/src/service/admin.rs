@@ -56,8 +56,8 @@ impl Admin {
     /// Requests a change of the members. The cluster carries it out in the background. `by` names who asked, for the
     /// event history.
     pub async fn request_change(&self, change: Change, by: String, space: SpaceCheck) -> Result<(), ChangeError> {
-        // `stay` cancels a leave, so it is the way out of one that has stalled. It needs no check of the space, because
-        // the member held that data a moment ago.
+        // `stay` cancels a leave, so it is the way out of one that has stalled. It needs no check of the disk space,
+        // because the member only gets back the data that it held before the leave.
         let is_stay = matches!(change, Change::Stay(_));
         let checks_space = space == SpaceCheck::Enforce && !is_stay;
 

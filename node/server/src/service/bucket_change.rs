@@ -1,8 +1,8 @@
 //! Changes the properties of a bucket (docs/decisions/0060-the-catalogue.md).
 //!
-//! Most changes are one edit of the catalogue. But some depend on whether the bucket is empty. Another mode, or a
-//! switch to or from documents, is refused if the bucket has a key. Another N takes effect at once in an empty bucket,
-//! and otherwise needs a resize, which moves data. Such a change takes four steps:
+//! Most changes are one edit of the catalogue. But some depend on whether the bucket is empty. A change of the mode, or
+//! a switch to or from documents, is refused if the bucket has a key. A change of N takes effect at once in an empty
+//! bucket, and otherwise needs a resize, which moves data. Such a change takes four steps:
 //!
 //! 1. List the bucket. If it does not seem empty, skip to step 4, so that its clients notice nothing.
 //! 2. Fence the bucket with an edit of the catalogue. A member that has the fence accepts no writes to the bucket.
@@ -40,7 +40,7 @@ use crate::service::{Service, SharedServices};
 pub use request::{BucketRequest, ChangedBucket};
 use rules::{Change, ChangeStep, Content, Examination, Precondition};
 
-/// How often a bucket is examined if other clients change it meanwhile.
+/// How many times the steps are attempted if other clients change the bucket meanwhile.
 const ATTEMPTS_MAX: usize = 4;
 /// The time for one listing that finds out whether a bucket is empty.
 const LISTING_MAX: Duration = Duration::from_secs(5);
@@ -67,7 +67,8 @@ impl Service {
         space: SpaceCheck,
     ) -> Result<ChangedBucket, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
-        // A bucket is grouped because of its name. Members below this cluster version treat its rows as damaged.
+        // The suffix of a bucket's name makes it a grouped bucket. Members below this cluster version would treat its
+        // rows as damaged.
         if KeyGroup::applies_to(name) && view.cluster_version() < ClusterVersion::GROUPS {
             return Err(BucketError::NoGroupsYet);
         }
@@ -75,6 +76,7 @@ impl Service {
         let change = Arc::new(Change {
             name: name.into(),
             request,
+            // The cluster's default properties.
             defaults: self.buckets().chosen(),
             // The bucket's N in the topology, if it was ever resized.
             resized: view.topology().resized(name),
@@ -125,7 +127,7 @@ impl Service {
 
 /// Refuses the properties that members of an earlier release would ignore.
 fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion) -> Result<(), BucketError> {
-    // Only the edit knows which other indexes the bucket has, so a change of a single index is checked without them.
+    // This node's copy of the bucket's indexes may be outdated, so a change of a single index is checked without them.
     let current = &Bucket { indexes: Indexes::new(), ..current.clone() };
 
     // A reset sets no property, and an invalid change is left for the edit to refuse.
@@ -192,6 +194,7 @@ impl ChangeTask {
         let fencing = self.membership.edit(move |entries, writes| change.fence(&examined, fence_id, entries, writes));
         let (fence, fenced_members) = fencing.await?;
 
+        // No fence was set: the registry has no fences, or another client has changed the bucket meanwhile.
         if fence.is_none() {
             return Ok(Examination { bucket, fence, content });
         }
@@ -263,6 +266,7 @@ impl ChangeTask {
     ) -> bool {
         let listing = ListRequest { n: n.into(), ..self.listing(bucket, ConsistencyLevel::All) };
         let Some(page) = self.page(listing, among).await else { return false };
+        // `has_met_values` is true even for a value that another replica's tombstone hides.
         !page.has_met_values && page.next.is_none()
     }
 

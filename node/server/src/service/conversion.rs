@@ -1,8 +1,9 @@
 //! Converts a bucket that has data to another kind, or a linearizable bucket to another N
 //! (docs/decisions/0120-converting-a-bucket.md).
 //!
-//! Plain values, documents and registers are stored differently, so every key has to be written anew. One node, the
-//! *runner*, does that in four steps. The bucket is *closed* to clients during the first three.
+//! A bucket's *kind* is what it stores: plain values, documents or registers. These are stored differently, so every
+//! key has to be written anew. One node, the *runner*, does that in four steps. The bucket is *closed* to clients
+//! during the first three.
 //!
 //! 1. *Draining*: the members finish the writes and transactions that are under way.
 //! 2. *Copying*: the bucket is fenced, and its keys are copied to a temporary *staging bucket*.
@@ -15,14 +16,12 @@
 //! This file has the operator's entry points: planning, beginning and cancelling a conversion, and its status.
 //!
 //! - `rules.rs` computes the edits of the catalogue, without I/O.
-//! - `runner.rs` takes the steps, and `worker.rs` decides which node is the runner.
+//! - `runner.rs` takes the steps, and `worker.rs` is the *worker*, a background task on each node that starts the
+//!   runners.
 //! - `members.rs` makes sure that every member has stopped writing.
 //! - `source.rs` reads and checks the old values, and `deleted.rs` finds the deleted keys.
 //! - `staging.rs` keeps the copy, and `item.rs` writes a key back. `retry.rs` retries all these requests.
 //! - `replicas.rs` says where the converted bucket is stored.
-//!
-//! A bucket's *kind* is which of the three forms it stores: plain values, documents or registers. The *worker* is the
-//! background task on each node that starts the runners.
 
 mod deleted;
 mod item;
@@ -107,7 +106,7 @@ pub enum Cancellation {
 impl Service {
     /// Whether a conversion keeps clients out of this bucket.
     pub fn is_converting(&self, name: &str) -> bool {
-        // The store's rule for a bucket is its own copy of the state by which it admits requests.
+        // Ask the store, whose own copy of the bucket's state (its *rule*) decides whether requests are admitted.
         let step = self.driver.local.store().buckets().rule_of(name).conversion;
         let is_closed = step.is_some_and(|step| step != ConversionStep::Cleaning);
         is_closed || Conversion::is_staging_bucket(name)
@@ -143,6 +142,7 @@ impl Service {
         let space = if after.is_none() { space } else { SpaceCheck::Ignore };
         self.check_cluster(name, &wanted, space).await?;
 
+        // Check the keys as if the bucket had been closed just now.
         let closed_us = self.driver.local.store().clock().now_us();
         let source = SourceBucket { driver: self.driver.clone(), name: name.into(), before, wanted, closed_us };
         let until = self.now() + PLAN_TIME;

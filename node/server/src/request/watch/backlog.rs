@@ -1,15 +1,16 @@
-//! Turns the changes that a client has missed into events, such that every event moves the client's position forward.
+//! Turns the changes that a resuming client has missed into events, each with a position from which to resume again.
 //!
-//! Each replica *reports* a write separately, under its own *stamp*. The event is *due* once enough replicas have
-//! reported the write that reads show it (`keys.rs`). But it is sent in the *turn* of the write's first report, and
-//! holds up all later events until then. So a client can resume just after that report, and never needs an event that
-//! lies behind the point at which it disconnected.
+//! The caller reads the changes from the replicas, adds them to a `Backlog`, and takes out the events. A change is a
+//! write or an *expiry*, the end of a value's TTL. Each replica *reports* a write separately, under its own *stamp* (a
+//! time in µs).
 //!
-//! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys.
+//! A write's event is *due* once so many replicas have reported the write that reads show it. But events are sent in
+//! the order of their first reports, so an event that is not due yet holds up all later ones. A client that disconnects
+//! therefore has every event before its position.
 //!
-//! A `ChangePosition` is a place in this order: a stamp, and how many of the tied changes of the next stamp lie before it. For
-//! example, if keys a, b and c all change at stamp 8, the point before b is "after stamp 7, and 1 of 3". A change is
-//! either a write or an *expiry*, the end of a value's TTL.
+//! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys. A
+//! `ChangePosition`, or *point*, can lie between them. If keys a, b and c all change at stamp 8, the point before b is
+//! "after stamp 7, and 1 of 3".
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -32,8 +33,9 @@ const BYTES_PER_OBJECT_BYTE: usize = 4;
 /// Which writes of a key get an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reporting {
+    /// Every write gets its own event.
     EachWrite,
-    /// The key is read for its event, so one is enough for all writes that are due.
+    /// All writes that are due share one event, because the key is read afresh when the event is sent.
     LatestState,
 }
 
@@ -44,10 +46,11 @@ pub(super) struct Backlog {
     start: ChangePosition,
     /// Collects the reports of each key's writes, and decides when their events are due.
     keys: KeyStates,
+    /// How many changes fit into `CATCH_UP_BYTES`.
     changes_max: usize,
-    /// The changes that have not had their turn, each with the point before it, in order.
+    /// The changes that have not been turned into events, in order, each with the point before it.
     queue: VecDeque<(ChangePosition, Change)>,
-    /// For each key, the states that are due and wait for their turn, oldest first.
+    /// For each key, the states whose events are due but wait for earlier changes in `queue`, oldest first.
     due: HashMap<String, Vec<Object>>,
 }
 
@@ -70,7 +73,8 @@ impl Backlog {
         self.fit_limit_to(changes);
 
         for tied in changes.chunk_by(|(_, one), (_, next)| one.stamp == next.stamp) {
-            // Reports of the same key from several nodes share one index, but an expiry has its own.
+            // A change's index is its rank among the tied changes. Reports of the same key from several nodes share one
+            // index, but an expiry has its own.
             let subjects = BTreeSet::from_iter(tied.iter().map(|(_, change)| (&change.key, change.expired_us)));
 
             for (node, change) in tied {
@@ -87,7 +91,7 @@ impl Backlog {
             }
         }
 
-        // A member that is back can bring changes that are earlier than those in the queue.
+        // A member that was unreachable can bring changes that are earlier than those in the queue.
         self.queue.make_contiguous().sort_by_key(|(before, _)| *before);
     }
 
@@ -106,9 +110,10 @@ impl Backlog {
     }
 
     /// Takes out the events that are due at this time, each with the point from which a client resumes after it. No
-    /// point is beyond `read_upto`. The events have no id yet.
+    /// point is beyond `read_upto`, the stamp up to which all replicas have been read. The events have no id yet.
     pub(super) fn events(&mut self, now_us: u64, read_upto: u64) -> Vec<(WatchEvent, ChangePosition)> {
-        // A write that reads do not show yet holds up all that follow. If they become too many, all are made due.
+        // A write that reads do not show yet holds up all that follow. If the queue grows too long, the time is set to
+        // infinity, so that no write waits for further reports.
         let is_overfull = self.queue.len() > 2 * self.changes_max;
         let now_us = if is_overfull { u64::MAX } else { now_us };
         for (key, object) in self.keys.events(now_us) {
@@ -117,7 +122,8 @@ impl Backlog {
 
         let mut events: Vec<(WatchEvent, ChangePosition)> = Vec::new();
         while let Some((before, change)) = self.queue.pop_front() {
-            // No id lies between two writes of a key with the same stamp, so they get one event, once both are due.
+            // A client cannot resume between two writes of one key that have the same stamp. So they get one event,
+            // once both are due.
             let event = if !self.has_tied_write(before, &change) {
                 self.event_for(&change, self.reporting)
             } else if self.awaits_reports(&change) {
@@ -159,8 +165,8 @@ impl Backlog {
         tied.any(|(_, other)| other.key == change.key && other.object != change.object)
     }
 
-    /// Drops what other replicas have reported of this key at the same point. If one of these reports stood for a later
-    /// write, a client that has the event could otherwise not get past that point.
+    /// Drops what other replicas have reported of this key at the same point. Otherwise such a report could wait in the
+    /// queue for a later write, and keep the client's position before an event that it already has.
     fn drop_same_reports(&mut self, before: ChangePosition, change: &Change) {
         while let Some((point, other)) = self.queue.front() {
             let is_same = *point == before && other.key == change.key && other.expired_us == change.expired_us;
@@ -171,7 +177,8 @@ impl Backlog {
         }
     }
 
-    /// The event for a change whose turn has come. `None` if it is not due yet, or an earlier event has covered it.
+    /// The event for the change at the front of the queue. `None` if it is not due yet, or an earlier event has covered
+    /// it.
     fn event_for(&mut self, change: &Change, reporting: Reporting) -> Option<WatchEvent> {
         if change.expired_us.is_some() {
             // The id is 0 here and below, because the caller assigns the ids.

@@ -5,7 +5,8 @@
 //! the stamp up to which everything has been reported, and from which a client can resume.
 //!
 //! The *witnesses* are the members whose logs the watch depends on. Every acknowledged write is on at least
-//! `writes_min` of them, so the watch misses nothing as long as fewer than that are lost or silent.
+//! `writes_min` of them, so the watch misses nothing as long as fewer than that are lost or silent. Otherwise watchers
+//! get a *gap* event.
 //!
 //! If the bucket has a change feed, the live events still come from the logs, but the id follows a reader of that feed.
 
@@ -121,7 +122,8 @@ impl WatchedBucket {
         // Without a watcher nothing was promised, so a loss does not matter.
         let read_upto = state.position(node).upto;
         if page.lacks_some_after(read_upto) && self.has_watchers() {
-            // The member may have stored writes without reporting them, so events that wait for it are repeated.
+            // The member's log has lost changes, so it may have stored writes without reporting them. Events that were
+            // sent before it had their write are repeated now, because its report may never come.
             state.keys.note_gap(node);
             state.losses.insert(node, page.since.max(read_upto));
             if state.is_loss_a_gap(node, read_upto) {
@@ -130,6 +132,7 @@ impl WatchedBucket {
         }
 
         state.keys.set_max(changes_max);
+        // A write that waits for further replicas keeps the id at `arrival.id`, so that a resuming client gets it.
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
         for change in &page.changes {
             state.keys.add(node, change, arrival, visibility);
@@ -138,8 +141,8 @@ impl WatchedBucket {
         let id = state.id;
         for (key, object) in state.keys.events(arrival.at_us) {
             // A client of a change feed must not get a write that the loss of one disk could take back. An event is
-            // *early* if it is sent before every read shows its write. For such an event, `is_from_feed` has the key
-            // read, which repairs the other replicas first.
+            // *early* if it is sent before every read shows its write. Setting `is_from_feed` on such an event makes
+            // the watcher read the key before sending it, which repairs the other replicas.
             let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);
             self.report(WatchEvent { is_from_feed, ..WatchEvent::new(id, key, object) });
         }
@@ -201,7 +204,8 @@ impl WatchState {
             return false;
         }
 
-        // Other witnesses that have lost writes of the same time may have lost the same writes.
+        // A write is missed only if all `writes_min` witnesses that have it lose it. So count the witnesses, this one
+        // included, whose losses reach into the same time.
         let overlaps = |lost_upto: u64| lost_upto + SKEW_MAX_US > lost_after;
         let losers = self.losses.iter().filter(|&(&other, &upto)| self.witnesses.has(other) && overlaps(upto));
         losers.count() >= self.witnesses.writes_min
@@ -219,7 +223,8 @@ impl WatchState {
         let up = || self.replica_positions().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
         let latest_beginning = up().filter_map(|position| position.since).max().unwrap_or_default();
 
-        // `BEGIN_US` is a margin of 0.1 s. No node restarts so quickly, so no write can be lost within it.
+        // A log that begins up to `BEGIN_US` (0.1 s) after a stamp counts as complete from that stamp on, because no
+        // node restarts and loses its log so quickly.
         up().all(|position| position.since.is_some() && position.upto + BEGIN_US >= latest_beginning)
     }
 
@@ -259,8 +264,8 @@ impl WatchState {
 
     /// The stamp up to which all logs have been read.
     fn logs_read_upto(&self) -> u64 {
-        // A replica that has been silent for as long as logs are kept does not count, because by then the other
-        // replicas have forgotten that time.
+        // A replica stops holding the id back once it has been silent for as long as logs are kept (`KEPT`). By then
+        // the other replicas have forgotten that time.
         let replicas = self.replica_positions().map(|(_, position)| position);
         let responsive = replicas.clone().filter(|position| position.last_response.elapsed() < KEPT);
 

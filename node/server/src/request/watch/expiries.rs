@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of expiries that are remembered. If a replica reports an earlier one late, watchers get it again.
 const REPORTED_MAX: usize = 10_000;
 
-/// Adds expiries to this node's logs whenever it has any logs. It runs for as long as the process lives.
+/// Adds expiries to this node's logs, while any node is watching a bucket. It runs for as long as the process lives.
 pub(super) async fn note_expiries(log: Arc<ChangeLog>, store: Arc<Store>) {
     loop {
         log.until_used().await;

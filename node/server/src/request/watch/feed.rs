@@ -1,16 +1,17 @@
 //! Watches of buckets that have a change feed (docs/decisions/0092-changes-that-are-kept.md).
 //!
 //! In such a bucket, every replica records each change on its disk, under a *stamp* that is close to its wall clock.
-//! Live events still come from the members' logs in memory. But the id follows a [`FeedReader`] of their disks, which
-//! also brings whatever the logs have lost. A client that resumes gets a reader of its own (`feed/catch_up.rs`).
+//! Live events still come from the logs of recent writes that members keep in memory. But an event's *id*, the position
+//! from which a client can resume, comes from a [`FeedReader`] of their disks. That reader also finds the changes that
+//! the logs have lost. A client that resumes gets a reader of its own (`feed/catch_up.rs`).
 //!
 //! A *period* is one uninterrupted run of a bucket's change feed. It is identified by the time at which it began, and
 //! ids are valid only within their period.
 //!
 //! This file serves pages of this node's own feed, and runs the reader that all live watchers of a bucket share.
 //!
-//! The *id* of an event is the position from which a client can resume. A *scope* is what a watch covers: a whole
-//! bucket, or one partition of it. A `WatchedBucket` holds what the watchers of one scope share.
+//! A *scope* is what a watch covers: a whole bucket, or one partition of it. A `WatchedBucket` holds what the watchers
+//! of one scope share.
 
 mod catch_up;
 mod coverage;
@@ -87,8 +88,10 @@ impl ChangeLog {
         Some(page)
     }
 
-    /// No entry may appear later among the stamps that a page has covered (S11). So the store first promises to give
-    /// new writes higher stamps, and the page is read only after the writes in flight have ended.
+    /// Reads a page such that no entry can appear later among the stamps that it covers (S11).
+    ///
+    /// A reader never returns to those stamps, and would miss such an entry. So the store first promises to give new
+    /// writes higher stamps, and the page is read only after the writes in flight have ended.
     async fn read_feed_page(&self, store: Arc<Store>, request: FeedRequest) -> Option<FeedPage> {
         let promise = {
             let store = store.clone();
@@ -117,7 +120,8 @@ impl Watches {
         Some(bucket.state.feed_start.unwrap_or_default().began_us)
     }
 
-    /// Waits until the ids of a watched bucket are of the kind and period that its properties demand.
+    /// Waits until the ids of a watched bucket come from the current period of its feed, or from the logs if it has no
+    /// feed.
     pub(super) async fn until_feed_begins(
         &self,
         scope: &WatchScope,
@@ -208,7 +212,7 @@ impl WatchedBucket {
         self.progress.send_replace(());
     }
 
-    /// Reports the changes that the logs have not brought, and advances the id.
+    /// Sends events for the feed's changes that were not in the logs, and advances the id.
     fn add_feed_changes(&self, changes: Changes, progress: FeedProgress) {
         let mut state = self.state.lock();
         let id = state.id;
@@ -225,6 +229,7 @@ impl WatchedBucket {
         }
 
         for (key, object) in unreported {
+            // `is_from_feed` makes the watcher read the key, because one disk's entry may be outdated.
             self.report(WatchEvent { is_from_feed: true, ..WatchEvent::new(id, key.into(), object) });
         }
         for (_, change) in &changes {

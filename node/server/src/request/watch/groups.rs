@@ -6,8 +6,8 @@
 //! 2. While too many members are away for that, a group has a subscription to its *partition*. What a client has missed
 //!    always comes from the replicas of that partition.
 //! 3. A change feed needs a majority of those replicas. If the majority is down but reads need fewer, the watch goes on
-//!    *provisionally*, from the logs in memory and with their ids. An id of the other kind counts as a gap, so a client
-//!    is told when this begins and when it ends.
+//!    *provisionally*, from the logs in memory. The ids of the logs and of the feed are unrelated, so the client gets a
+//!    gap event when this begins and when it ends.
 //!
 //! A *subscription* is a client's stream of live events, and its *scope* is the set of keys that it covers. Every event
 //! has an *id*, from which a client can resume. The ids come from the bucket's change feed if it has one, and otherwise
@@ -24,7 +24,8 @@ use rondo_simulation::reached;
 use super::{Subscription, WatchRefused, WatchScope, Watches, Witnesses};
 
 impl Watches {
-    /// Begins to watch the group with this token. The subscription can have other keys of the bucket too.
+    /// Begins to watch the group whose partition key hashes to the ring token `group`. The subscription can have other
+    /// keys of the bucket too.
     pub async fn subscribe_to_group(self: &Arc<Self>, name: &str, group: Token) -> Result<Subscription, WatchRefused> {
         if let Some(provisional) = self.provisional_scope(name, group) {
             reached("provisional watches");
@@ -62,8 +63,8 @@ impl Watches {
 
         if present.scope.is_whole() {
             // Without a change feed, absent members only make the id stand still. The events still arrive, so the
-            // watcher is spared the repeated events of a switch.
-            // A subscription is cut off if it reaches too few members. It has a `feed_id` if it uses a change feed.
+            // watcher is spared the repeated events of a switch. So the subscription is stuck only if it reaches too
+            // few members (`is_cut_off`), or uses a change feed (`feed_id`) while members are away.
             let is_stuck = present.is_cut_off() || (present.feed_id().is_some() && self.lacks_members(name));
             return if is_stuck { self.partition_scope(name, group) } else { None };
         }
@@ -87,6 +88,7 @@ impl Watches {
         let quorum_at = |level| Quorum::of(topology, &placement, (LevelUse::Read, level), site(topology, view.this()));
 
         let read = quorum_at(bucket.r);
+        // `counts` leaves out the replicas in other sites if reads use a local quorum.
         let replicas = placement.read_set().iter().filter(|&&replica| is_left(replica) && read.counts(replica)).count();
         let fallbacks = match bucket.quorum {
             QuorumKind::Strict => 0,
@@ -127,8 +129,8 @@ impl Watches {
 
         let replicas = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
         let away = replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count();
-        // Each acknowledged write is on at least `writes_min` members, so that many could have its only copies. With N
-        // = 3, two could be a majority of a key's replicas.
+        // An acknowledged write may be on only `writes_min` members. And with N = 3, any two members could be a
+        // majority of a key's replicas.
         away >= witnesses.writes_min.min(2)
     }
 }

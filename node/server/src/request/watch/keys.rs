@@ -4,17 +4,17 @@
 //! *wait*. Further reports add to its *holders*, the nodes that have it. When there are enough holders that a read
 //! would show the write, its event is *due*. A state *dominates* another if it contains or replaces all its writes.
 //!
-//! A replica can die before it reports a write, so a write does not wait for ever. An event that is sent before every
-//! read shows its write is *early*. It is repeated for each further replica that reports, until reads do show the
+//! `Visibility` says whether reads show a write. It is `Partial` while a read can miss the write, `AmongThoseUp` if a
+//! read can miss it although every replica that is up has it, and `Everywhere` once no read can miss it. An event is
+//! due from `AmongThoseUp` on.
+//!
+//! A replica can die before it reports a write, so a write does not wait for ever. An event that is sent before its
+//! write is `Everywhere` is *early*. It is repeated for each further replica that reports, until reads do show the
 //! write. So a client that reads the key after each event always ends up with the last value.
 //!
-//! `Visibility` says whether reads show a write. It rises from `Partial` (a read can miss it) through `AmongThoseUp` (a
-//! read can miss it, but every replica that is up has it) to `Everywhere` (no read can miss it). An event is due from
-//! `AmongThoseUp` on, and is early below `Everywhere`.
-//!
+//! The live watchers of a bucket share one `KeyStates`, and a client that catches up on missed events has its own.
 //! Reports come from each node's *log* of recent writes, where each has a *stamp*, a time in µs. An event's *id* is a
-//! stamp from which a client can resume. The same state also serves a client that has caught up on missed events:
-//! `after_these` removes the live events that would repeat them.
+//! stamp from which a client can resume.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -58,7 +58,8 @@ pub struct KeyStates {
     waiting: HashMap<String, Vec<WaitingWrite>>,
     /// The key and the first report of each waiting write, by the write's number.
     arrivals: BTreeMap<u64, (String, Arrival)>,
-    /// The last number that was given to an event or to a waiting write.
+    /// The last sequence number that was given to an event or to a waiting write. These numbers only record their
+    /// order.
     last_number: u64,
     /// The keys and states that the next call of [`Self::events`] returns.
     due: Vec<(String, Object)>,
@@ -246,7 +247,8 @@ impl KeyStates {
         self.sent.get(key).is_none_or(LastEvent::is_early)
     }
 
-    /// Whether a node's report of this state would add nothing, because it has had its events or is waiting for them.
+    /// Whether a node's report of this state would add nothing. That is so if the node already counts as a holder of
+    /// such a waiting write, or if the state has had its event and that event does not await this node.
     pub(super) fn knows(&self, node: NodeId, key: &str, object: &Object) -> bool {
         if let Some(writes) = self.waiting.get(key)
             && writes.iter().any(|write| write.holders.contains(&node) && write.object.dominates(object))
@@ -292,16 +294,16 @@ impl KeyStates {
         }
 
         // A register's new leader writes again what its predecessor had sent only to some replicas. That is a new
-        // version, but clients see no difference.
-        // The `appearance` of a register is what a client can see of it.
+        // version, but clients see no difference. It gets no event. `appearance` is what a client can see of a
+        // register.
         let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
         if !was_early && is_restated {
             sent.object.merge(write.object.clone());
             return;
         }
 
-        // The event carries the earlier writes of the key too. What is known of this write's holders applies to the
-        // whole event only if this write dominates them.
+        // The event carries the earlier writes of the key too. If this write dominates them, its holders have the whole
+        // event. Otherwise no node is known to have all of it, and an early event starts with no holders.
         let dominates_earlier = write.object.dominates(&sent.object);
         let can_miss_earlier = was_early && !dominates_earlier;
         let is_early = visibility < Visibility::Everywhere || can_miss_earlier;

@@ -1,4 +1,4 @@
-//! The logs in memory of this node's last writes to watched buckets.
+//! Keeps this node's recent writes to each watched bucket in a log in memory, from which watches get their events.
 //!
 //! The store passes each write to the [`ChangeLog`], which adds it to the log of its bucket under a *stamp*. Nodes with
 //! watchers, including this one, poll the logs for pages of the changes after a stamp.
@@ -59,7 +59,7 @@ pub(super) struct Change {
     /// Later writes of the same node have higher stamps. They are near its wall clock, in µs since 1970.
     pub(super) stamp: u64,
     pub(super) key: String,
-    /// The envelope of the object's summary.
+    /// The encoded object, without its values.
     pub(super) object: Bytes,
     /// When the value expired, in µs since 1970. `None` for a write. It is encoded at the end of a response.
     #[serde(skip)]
@@ -125,7 +125,7 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// The logs get twice the bytes that bodies in flight may have, so they shrink with the memory of the node.
+    /// Creates the logs. Their size is twice the node's limit for HTTP bodies in flight, so it scales with its memory.
     pub(crate) fn new(body_bytes_in_flight: u64) -> Self {
         Self {
             bytes_max: body_bytes_in_flight.saturating_mul(2).clamp(BYTES_MIN, BYTES_MAX) as usize,
@@ -137,7 +137,8 @@ impl ChangeLog {
         }
     }
 
-    /// How many changes of all watched buckets this node may remember, so that they take as much memory as the logs.
+    /// How many changes this node's own watches may remember in order to remove duplicate events. They may take as much
+    /// memory as the logs.
     pub(super) fn remembered_max(&self) -> usize {
         self.bytes_max / REMEMBERED_BYTES
     }
@@ -270,7 +271,8 @@ impl BucketLog {
         // The page can reach up to the present, because later changes then get a higher stamp.
         self.last_stamp = self.last_stamp.max(SystemClock.now_us());
 
-        // A stamp in the future is from another clock, and says nothing about this log.
+        // A stamp in the future is from another clock, and says nothing about this log. The page then starts at the
+        // log's beginning.
         let is_from_another_clock = after > self.last_stamp;
         let first =
             if is_from_another_clock { 0 } else { self.changes.partition_point(|change| change.stamp <= after) };

@@ -43,7 +43,7 @@ struct LogMerger {
     witnesses: Witnesses,
     /// The number of witnesses that do not respond, and of nodes that have left.
     absent: usize,
-    /// The witnesses whose logs lack changes that no gap has covered yet.
+    /// The witnesses whose logs have lost changes, unless the client was already told of a gap for that loss.
     incomplete: BTreeSet<NodeId>,
     /// Whether a node has turned out to be absent or incomplete since the last gap.
     has_new_loss: bool,
@@ -53,7 +53,7 @@ struct LogMerger {
     waiting: Vec<(NodeId, Change)>,
 }
 
-/// Whether writes may be missing that no earlier gap covers.
+/// Whether the client must be told of a further gap, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NewGap {
     None,
@@ -82,8 +82,7 @@ impl Watches {
         let this = self.clone();
         let prefix = prefix.to_owned();
         self.own_runtime.spawn(rondo_host::task(async move {
-            // An error means that the client is gone.
-            // `period_of` returns when the bucket's change feed began, or `None` if the scope uses no feed.
+            // An error means that the client is gone. `period_of` is `None` if the scope uses no change feed.
             let _ = match this.period_of(&scope) {
                 Some(_) => this.read_feed(scope, prefix, after, parts).await,
                 None => this.read_logs(scope, prefix, after.id, parts).await,
@@ -103,8 +102,8 @@ impl Watches {
     ) -> Result<(), SendError<MissedChanges>> {
         let mut merger = self.merger_after(&scope, after);
         let writes_min = merger.witnesses.writes_min;
-        // The backlog merges the replicas' reports of a write into one event, which it holds back until it is due. A
-        // `ChangePosition` is a position in the order of the stamps.
+        // The backlog merges the replicas' reports of a write into one event, which it holds back until it is *due*:
+        // until so many replicas have the write that reads show it.
         let mut backlog = Backlog::new(Reporting::EachWrite, ChangePosition::after(after));
         let mut id = after;
 
@@ -135,7 +134,7 @@ impl Watches {
                 parts.send(MissedChanges::Events(events)).await?;
             }
 
-            // The id advances only as far as no change that the backlog still holds is passed over.
+            // The id advances, but not past a change that the backlog still holds.
             id = backlog.point(read_upto).stamp.max(id);
         }
 
@@ -247,7 +246,7 @@ impl LogMerger {
         }
     }
 
-    /// Takes out the changes before which no log can have another, oldest first.
+    /// Takes out the changes up to the stamp to which all logs have been read, oldest first.
     fn take_complete(&mut self) -> Vec<(NodeId, Change)> {
         let upto = self.complete_upto();
         self.waiting.sort_by_key(|(_, change)| change.stamp);

@@ -1,8 +1,9 @@
 //! The position from which a client resumes a watch, and its forms as a number and as text
 //! (docs/decisions/0092-changes-that-are-kept.md).
 //!
-//! Every change has a *stamp*, a time in µs from the node that stored it. Without a change feed, an id is simply a
-//! stamp. With one, the id encodes a [`ChangePosition`], and is valid only in the *period* for which the feed has been running:
+//! Every event has an *id*, which a client sends back to resume. Every change has a *stamp*, a time in µs from the node
+//! that stored it. Without a change feed, an id is simply a stamp. With one, the id encodes a [`ChangePosition`], and
+//! is valid only in the *period* for which the feed has been running:
 //!
 //! ```text
 //! id = stamp * 1000 + (start of the period in µs) % 1000 + tie number
@@ -18,8 +19,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The factor for the stamp in an id of a change feed. Because of it, no id of the logs in memory is mistaken for such
-/// an id. Because the last digits depend on the period, hardly any id from another cluster is accepted either.
+/// The factor for the stamp in an id of a change feed.
+///
+/// It makes such ids far larger than the plain stamps of a watch without a feed, so the two are never confused. And
+/// because the last digits depend on the period, most ids from another period or cluster are rejected.
 const ID_SCALE: u64 = 1_000;
 /// No stamp reaches this before the year 5000, and the ids of change feeds have been above it since 1973.
 const FEED_ID_MIN: u64 = 100_000_000_000_000_000;
@@ -32,7 +35,7 @@ const TIED_MAX: u16 = 6;
 pub(super) struct ChangePosition {
     /// All changes up to this stamp come before the point.
     pub(super) stamp: u64,
-    /// So do this many changes of the next stamp.
+    /// How many changes of the next stamp (`stamp + 1`) also come before the point.
     passed: u16,
     /// How many changes the next stamp had. It is 0 if `passed` is.
     tied: u16,
@@ -58,7 +61,8 @@ impl ChangePosition {
     pub(super) fn skips(self, stamp: u64, index: usize, tied: usize) -> bool {
         let is_next_stamp = stamp.checked_sub(1) == Some(self.stamp);
 
-        // If one of the tied changes has gone since, the indexes stand for other keys, so none can be skipped.
+        // If the number of tied changes differs from when the point was made, the indexes stand for other keys, so none
+        // can be skipped.
         let are_same_changes = tied == usize::from(self.tied);
 
         is_next_stamp && are_same_changes && index < usize::from(self.passed)
@@ -90,7 +94,9 @@ fn ties() -> impl Iterator<Item = (u16, u16)> {
     std::iter::once((0, 0)).chain(between_changes)
 }
 
-/// How far a client has got with the changes of certain members. While a replica is away, that is further than its id.
+/// The exact point that a client has reached in the changes of the members that were responding.
+///
+/// While a replica is away, the id stays behind this point, because that replica may have earlier changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     pub(super) point: ChangePosition,

@@ -1,13 +1,13 @@
 //! The message with which a node that has watchers polls another node's logs of writes, and its encoding
 //! (docs/internals/peers.md).
 //!
-//! From cluster version 7 on, the logs can also report expiries. Older nodes do not know of them, so both additions
-//! come at the end of the message. The request ends with a byte that asks for expiries. Only then does the response
-//! include them, and it ends with the time of expiry, if any, for each of its changes.
-//!
 //! Each node keeps a *log* in memory of its recent writes to each watched bucket. A `LogRequest` asks for the changes
 //! after a position in one log, and a `ChangePage` has the next of them. A page is `None` if the node cannot keep that
-//! log. An *expiry* is a change which says that a value's TTL has run out.
+//! log.
+//!
+//! From cluster version 7 on, the logs can also report *expiries*, which say that a value's TTL has run out. Older
+//! nodes do not know of them, so the extra fields come at the end of the messages. A request for expiries has one more
+//! byte. Its response includes them, and ends with a list that has the time of expiry, if any, for each change.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The start of a client's watch, and its stream of live events.
+//! Starts a client's watch, and gives it a stream of live events.
 //!
 //! All clients that watch the same scope, a bucket or one partition of it, share a `WatchedBucket`. The first of them
 //! creates it, which makes the members begin to log the scope's writes. A [`Subscription`] is returned only once enough
@@ -26,7 +26,7 @@ pub struct Subscription {
     pub(super) scope: WatchScope,
     bucket: Arc<WatchedBucket>,
     events: broadcast::Receiver<Arc<WatchEvent>>,
-    /// The subscription has every write that is not covered by this id.
+    /// The position at which the subscription begins. It delivers every write after this id.
     pub id: u64,
 }
 
@@ -38,9 +38,10 @@ impl Watches {
 
     pub(super) async fn subscribe_to(self: &Arc<Self>, scope: WatchScope) -> Result<Subscription, WatchRefused> {
         let bucket = self.get_or_watch(&scope)?;
-        // The witnesses are the members whose logs the watch depends on. `progress` signals that a log has been read.
+        // Choose the witnesses: the members whose logs the watch depends on.
         self.update_witnesses(&scope, &bucket);
 
+        // Wait until all replicas that are not down are logging. `progress` signals each response of a member.
         let mut progress = bucket.progress.subscribe();
         let begun = async {
             while !bucket.state.lock().has_begun(|node| self.is_down(node)) {

@@ -1,16 +1,14 @@
-//! The *witnesses* of a watch: the members whose logs of writes it depends on.
+//! Chooses the *witnesses* of a watch: the members whose logs of writes it depends on.
 //!
 //! A watch learns of a write if it can read the log of one member that has stored it. So it must know which members may
-//! have the writes of its scope, and how many of them have each acknowledged write. Two kinds of member are left out:
+//! have the writes of its *scope* (a whole bucket, or one partition of it), and how many of them store every
+//! acknowledged write. Two kinds of member are left out:
 //!
 //! - *Outsiders* have no keys of the scope. The bucket has no replicas in their region, or the scope is a single
 //!   partition of which they are not replicas.
 //! - *Far* members are those of other sites, if the bucket reads and writes with `local-quorum`. The members of this
 //!   node's site also log the writes of other sites, as soon as those arrive. So the watch goes on without a gap while
 //!   the site is cut off.
-//!
-//! A watch's *scope* is the keys that it covers: a whole bucket, or one partition of it. A `Replication` is a bucket's
-//! N `before` and `after` a change of N. The two are equal unless such a change is under way.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +27,7 @@ pub(super) struct Witnesses {
     far: Vec<NodeId>,
     /// The members that have no keys of the scope.
     outsiders: Vec<NodeId>,
-    /// How many witnesses have each acknowledged write, unless its request asked for fewer.
+    /// The fewest witnesses that an acknowledged write is on, unless its request set a lower W than the bucket's.
     pub(super) writes_min: usize,
     /// For a scope of one partition, how many witnesses a read needs, if that is a fixed number.
     reads_min: Option<usize>,
@@ -63,9 +61,9 @@ impl Witnesses {
         Self { outsiders: outsiders(view, scope, n), reads_min, ..witnesses }
     }
 
-    /// How many members have each acknowledged write, in whichever site it was made.
+    /// The fewest members that an acknowledged write is on, in whichever site it was made.
     pub(super) fn writes_min_anywhere(view: &View, scope: &WatchScope, bucket: &Bucket) -> usize {
-        // If reads are not local, no site is left out.
+        // `of` leaves out other sites only if reads are local, so pretend that they are not.
         let with_global_reads = Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() };
         Self::of(view, scope, &with_global_reads).writes_min
     }
@@ -106,9 +104,11 @@ impl Witnesses {
 
 /// The lowest number of replicas that a key of the bucket may have, also while its N is changing.
 fn fewest_replicas(view: &View, n: Replication, bucket: &Bucket) -> usize {
+    // `n.before` and `n.after` differ only during a change of N.
     let lowest_n = n.before.min(n.after).min(bucket.n);
     let replicas = usize::from(lowest_n.get()).min(view.topology().members().len());
 
+    // If replica slots are assigned to regions, a key has at most as many replicas as there are slots.
     let replica_slots = view.topology().places();
     if replica_slots.is_empty() { replicas } else { replica_slots.total().min(replicas) }
 }

@@ -5,16 +5,13 @@
 //! another edit first, so it does no I/O. Below cluster version 7, the entries are those of the gossiped registry, and
 //! `entries.are_decided()` is false. The registry has neither fences nor generations.
 //!
-//! A bucket's *first N* is the N with which it began. Once the bucket has data, its first N never changes. Another `n`
-//! then only marks it as `resized_from` that N, and the topology moves the data in a *resize*.
+//! A bucket's *first N* is the N with which it began. Once the bucket has data, its first N never changes. Setting
+//! another `n` then records the first N in `resized_from`, and the cluster moves the data in a *resize*.
 //!
 //! Before some changes, the caller *examines* the bucket, which means that it lists the bucket to see whether it is
 //! empty. The fence keeps writes out between that listing and the change. `bucket.state` is the part of an entry that
 //! the cluster maintains itself, such as the fence and the generation. The *defaults* are the cluster's properties for
 //! buckets that do not set their own.
-//!
-//! A *late write* is one that was made in a generation of its bucket that has since ended. Nodes keep such values in
-//! the bucket `LATE_WRITES_BUCKET`.
 
 use std::sync::Arc;
 
@@ -50,8 +47,10 @@ pub(super) struct Change {
     pub(super) resized: Option<Replication>,
     /// The time of the request, in µs since 1970.
     pub(super) now_us: u64,
-    /// The number of the cluster's latest loss of data, for any N. A bucket that becomes linearizable now starts with
-    /// this loss accepted, because it had no registers to lose.
+    /// The sequence number of the latest recovery in which the cluster gave up most replicas of some keys.
+    ///
+    /// A linearizable bucket refuses requests after such a loss, until an operator accepts it. A bucket that becomes
+    /// linearizable now starts with this loss accepted, because it had no registers to lose.
     pub(super) last_loss: u16,
 }
 
@@ -150,6 +149,7 @@ impl Change {
 
     /// Refuses properties that a bucket with this name cannot have.
     fn check_allowed_for_name(&self, wanted: &Bucket) -> Result<(), BucketError> {
+        // Nodes use this bucket to keep *late writes*: values written in a generation of their bucket that has ended.
         if self.name == LATE_WRITES_BUCKET {
             if wanted.is_linearizable() {
                 return Err(refused("mode", r#""linearizable""#, "eventual, because nodes store late writes here"));
@@ -215,6 +215,7 @@ impl Change {
     ) -> Result<ChangeStep, BucketError> {
         let is_catalogue = entries.are_decided();
         let current = self.current(entries);
+        // This writes the entry without the fence. If the change is made, its later write replaces that entry.
         let has_fence_held = self.lift(examination.fence, entries, writes);
 
         let defaults = self.defaults.of(entries);
@@ -224,7 +225,7 @@ impl Change {
             return Err(refused_merge("siblings or lww, until the upgrade of the cluster is finished"));
         }
 
-        // A bucket counts as empty only while the fence behind which it was examined holds.
+        // If the fence was lifted before this edit, clients may have written since the listing found the bucket empty.
         let depends_on_content = precondition != Precondition::Nothing;
         let may_have_filled = examination.content == Content::Empty && !has_fence_held && is_catalogue;
         let is_outdated = may_have_filled || !has_same_rows(&current, &examination.bucket);
@@ -257,7 +258,8 @@ impl Change {
         }
         bucket.state.feed_start = self.feed_start(&current, &bucket);
 
-        // A change that does not depend on the content, such as another TTL, leaves a concurrent change its fence.
+        // The fence is removed, unless it belongs to a concurrent change and this change (of the TTL, say) does not
+        // depend on the content.
         if has_fence_held || depends_on_content {
             bucket.state.fence = None;
         }
@@ -348,7 +350,8 @@ impl Change {
             return true;
         }
 
-        // Until the topology names the bucket, a resize of the default N would take it along.
+        // A bucket that began with the default N is resized together with the default, unless the topology has an N of
+        // its own for it.
         let began_with_default = current.state.first_default.is_some();
         let is_named_by_topology = self.resized.is_some();
         defaults.was_resized() && began_with_default && !is_named_by_topology
@@ -412,8 +415,10 @@ fn begin_generation(current: &Bucket, changed: &mut Bucket) {
 ///
 /// The catalogue can branch if voters are restored from old disks, and two branches must never use one generation for
 /// different modes (G25). So the remainder of a generation divided by three says how the bucket is stored: 0 for plain
-/// values, 1 for documents, and 2 for registers. The higher generation wins when branches meet. Registers rank highest
-/// because, unlike values, those of an ended generation are not kept as late writes.
+/// values, 1 for documents, and 2 for registers. For example, generation 4 is followed by 6, 7 or 8.
+///
+/// The higher generation wins when branches meet. Registers rank highest because they would be dropped if their
+/// generation lost, whereas values are kept as late writes.
 pub(crate) fn next_generation(current: Generation, wanted: &Bucket) -> Generation {
     if mutant("counts generations") {
         return current.next();

@@ -1,11 +1,12 @@
 //! Finds the deleted keys of a bucket that is being converted.
 //!
-//! A deleted key may still have receipts, and the conversion must copy them. Otherwise the retry of an old PUT could
-//! bring the value back. No listing shows deleted keys, so the conversion asks every member for its own, a page at a
-//! time, and merges the pages.
+//! A *conversion* writes every key of a bucket anew, for another mode or N, while the bucket is *closed* to clients.
 //!
-//! A *conversion* writes every key of a bucket anew, for another mode or N, while the bucket is *closed* to clients. A
-//! *row* here is a key as the storage engine encodes it. Each member returns its rows in that order.
+//! A deleted key may still have receipts, its records of recent writes, and the conversion must copy them. Otherwise
+//! the retry of an old PUT could bring the value back. No listing shows deleted keys, so the conversion asks every
+//! member for its own, a page at a time, and merges the pages.
+//!
+//! A *row* here is a key as the storage engine encodes it. Each member returns its rows in that order.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl DeletedKeysWalk {
             return Ok(None);
         }
 
-        // The age of receipts is measured at `at_us`, because no client can retry while the bucket is closed.
+        // Only recent receipts matter. Their age is measured from when the bucket closed, because no client could retry
+        // since then.
         let request = ConversionRequest::DeletedKeys {
             bucket: self.bucket.clone(),
             after: self.after.clone(),

@@ -1,12 +1,14 @@
-//! One key on its way through a conversion: the form in which the staging bucket stores it, and how it is written back.
+//! Defines the form in which a conversion stores its copy of one key, and writes that key back.
+//!
+//! A *conversion* gives a bucket with data another mode or N. One node, the *runner*, copies the keys to a temporary
+//! *staging bucket*, has the old rows dropped, and writes the keys back in the step `Filling`.
 //!
 //! Writing back must be safe to repeat, because requests are retried, and because another node may take the conversion
 //! over while the old runner still writes. So all these writes have one reserved write id, and none of them replaces a
 //! version. A store accepts that id only during the step `Filling`, and no other id at that time.
 //!
-//! A *conversion* gives a bucket with data another mode or N. One node, the *runner*, copies the keys to a temporary
-//! *staging bucket*, has the old rows dropped, and writes the keys back in the step `Filling`. An error is a
-//! `WaitReason`, which says what the runner has to wait for. `WaitReason::Copy` means that the staged copy is unusable.
+//! An error is a `WaitReason`, which says what the runner has to wait for. `WaitReason::Copy` means that the staged
+//! copy is unusable.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -121,6 +123,7 @@ impl ItemValue {
         let mut edit = None;
         if bucket.holds_documents() {
             let json = self.bytes.clone();
+            // `aside` parses large JSON on another thread.
             let fields = aside(json.len(), move || Fields::of_document(&json)).await.map_err(|_| WaitReason::Copy)?;
             edit = Some(Box::new(Edit::new(Action::Replace(fields))));
             metadata.content_type = "application/json".into();

@@ -1,6 +1,8 @@
-//! The control message with which the runner of a conversion asks all members, and each member's response to it.
+//! Lets the node that runs a conversion check that all members have stopped writing. Both sides of the message are
+//! here.
 //!
-//! A conversion may copy a bucket only when nothing can change it any more. So every member must confirm each of the
+//! A *conversion* writes every key of a bucket anew, for another mode or N, and the *runner* is the node that carries
+//! it out. It may copy the bucket only when nothing can change it any more. So every member must confirm each of the
 //! first two steps:
 //!
 //! - *Draining*: it admits no new write, its earlier writes are done, and it has no intents of transactions.
@@ -9,9 +11,8 @@
 //! After that, a read of all replicas sees every acknowledged write. The same message also fetches a member's deleted
 //! keys, and asks whether its disk is full.
 //!
-//! A *conversion* writes every key of a bucket anew, for another mode or N, and the *runner* is the node that carries
-//! it out. The runner needs the members' highest round so that later registers can begin above it. Otherwise ETags
-//! could go back.
+//! A member that confirms a step also reports the highest round that it has promised to a leader of registers. The
+//! converted registers must begin above all these rounds, or their ETags could go back.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Says where a converted bucket has its replicas, for the plan and the status of a conversion.
 //!
+//! A *conversion* writes every key of a bucket anew, for another mode or N. Its *plan* tells the operator beforehand
+//! what it would do.
+//!
 //! The ring's table lists only as many replicas for each partition as the highest N in the cluster needs. If a
 //! conversion gives a bucket a still higher N, the table is widened by ordinary partition transfers. They may end after
 //! the conversion does, and until then the bucket has fewer replicas in some partitions.
-//!
-//! A *conversion* writes every key of a bucket anew, for another mode or N. Its *plan* tells the operator beforehand
-//! what it would do.
 
 use rondo_ring::{ReplicationFactor, Topology, View};
 

@@ -1,11 +1,8 @@
-//! Retries the reads and writes of a conversion.
+//! Retries the reads and writes of a conversion, which writes every key of a bucket anew for another mode or N.
 //!
-//! A failed request is retried for a few seconds, with exponential backoff. After that, the caller gets a [`WaitReason`],
-//! which says what the conversion would have to wait for. The runner then undoes the conversion, or, if it is too late
-//! for that, reports the holdup in the status and tries again.
-//!
-//! A *conversion* writes every key of a bucket anew, for another mode or N. The *runner* is the node that carries it
-//! out. It is too late to undo a conversion once the bucket's old rows have been dropped.
+//! A failed request is retried for a few seconds, with exponential backoff. After that, the caller gets a
+//! [`WaitReason`], which says what the conversion would have to wait for. The node that runs the conversion then undoes
+//! it. If the bucket's old rows are already dropped, it reports the reason in the status and tries again instead.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,10 @@
 //! Computes the catalogue edits that move a conversion from step to step.
 //!
+//! A conversion gives a bucket with data another *kind* (plain values, documents or registers), or its registers
+//! another N. The bucket is *closed* to clients until the last step. In `Draining`, earlier writes finish. In
+//! `Copying`, the keys go to a temporary *staging bucket*, in batches called *pages*. In `Filling`, they are written
+//! back, and in `Cleaning` the staging bucket is deleted.
+//!
 //! An edit reads the latest entries, and appends to a list of writes. It is computed again if the voters decide on
 //! another edit first, so it does no I/O. The methods of [`BucketEntry`] make these transitions:
 //!
@@ -10,14 +15,6 @@
 //! `undo_if_early` and `cancel` jump to `Cleaning`. The node that runs a conversion, its *runner*, can be replaced at
 //! any time. So `freeze`, `switch`, `open` and `end` change nothing and return false unless their caller is still the
 //! runner, and the conversion is still in the expected step.
-//!
-//! A conversion gives a bucket with data another *kind* (plain values, documents or registers), or its registers
-//! another N. The bucket is *closed* to clients until the last step. In `Draining`, earlier writes finish. In
-//! `Copying`, the keys go to a temporary *staging bucket*, in batches called *pages*. In `Filling`, they are written
-//! back, and in `Cleaning` the staging bucket is deleted.
-//!
-//! A *resize* is the ordinary way to change the N of an eventual bucket, by moving data. It starts from the bucket's
-//! *first N*, the one with which its rows were first placed.
 
 use rondo_coordinator::{Bucket, BucketState, Conversion, StagingExtent, WaitReason};
 use rondo_gossip::catalogue::{Entries, Writes};
@@ -67,7 +64,8 @@ pub(super) fn converted(
 ) -> Result<Bucket, BucketError> {
     let converted = current.converted(fields).map_err(BucketError::Refused)?;
 
-    // Setting `n` once more changes no value, but records which properties follow the defaults from now on.
+    // Apply `n` again, as an ordinary change of the bucket. That changes no value, but records which properties are the
+    // bucket's own and which follow the defaults.
     let mut only_n = fields.clone();
     only_n.retain(|name, _| name == "n");
     let mut wanted = defaults.change_bucket(&converted, &only_n).map_err(BucketError::Refused)?;
@@ -79,7 +77,7 @@ pub(super) fn converted(
 /// Whether the keys must be written anew.
 pub(super) fn is_needed(current: &Bucket, wanted: &Bucket) -> bool {
     let changes_kind = current.kind() != wanted.kind();
-    // Registers cannot be resized, so only a conversion gives them another N.
+    // An eventual bucket gets another N by a *resize*, which moves its data. Registers cannot be resized.
     let moves_registers = current.is_linearizable() && current.n != wanted.n;
     changes_kind || moves_registers
 }
@@ -178,24 +176,26 @@ impl<'a> BucketEntry<'a> {
         bucket.state.generation = next_generation(self.bucket.state.generation, &bucket);
         bucket.state.converted_us = Some(copied.now_us);
 
-        // The new generation has no rows, so it starts afresh with its N. An eventual bucket that was marked for a
-        // resize is the exception, and keeps its first N.
+        // The new generation has no rows, so its new N becomes its *first N*, from which later resizes start. An
+        // eventual bucket that was marked for a resize is the exception, and keeps its first N.
         if bucket.state.resized_from.is_none() || bucket.is_linearizable() {
             self.defaults.give_first_n(&mut bucket);
         }
 
-        // Each N has its own rounds. Later registers must begin above all earlier ones, or ETags could go back.
+        // A register's ETag includes its leader's round, and each N counts its own rounds. Later registers must begin
+        // above all earlier ones, or ETags could go back.
         if self.bucket.is_linearizable() {
             let next_round = Round(copied.round.0.saturating_add(1));
             bucket.state.first_round = bucket.state.first_round.max(Some(next_round));
         }
 
-        // The additional replicas have never had the receipts from before this time.
+        // The additional replicas have no receipts from before this time, so they cannot recognise older retries.
         if bucket.n > self.bucket.n {
             bucket.state.widened_us = Some(copied.closed_us);
         }
 
-        // Earlier losses of data do not concern registers that are yet to be written.
+        // A linearizable bucket refuses requests after a recovery that lost replicas, until the loss is accepted.
+        // Earlier losses do not concern registers that are yet to be written, so they count as accepted.
         let last_loss = topology.losses().iter().max().copied().unwrap_or(0);
         bucket.state.accepted_loss = if bucket.is_linearizable() { last_loss } else { 0 };
 

@@ -1,17 +1,15 @@
 //! Takes the steps of one conversion, on the node that the catalogue names as its *runner*.
 //!
-//! The first two steps, `Draining` and `Copying`, close the bucket and copy its keys to a staging bucket. They need the
-//! operator's [`Order`], which only the first runner has, and any failure undoes them. Then one edit of the catalogue
-//! drops the old rows. From there on the conversion can only go forward: `Filling` writes the keys back, and `Cleaning`
-//! deletes the copy. These two steps are retried until they succeed, and another node can resume them.
+//! A conversion gives a bucket with data another mode or N. The first two steps, `Draining` and `Copying`, close the
+//! bucket to clients and copy its keys to a temporary *staging bucket*. They need the operator's [`Order`], which only
+//! the first runner has, and any failure undoes them. Then one edit of the catalogue drops the old rows. From there on
+//! the conversion can only go forward: `Filling` writes the keys back, and `Cleaning` deletes the copy. These two steps
+//! are retried until they succeed, and another node can resume them.
 //!
 //! At any time, an operator can cancel the conversion, or another node can take it over. So the runner keeps checking
 //! the catalogue. It also reports its progress there, which shows the other nodes that it is alive.
 //!
-//! A conversion gives a bucket with data another mode or N. The *staging bucket* is a temporary bucket whose values are
-//! *pages*, each a list of `Item`s. An item is one key with its value and its receipts. An `StagingExtent` counts pages and
-//! keys, and a `WaitReason` says what a failed attempt has to wait for. A *group* in this file is just a batch of keys
-//! that are read together.
+//! The staging bucket's values are *pages*, each a list of `Item`s. An item is one key with its value and its receipts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +91,8 @@ impl Runner {
             Err(why) => Some(self.with_full_disk(why).await),
         };
 
-        // The catalogue decides what comes next, because an edit that seems to have failed may have been made.
+        // This changes nothing if the conversion has reached `Filling`. So it is done whether or not `prepare` failed,
+        // and its result says what comes next: an edit that seems to have failed may have been made.
         let conversion = self.undo_if_early().await;
         if let Some(why) = failure
             && is_over(conversion)
@@ -105,8 +104,9 @@ impl Runner {
 
         self.fill_and_clean(conversion).await;
 
-        // The first runner may have written a page after another node had taken over and cleaned up. The edit changes
-        // nothing by now, but returns the decided state, of which this node may not have heard yet.
+        // The first runner may have written a page after another node had taken over and cleaned up, so it clears the
+        // staging bucket again. `undo_if_early` changes nothing by now. It only fetches the decided state, of which
+        // this node may not have heard yet.
         if order.is_some() && is_over(self.undo_if_early().await) {
             let _ = self.staging.clear().await;
         }
@@ -160,7 +160,8 @@ impl Runner {
         let closed_us = self.now_us();
 
         self.advance(move |entry, writes| Ok(entry.freeze(id, node, writes))).await?;
-        // Later registers must begin above this round, or their ETags could go back.
+        // This is the highest round of any leader of registers. The converted registers must begin above it, or their
+        // ETags could go back.
         let round = self.await_members(ConversionStep::Copying).await?;
 
         let before = self.shared.buckets.get(&self.name);
@@ -215,6 +216,7 @@ impl Runner {
                 return Err(format!("the key {key:?} has an unfinished transaction"));
             }
 
+            // A group here is just a batch of keys that are read together.
             for group in source::groups(&page.items) {
                 self.copy_group(source, group).await?;
             }
@@ -271,7 +273,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Writes the values back, and opens the bucket. Returns early if the catalogue has moved on.
+    /// Writes the values back, and opens the bucket. Returns early if the conversion was cancelled or taken over. An
+    /// error says what the runner has to wait for.
     async fn fill(&self, conversion: &Conversion) -> Result<(), WaitReason> {
         let bucket = self.shared.buckets.get(&self.name);
         if !self.has_its_n(&bucket) {

@@ -1,12 +1,13 @@
 //! Gives a client that resumes a watch the events that it has missed, in a bucket with a change feed.
 //!
 //! A [`FeedReader`] reads the members' disks from the client's position on, one round of pages at a time. A [`Backlog`]
-//! turns their changes into events, each with the [`ChangePosition`] in the order of changes from which the client can resume.
+//! turns their changes into events. Each event comes with a *point* ([`ChangePosition`]): the exact place in the order
+//! of changes at which the client would resume.
 //!
 //! Changes are ordered by their *stamps*, which are close to the wall clock of the disk that recorded them. A client's
-//! position has two parts. Its *id* is valid whichever members respond. While a replica is away, the id stays behind
-//! the events that were sent, so a *cursor* records the exact point. The cursor holds only while the same members
-//! respond.
+//! position has two parts. Its *id* is a point that is safe whichever members respond later. While a replica is away,
+//! the id stays behind the events that were sent, because that replica may have earlier changes. A *cursor* then
+//! records the exact point, which is valid only while the same members respond.
 
 use std::sync::Arc;
 
@@ -50,7 +51,11 @@ impl Watches {
             };
             failures = 0;
 
-            // The only other result is a gap. The reader has then moved on to the present.
+            // A round that is not `Changes` is a gap: writes may be missing, and the reader has moved on to the
+            // present.
+            //
+            // `LatestState` gives all pending writes of a key one event, because the key is read when its event is
+            // sent.
             let FeedRound::Changes { changes, has_more } = round else {
                 backlog = Some(Backlog::new(Reporting::LatestState, reader.start()));
                 parts.send(MissedChanges::Gap(reader.progress().id)).await?;
@@ -61,8 +66,9 @@ impl Watches {
             pending.add(&changes, &self.visibility_check(&scope));
             drop(changes);
 
-            // At the end of the feed, all events are due. If reads do not show a write yet, further replicas will get
-            // entries for it later.
+            // The backlog holds an event back until reads show its write, or until `now_us` is well past its stamp. At
+            // the end of the feed, `u64::MAX` releases all events. If reads do not show a write yet, further replicas
+            // will record it later, which causes another event.
             let read_upto = reader.read_upto();
             let now_us = if has_more { read_upto } else { u64::MAX };
             let position_at = self.resume_positions(&reader);
@@ -89,8 +95,8 @@ impl Watches {
         Ok(())
     }
 
-    /// Returns a function that gives the position of a client that has the events before a point. It is valid for the
-    /// reader's last round.
+    /// Returns a function that converts a point into the position that the client is given. The function is valid until
+    /// the reader's next round.
     fn resume_positions(&self, reader: &FeedReader) -> impl Fn(ChangePosition) -> WatchPosition + use<> {
         let view = self.membership.now().view.clone();
         // From this cluster version on, a client can resume between two changes with the same stamp.
@@ -103,7 +109,7 @@ impl Watches {
         let lag = reader.lag();
 
         move |point| {
-            // While a replica is away, each id stays as far behind its point as the reader's own id does.
+            // `lag` is 0 unless a replica is away. Each id then stays that many µs behind its point.
             let id_point = if has_exact_positions && lag == 0 {
                 point
             } else {

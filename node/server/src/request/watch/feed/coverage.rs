@@ -1,19 +1,19 @@
 //! Decides whether the change feed pages that some members have returned contain every acknowledged write of a bucket.
 //!
+//! The feed's reader requests one page from each member in a *round*, and then calls `Coverage::of`. A page has
+//! *entries*: a replica's records of changes, each under a *stamp* that is close to its wall clock. The result decides
+//! whether the *id*, the stamp from which a client can resume, may advance.
+//!
 //! A write is on W replicas of its partition, so any N − W + 1 of them include one that has it. That many must *vouch*
 //! for their pages. A replica does so unless it has lost entries, or says that it may lack writes of the partition.
 //!
-//! A replica may have received rows as *copies*, without the stamps of their original changes. It can then vouch only
-//! together with the entries of these copies. Reading them costs as much as the partition holds, so they are read only
-//! if the other replicas are too few.
+//! A replica may have received rows from another replica as *copies*, without the stamps of their original changes. Its
+//! ordinary pages leave those out, so it can vouch only if the entries of the copies are read too. That costs as much
+//! as the partition holds, so it is done only if the other replicas are too few.
 //!
 //! A write that was not acknowledged can be on an absent replica alone. A reader learns of it when it reaches one of
 //! the replicas that the reader has read. So an id advances only with a majority, and copies are read as soon as a
 //! majority may have got the write as a copy.
-//!
-//! An *entry* is a replica's record of one change, under a *stamp* that is close to its wall clock. In a *round*, the
-//! reader requests one page of entries from each member. The *id* is the stamp from which a client can resume. A
-//! replica is *near* if reads on this node depend on it.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +23,12 @@ use rondo_storage::store::feed::FeedPage;
 
 use super::super::Witnesses;
 
-/// How many replicas have each acknowledged write.
+/// The quorums with which the pages must overlap.
 pub(super) struct Quorums {
-    /// The members on which this node's reads depend. Only these must respond.
+    /// The *near* members, on which this node's reads depend: with `local-quorum`, those of its site. Only these must
+    /// respond.
     pub(super) near: Witnesses,
-    /// How many replicas have each acknowledged write, in whichever site it was made.
+    /// The fewest replicas that an acknowledged write is on, in whichever site it was made.
     pub(super) writes_min: usize,
 }
 
@@ -50,7 +51,7 @@ pub(super) struct Coverage {
 #[derive(Default)]
 struct PageCounts {
     responded: usize,
-    /// Those that have lost entries which have not been reported yet.
+    /// Those that have lost entries which the reader has yet to read.
     lost_entries: usize,
     /// Those that do not say that they may lack writes of the partition.
     trusted: usize,
@@ -74,8 +75,8 @@ impl PageCounts {
         for replica in replicas {
             let Some(page) = pages.get(replica) else { continue };
 
-            // `since > stamp` means that the disk no longer has all entries after `stamp`. With `upto < stamp`, the
-            // disk's stamps stay below `stamp`. It has a wrong clock, so its entries come too late to be read.
+            // `since > stamp` means that the disk no longer has all entries after `stamp`. `upto < stamp` means that
+            // its clock is behind: its new entries get stamps that the reader has already passed.
             let has_lost_entries = page.since > stamp || page.upto < stamp;
             let is_trusted = page.untrusted.binary_search(&partition).is_err();
 
@@ -124,7 +125,7 @@ impl Coverage {
             coverage.may_lack_writes |= counts.vouching < needed || counts.trusted < majority;
             coverage.lacks_replica |= counts.responded < replicas.len();
 
-            // For the round to be of use at all, a majority of the near replicas is always enough.
+            // The round fails unless the near replicas that vouch overlap with each write, or are at least a majority.
             let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
             let needed_near = needed_to_overlap(near, quorums.near.writes_min).min(near / 2 + 1);
             coverage.is_too_small |= counts.vouching_near < needed_near;
@@ -132,8 +133,9 @@ impl Coverage {
             if skips_copies {
                 continue;
             }
-            // Two conditions apply. The replicas must overlap with each write quorum, and also with each majority, so
-            // that fewer than a majority can have got a write as a copy that is not read.
+            // Two conditions apply. The replicas that vouch without copies must overlap with each write quorum. They
+            // must also overlap with each majority, or a majority could hold a write only as copies, and the reader
+            // would miss it.
             let needed_without_copies = needed.max(needed_to_overlap(replicas.len(), majority));
             let needs_copies = counts.vouching_without_copies < needed_without_copies;
             if needs_copies && pages.values().any(|page| has_copies(page, partition)) {

@@ -11,12 +11,12 @@
 //!
 //! - A *gap* means that writes may be missing, for example because the client's id is older than the feed. The reader
 //!   then goes on from the present.
-//! - A replica may have received rows as *copies*, without the stamps of their original changes. If too few other
-//!   replicas respond, the round is repeated with the entries of those copies.
+//! - A replica may have received rows from another replica as *copies*, which its ordinary pages leave out. If too few
+//!   other replicas respond, the round is repeated with the entries of those copies.
 //! - While a replica is away, the id stays behind what has been read. A client's *cursor* then records the exact point.
 //!
-//! A *scope* is a whole bucket or one partition of it. A `ChangePosition` is a stamp, with a position among the changes that
-//! share the next stamp.
+//! A reader covers one *scope*: a whole bucket or one partition of it. One reader serves all live watchers of a scope,
+//! and each client that resumes has its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,22 +72,26 @@ pub(super) struct FeedReader {
     prefix: String,
     /// When the feed's present period began. Ids are valid only within their period.
     began_us: u64,
-    /// Where the client resumes. The reader may return some changes of the next stamp that the client already has.
+    /// Where the client resumes, which can be between two changes with the same stamp. The reader may return some
+    /// changes of the next stamp that the client already has.
     start: ChangePosition,
     /// The stamp of the client's id, or of the last gap.
     first_stamp: u64,
     /// Everything up to this stamp has been returned. It is the stamp of the reader's id.
     stamp: u64,
-    /// How far single members have been read. An entry matters only if it is higher than `stamp`.
+    /// The stamp up to which each member has been read. An entry matters only if it is higher than `stamp`.
     positions: BTreeMap<NodeId, u64>,
     /// How far all members that responded in the last round have been read.
     read_upto: u64,
     /// The [hash](hash_of_responders) of the members that responded in the last round.
     responders_hash: u64,
-    /// The highest stamp of the members whose clocks agree. All are asked to go on above it, so an id can reach it.
+    /// The highest stamp seen, leaving out members whose clocks are far ahead. Every member is asked to give its new
+    /// entries higher stamps, so that the id can advance to here without missing any.
     floor: u64,
-    /// The highest such stamp of the last round, if most members responded, and otherwise 0. A member follows it
-    /// however far it is ahead of its clock. After most clocks were set back, only this brings the stamps together.
+    /// Like `floor`, but from the last round only, and 0 unless most members responded.
+    ///
+    /// A member follows `floor` at most a minute beyond its own clock, but follows `agreed` without limit. After most
+    /// clocks were set back, only this brings the stamps together.
     agreed: u64,
     /// The members that have not responded. Further rounds do not wait for them.
     silent: BTreeSet<NodeId>,
@@ -169,8 +173,9 @@ impl FeedReader {
             return None;
         }
 
-        // While a replica is away, the id lags by the time that a write can take, but not into a time that is lost. A
-        // disk has all its changes after `since`, and up to `gap_upto` all replicas of some keys may have lost writes.
+        // While a replica is away, the id lags by the time that a write can take to reach its replicas. But the id must
+        // not fall before `lost_upto`, or resuming from it would be a gap. A disk has all its changes only after
+        // `since`, and up to `gap_upto` all replicas of some keys may have lost writes.
         let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
         let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
         self.stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
@@ -224,6 +229,7 @@ impl FeedReader {
             let pages = self.read_pages(&view, position_of).await;
             let coverage = self.coverage(&view, &pages, stamp);
 
+            // A page's `gap_upto` is the stamp up to which all replicas of some keys may have lost writes.
             let is_gap_recorded = pages.iter().any(|(node, page)| page.gap_upto > position_of(*node));
             if coverage.has_gap || is_gap_recorded {
                 return self.skip_gap().await;
@@ -250,7 +256,7 @@ impl FeedReader {
         }
     }
 
-    /// Goes on from the present, after finding that writes may be missing.
+    /// Continues from the present, after finding that writes may be missing.
     async fn skip_gap(&mut self) -> Option<FeedRound> {
         self.begin_now().await?;
 
@@ -306,8 +312,9 @@ impl FeedReader {
         let bucket = self.watches.buckets.get(&scope.bucket);
         let n = view.replication(&scope.bucket, bucket.first_n());
         let quorums = Quorums {
-            // The members on which this node's reads depend, and below, the fewest replicas that have a write.
+            // The members on which this node's reads depend.
             near: Witnesses::of(view, scope, &bucket),
+            // The fewest replicas that an acknowledged write is on.
             writes_min: Witnesses::writes_min_anywhere(view, scope, &bucket),
         };
 
@@ -331,7 +338,8 @@ impl FeedReader {
 
     /// The latest stamp at which the feed begins on a member that has no keys of the scope and responds soon.
     ///
-    /// The bucket may move to such a member, and the member cannot vouch for an id from before its feed began.
+    /// The first id must not be earlier. The bucket may move to such a member, and an id from before its feed began
+    /// would then look as if the member had lost entries.
     async fn stamp_of_outsiders(&self, view: &View) -> u64 {
         let mut requests = self.send_requests(view, &self.members(view).outsiders, |_| NO_CHANGES);
 
