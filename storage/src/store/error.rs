@@ -18,7 +18,7 @@ use crate::versions::{CausalContext, Citations, ETag, Round};
 #[derive(Clone, Debug, thiserror::Error, PartialEq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StoreError {
-    /// `context` and `citations` are what the client needs for a write that replaces the siblings.
+    /// `context`, and the receipts in `citations`, are what the client needs for a write that replaces the siblings.
     #[error(
         "{count} siblings would remain, which is more than {max} or too much data; write with the context to resolve \
          them"
@@ -56,7 +56,8 @@ pub enum StoreError {
     Moved,
     #[error("the bucket is fenced, or has another mode or generation here; nothing was written")]
     OtherGeneration,
-    /// A replica *promises* a round to the leader of a register, and then refuses the writes of earlier rounds.
+    /// A replica *promises* a round (a term) to the leader of a register, and then refuses the writes of earlier
+    /// rounds.
     #[error("this node has promised the later round {}; nothing was written", .0.0)]
     Outvoted(Round),
     #[error("this node has not promised the leader's round yet; nothing was written")]
@@ -75,8 +76,8 @@ pub enum StoreError {
     OutcomeForgotten,
     #[error("a later line of the same batch has taken effect; nothing was written")]
     Overtaken,
-    /// The object has no write beyond those that every replica had seen, and this node is still copying the rows that
-    /// would show whether it was replaced.
+    /// The incoming object is so old that every replica had seen its writes, and it may have been replaced since. This
+    /// node is still copying the rows that would show that.
     #[error("the object may have been replaced; this node cannot tell until it has copied the partition")]
     Late,
     #[error("the caller gave up while it waited for this node's disk; nothing was written")]

@@ -1,8 +1,8 @@
-//! Connects the store with the [rules of a row](crate::versions::row), which compute what a write makes of an object.
+//! Supplies the inputs of the [row rules](crate::versions::row), the functions that apply a write to an object.
 //!
-//! The rules are pure functions, so the store has to supply whatever else they need: the time, counters for new dots,
-//! the stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds
-//! the key's lock. If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
+//! The rules are pure functions, so the store has to look up what they need: the time, counters for new dots, the
+//! stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds the
+//! key's lock. If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
 //!
 //! The rules get the plain values as `WriteFacts`, and ask for the others through the trait `LazyFacts`. Some of those concern
 //! retries: a row recognises a retry by its receipts, so the rules must know which receipts may have gone with an
@@ -26,8 +26,8 @@ pub(super) struct KeyKnowledge<'a> {
 }
 
 impl<'a> KeyKnowledge<'a> {
-    /// Call it while the key is locked, and after its row was read. If the row was reaped, the stable context then
-    /// covers it (S7).
+    /// Call it while the key is locked, and after its row was read. A stable context that was read earlier might not
+    /// cover a row that has just been reaped (S7).
     pub(super) fn of(store: &'a StoreCore, key: &'a Key) -> Result<Self, StoreError> {
         let serving = store.serving()?;
         Ok(Self { store, serving, key, contexts: serving.stable.with_expected(key) })
@@ -53,7 +53,9 @@ impl<'a> KeyKnowledge<'a> {
 impl LazyFacts for KeyKnowledge<'_> {
     /// A counter for a new dot, higher than `above` and than all earlier ones. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
-        // If the partition is lost later, this instance must be replaced, or its dots would cover the lost write (S2).
+        // Note that this storage instance has written in the partition. If the partition's data is lost later, the node
+        // must take a new instance. Otherwise its next dot would cover the lost write, and so replace it on the other
+        // replicas (S2).
         let partition = self.serving.trees.partitions().partition_of(self.key.token());
         self.serving.used_partitions.note(partition);
 
@@ -78,6 +80,8 @@ impl LazyFacts for KeyKnowledge<'_> {
     /// The time before which receipts may have gone with an earlier row of the key, because it was reaped or the bucket
     /// was converted. The caller knows that no receipt from `reapable_us` or later was reaped.
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
+        // The store remembers how recent the receipts were in the rows that it has removed: by reaping (`Reaped`), or
+        // because their bucket has changed its mode (`Ended`).
         let removed_receipts = &self.store.writes.removed_receipts;
         let reaped_here_us = removed_receipts.until_us(self.key, Removal::Reaped);
         let generation_ended_us = removed_receipts.until_us(self.key, Removal::Ended);

@@ -21,7 +21,8 @@ impl ClusterFeatures {
         self.has_fallback_receipts.fetch_or(version >= ClusterVersion::FALLBACK_RECEIPTS, Ordering::Relaxed);
     }
 
-    /// Whether rows may have the formats that keep retried writes, TTLs and documents exact (cluster version 8).
+    /// Whether rows may have the formats of cluster version 8: receipts that recognise retries, and the newer forms of
+    /// TTL renewals and documents.
     pub(super) fn has_exact_writes(&self) -> bool {
         self.has_exact_writes.load(Ordering::Relaxed)
     }

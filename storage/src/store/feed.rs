@@ -8,8 +8,8 @@
 //!
 //! - **S11** Each write or copy in such a bucket has an entry in its batch, under a stamp of this disk. Once a page has
 //!   been read up to a stamp, no further entry gets that stamp or a lower one, even after a restart. The only exception
-//!   is a row that moves here with its partition. It keeps the stamp of its [`Origin`], and no reader relies on this
-//!   disk for that row before the move is over.
+//!   is a row that moves here with its partition. It keeps the stamp that it had on its former replica (its
+//!   [`Origin`]), and no reader relies on this disk for that row before the move is over.
 //!
 //! This file creates the entries for a write. A write only adds its entry, so that it need not read the disk; `upkeep`
 //! removes the key's earlier entries later. `entries` defines the rows, `ledger` assigns the stamps, `page` serves
@@ -72,7 +72,8 @@ pub fn write_span_us(keep: Ttl) -> u64 {
 fn horizon_us(keep: Ttl, now_us: u64) -> u64 {
     let keep_us = keep.after(0);
 
-    // While a replica is down, the event ids from which watches resume lag behind the present.
+    // While a replica is down, the positions from which watches resume lag behind the present. The margin keeps their
+    // changes available for the whole retention.
     let margin_us = 2 * write_span_us(keep);
     now_us.saturating_sub(keep_us + margin_us)
 }
@@ -116,7 +117,8 @@ impl StoreCore {
     pub(super) fn feed_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
         let entries = BucketEntries::of(key.bucket());
         if envelope.is_empty() {
-            // The arrival row has the stamp with which the key's row moved here, if it did.
+            // If the key's row has moved here from another replica, an *arrival row* has its stamp. That goes with the
+            // row.
             return vec![entries::delete(entries.arrival_row(key.key().as_bytes()))];
         }
 
@@ -132,17 +134,18 @@ impl StoreCore {
             Cause::Write => as_new_write(object),
             Cause::Copy(_) if mutant("keeps no changes of copies") => Vec::new(),
 
-            // The source has not said when the key last changed. The mark tells readers that the partition has such
-            // copies.
+            // The replica that sent the copy has not said when the key last changed, so the entry gets a new stamp and
+            // a kind of its own. A second row, the *mark*, tells readers that the partition has such copies.
             Cause::Copy(None) => vec![
                 entries.put_change(EntryKind::Copy, stamp, key.key(), object, None),
                 entries.put_copy_mark(stamp, partitions.partition_of(key.token())),
             ],
 
             // The copy changes a row that is already here. Either the key is being written, or its former replicas
-            // differ. Readers may have received either state.
+            // differ. Readers may have received the old state, so the change counts as a new write.
             Cause::Copy(Some(_)) if replaced != ReplacedRow::Nothing => as_new_write(object),
 
+            // The row is new here. It keeps its position in the feed if its origin has a usable stamp.
             Cause::Copy(Some(origin)) => match origin.inherited_stamp(&object, now_us) {
                 Some(inherited) => self.buckets.moved_change(&self.clock, key, object, inherited),
                 None => as_new_write(object),

@@ -118,9 +118,9 @@ impl Hints<'_> {
             return Err(StoreError::Distrusted);
         }
 
-        // `access` holds the key's lock, which the keys of one *stripe* share. Its `gate` is the bucket's rule, and
-        // refuses a value of the wrong kind (plain or document), a client's write during a conversion, and a bucket
-        // that is not eventual.
+        // `access` holds the key's lock, which the keys of one *stripe* share. `room` tells the engine whether the
+        // write may use the disk's reserve, as a delete may. The three checks of `gate` refuse a value of the wrong
+        // kind (plain or document), a client's write during a conversion, and a bucket that is not eventual.
         let access = core.access(key, planned, IoMode::Blocking)?;
         access.room.set(room);
         access.gate.check_kind(change)?;
@@ -136,12 +136,12 @@ impl Hints<'_> {
             hinted.merge(hint.object.clone());
         }
 
-        // No replica can be asked for what the hints lack, so what the coordinator has found is final.
+        // No replica can be asked for what the hints lack. `is_final` tells the row rules to decide the write anyway.
         let findings = ReadFindings { is_final: true, ..change.findings.clone() };
         let change = &Change { findings, ..change.clone() };
 
-        // A fallback makes dots under a separate storage instance. The argument is the counter up to which its own
-        // writes may have left the hints.
+        // A fallback makes dots under a separate storage instance. It removes its writes once they are delivered, so
+        // the hints may lack those with a counter up to `hints_forgotten_upto`.
         let fallback_session = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         let knowledge = KeyKnowledge::of(core, key)?;
         let facts = knowledge.facts(fallback_session, core.clock.now_us());
@@ -196,8 +196,8 @@ impl Hints<'_> {
     }
 
     /// Whether a coordinator may keep a hint of a write that it has stored itself. No client waits for such a hint, so
-    /// it must fit into the disk's room for copies, which ends earlier than the room for clients' writes. Otherwise the
-    /// write is left to anti-entropy. Does not wait for the disk.
+    /// it must fit into the *room for copies*: the disk space for repairs, which runs out before that for clients'
+    /// writes. Otherwise the write is left to anti-entropy. Does not wait for the disk.
     pub fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
         self.core.admit_missed_write(target, envelope)
     }
@@ -329,8 +329,8 @@ impl StoreCore {
                 None
             };
 
-            // The new hint will replace one from an ended generation of the bucket. The old hint's values may have been
-            // acknowledged, so they are set aside as a *late write*, which changes no row (S10).
+            // The old hint is from before the bucket changed its mode, and the new hint will replace it. Its values may
+            // have been acknowledged, so they are set aside for an operator, as a *late write* (S10).
             if let Some(hint) = &hint
                 && access.gate.has_ended(&hint.object)
             {

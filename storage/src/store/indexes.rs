@@ -1,5 +1,5 @@
-//! The secondary indexes on this disk: which exist, how far each is built, and which of them writes must update.
-//! [`index`](crate::index) decides what an object has in an index.
+//! Tracks the secondary indexes on this disk: which exist, how far each is built, and which of them writes must update.
+//! [`index`](crate::index) extracts the indexed values from an object.
 //!
 //! An index consists of *entries*, engine rows that are sorted by the values of the indexed fields and name a key. They
 //! are in [`Keyspace::Names`], before the *names* (the rows by which listings find keys), and are written in the same
@@ -112,7 +112,7 @@ impl LocalIndexes {
         }
     }
 
-    /// Whether the engine may drop the damaged rows. Each index must first be durably marked for a new build, because
+    /// Whether the engine may drop the damaged rows. Each index must first be back in `Clearing` on disk, because
     /// afterwards nothing would show that it lacks entries.
     pub(super) fn can_lose(&self, damage: &Damage) -> bool {
         !concerns_indexes(damage) || self.table.lock().held.values().all(|progress| progress.phase == Phase::Clearing)

@@ -39,9 +39,10 @@ impl Registers<'_> {
         Ok(found)
     }
 
-    /// A number that changes whenever this disk stores the intent of a transaction that may change keys, unlike one
-    /// that only reads or checks them. `None` if the disk has never stored one. A backup compares this number, the
-    /// *mark*, from before and after its copy, to learn whether such a transaction ran meanwhile. Waits for the disk.
+    /// A number that changes whenever this disk stores the intent of a writing transaction. `None` if it never has.
+    ///
+    /// A backup compares this number, the *mark*, from before and after its copy, to learn whether such a transaction
+    /// ran meanwhile. Transactions that only read or check keys do not count. Waits for the disk.
     pub fn mark(&self) -> Result<Option<u64>, StoreError> {
         let row = self.core.engine.get(Keyspace::Meta, MARK_ROW)?;
         Ok(row.and_then(|row| row.first_chunk().copied()).map(u64::from_le_bytes))

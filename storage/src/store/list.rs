@@ -11,9 +11,7 @@
 //! `selection` describes what is listed, `names` walks the index, and `reader` reads the objects. `nominations` and
 //! `departed` serve only queries, and `hinted` lists the hints of a fallback.
 //!
-//! A query has two further concerns. An index entry can be outdated, or be one of many for the same key, so
-//! `Nominations` decides which entries put their key into the page. And a write can move a key into a part of the index
-//! that the query has passed, so a page also names such *departed* keys.
+//! A write can move a key into a part of the index that a query has passed, so a page also names such *departed* keys.
 //!
 //! Instead of a page, a replica can return only the page's digest, for the coordinator to compare. `planned` is the
 //! epoch of the topology with which the coordinator chose the replicas.
@@ -82,8 +80,8 @@ pub struct ListPage {
     /// The requested partitions that the page does not cover, because this disk may lack writes in them, or because
     /// they have moved since the listing was planned.
     pub untrusted: PartitionSet,
-    /// The keys after which the page leaves out the rest of their folder, in order. Each has a value here, so the
-    /// folder exists unless another replica has deleted the key.
+    /// The keys after which the page leaves out the rest of their folder, in order. Each has a value here, which proves
+    /// that the folder exists, unless another replica has a delete of that key.
     pub skips: Vec<String>,
     /// The state of the index, for a search.
     pub index: Option<IndexState>,
@@ -329,16 +327,20 @@ impl StoreCore {
             walk.expect_at_least(rows_max);
         }
 
-        // A page begins inside a folder if the folder's first keys were deleted on another replica. The next keys may
-        // be deleted there too, so the rest of that folder is listed in full.
+        // A page normally skips a folder after one live key. If another replica has a delete of that key, the
+        // coordinator asks again from inside the folder. The next keys may be deleted too, so that folder is not
+        // skipped.
         let entered_folder = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let mut examined = 0;
         let mut page_bytes = 0;
+        // In a query, an index entry can be outdated, or be one of many for the same key. `nominations` decides which
+        // entries put their key into the page.
         let mut nominations = Nominations::default();
 
         page.through = loop {
             let position = match walk.next().map_err(|error| self.counters.damaged_or(error))? {
                 WalkStep::Position(position) => position,
+                // The walk has examined as many names as it may.
                 WalkStep::Stopped(position) => break Some(position),
                 WalkStep::End => break None,
             };

@@ -7,9 +7,9 @@
 //! Often the replica already has everything in the envelope. It then writes nothing, but acknowledges only once the
 //! stored object is as durable as the sender has asked for ([`StoreCore::wait_for`]).
 //!
-//! The `MergeSender` decides which rules apply. `Source` is the replica from which this node copies a partition, `Leader` is
-//! the leader of a register, `Witness` is a node that knows that a majority has the version, and `Any` is every other
-//! sender.
+//! The `MergeSender` decides which rules apply. `Source` is the replica from which this node copies a partition,
+//! `Leader` is the leader of a register, `Witness` is a node that knows that a majority has a register's version, and
+//! `Any` is every other sender.
 //!
 //! A merge must also fit on the disk. The *reserve* is free space that ordinary writes leave alone, but that deletes
 //! and the outcomes of transactions may use. Repairs and transfers (*copies*) stop well before it, to leave room for
@@ -48,8 +48,8 @@ use merged_object::{MergeEffect, MergedObject, OldRow};
 #[derive(Clone, Copy)]
 pub(super) struct MergeSource {
     pub(super) sender: MergeSender,
-    /// What watches and the change feed are told. Counts only for a copied row. For other rows, the cause follows from
-    /// what the merge changes.
+    /// Tells watches and the change feed why the row has changed. It is used only for a row of a partition copy. For
+    /// other rows, `cause_of_merge` derives the cause from what the merge changes.
     pub(super) cause: Cause,
     pub(super) space: UsableSpace,
 }
@@ -196,10 +196,11 @@ impl StoreCore {
         // A call that must not block is refused if it would have to parse much JSON.
         self.recovery.troubled.check_json(&access, key, &state, WriteInput::Envelope(incoming), mode)?;
 
-        // An object from before the bucket changed its mode changes no row (S10).
+        // An object from before the bucket changed its mode changes no row (S10). `access` holds the key's lock, and
+        // its `gate` has the bucket's current mode.
         if access.gate.has_ended(&object) {
-            // Its receipts are noted, so that retries are still recognised, and its values are set aside as a late
-            // write.
+            // Its receipts are noted, so that retries are still recognised, and its values are set aside for an
+            // operator, as a *late write*.
             self.note_removal(&access, key, &object, Removal::Ended)?;
             let done = claim(None).ok_or(StoreError::GivenUp)?;
             self.keep_late_write(&access, key, &object, done)?;
@@ -212,8 +213,9 @@ impl StoreCore {
         let contexts = &self.serving()?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
 
-        // The change feed keeps some dead rows from being reaped. If such a row is absent, this replica has lost it.
-        // The absence does not prove that it was replaced, so it is merged like a copy.
+        // Normally an old version that this replica lacks is dropped, as replaced and reaped. But the change feed keeps
+        // some deleted and expired rows from being reaped. If such a row is absent, this replica has lost it, so it is
+        // merged like a copy.
         let is_lost_row = source.sender == MergeSender::Any
             && matches!(state, StoredState::Nothing)
             && self.keeps_settled_row(key, &object);
@@ -234,8 +236,8 @@ impl StoreCore {
             return Ok(MergeOutcome::Unchanged);
         };
 
-        // The room for copies is checked before a register is left to its leader below. The leader would send the
-        // version like a client's write, to which this limit does not apply.
+        // Check the room for copies before returning `Undecided` below. After that error the register's leader sends
+        // the version like a client's write, which would bypass this limit.
         let needs_copy_room = matches!(source.space, UsableSpace::Copies) && merged.takes_room(needed);
         if needs_copy_room && !self.writes.guard.copies.take(merged.object.len()) {
             return Err(StoreError::LowDisk);
@@ -248,7 +250,8 @@ impl StoreCore {
 
         let mut done = claim(merged.concurrent.take()).ok_or(StoreError::GivenUp)?;
         if let MergeEffect::AlreadyStored { queued_write } = merged.effect {
-            // The stored row may be a copy, which is less durable than any write of a client until it is synced.
+            // Rows from a partition copy are not durable until the copy syncs them. While there are such rows, the
+            // stored row may be one of them, so an acknowledgement needs an fsync.
             let may_be_a_copy = sender != MergeSender::Source && self.writes.sync_progress.has_unsynced_copies();
             let required = if may_be_a_copy { Durability::Fsync } else { durability };
 
@@ -357,10 +360,12 @@ impl StoreCore {
         }
     }
 
-    /// Whether the stored document has expired, and the incoming object has no further write. Such a merge can still
-    /// change the row, because replicas shrink an expired document at different moments and repairs go both ways.
-    /// Watches were told of the expiry long ago.
+    /// Whether watches already know that the stored document has expired, and the incoming object has no further write.
+    ///
+    /// Such a merge is no news, although it can change the row: replicas shrink an expired document to a tombstone at
+    /// different moments, and repairs go both ways.
     fn repeats_expired_document(&self, document: &Object, incoming: &Object) -> bool {
+        // An expiry has been reported once its value is due to be dropped, and the change feed has its entry.
         let dropped_until_us = self.dropped_until_us();
         let in_feed_until_us = self.buckets.unnoted_expiries_us().saturating_sub(1);
         let reported_until_us = dropped_until_us.min(in_feed_until_us);
@@ -399,7 +404,7 @@ impl StoreCore {
             }
         }
 
-        // The object is published, but a write with interval durability is published before it is on disk.
+        // Readers can see the object, but a write with interval durability is visible before it is on disk.
         if needs_fsync && !self.writes.sync_progress.all_synced() {
             return Err(done);
         }
@@ -423,6 +428,7 @@ impl UsableSpace {
             Self::Copies | Self::Free => {
                 AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value))
             }
+            // `Nothing` is the lowest requirement, which even a full disk meets.
             Self::Reserve => AllowedWrites::Nothing,
         }
     }

@@ -139,8 +139,8 @@ impl BucketEntries {
         })
     }
 
-    /// The write that marks a copy. The row key has the end of the interval, so each copy in that interval overwrites
-    /// the same row with its own stamp.
+    /// The write that marks a copy. The row key has the end of the stamp's interval (`MARK_INTERVAL_US`), so all copies
+    /// in that interval share one row. Its value is the stamp of the last copy.
     pub(super) fn put_copy_mark(&self, stamp: u64, partition: PartitionId) -> Write {
         let interval_end = stamp | (MARK_INTERVAL_US - 1);
         put_stamp(self.entry_row(EntryKind::Mark, interval_end, &partition.0.to_be_bytes()), stamp)

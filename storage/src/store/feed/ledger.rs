@@ -14,9 +14,8 @@
 //! A *period* is the time from when a bucket's `keep_changes` is turned on until it is turned off. It is identified by
 //! its beginning, `began_us`.
 //!
-//! A bucket's *rule* is its properties as the store sees them. The rules are *decided* once they come from the voters;
-//! until then, a bucket that seems to have no feed may have one. Readers fetch the entries in *pages*, and an *event
-//! id* is the position from which a client resumes its watch. `upkeep` is the background job that removes entries.
+//! A bucket's *rule* is its properties as the store sees them. Readers fetch the entries in *pages*, and `upkeep` is
+//! the background job that removes entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -37,8 +36,9 @@ use crate::store::{BucketRules, StoreCore, StoreError, WallClock};
 
 /// A stored promise reaches this far beyond the stamp that required it, in µs, so that few pages need an fsync.
 const PROMISED_AHEAD_US: u64 = 2_000_000;
-/// The first stamp of a disk is this far ahead of its clock, in µs. A new disk has made no promise, and members with
-/// faster clocks have already given out event ids without asking it.
+/// The first stamp of a disk is this far ahead of its clock, in µs. Members with faster clocks may already have given
+/// clients positions in the feed (*event ids*) that are ahead of a new disk's clock. A client that resumes from such a
+/// position would skip the disk's first entries.
 const FIRST_AHEAD_US: u64 = 3_000_000;
 
 /// Assigns the stamps of this disk. A write takes its stamp without a lock.
@@ -48,7 +48,7 @@ pub(in crate::store) struct Ledger {
     has_stamps: AtomicBool,
     /// The number of calls of [`stamp_soon_after`](Self::stamp_soon_after), which uses it to make its results differ.
     estimates: AtomicU64,
-    /// The values that expired before this time, in µs since 1970, have their entries.
+    /// `upkeep` has added an entry for each value that expired before this time, in µs since 1970.
     pub(super) expiries_noted_us: AtomicU64,
     pub(super) state: Mutex<LedgerState>,
 }
@@ -58,8 +58,8 @@ pub(in crate::store) struct Ledger {
 pub(super) struct LedgerState {
     pub(super) stamps: FeedStamps,
     gaps: FeedGaps,
-    /// The engine's generation when the ledger's rows were last read or queued. A failed write changes the generation
-    /// and may lose queued rows (E6), so they are then written again.
+    /// The engine's generation when the ledger's rows were last read or queued. That number rises with each failed
+    /// write, which may lose queued rows (E6), so the ledger's rows are then written again.
     generation: u64,
     /// Whether the stamps have changed since they were last queued for the disk.
     is_unsaved: bool,
@@ -75,7 +75,7 @@ pub(super) struct LedgerState {
 type Period = (String, u64);
 
 /// For each bucket, the stamp up to which a quorum of replicas may have lost writes. A gap is kept here until the
-/// bucket's rule in the catalogue covers it.
+/// catalogue has it, in the bucket's `feed_start.after_us`.
 pub type FeedGaps = BTreeMap<String, u64>;
 
 /// The stored stamps that apply to all buckets.
@@ -96,7 +96,7 @@ pub(super) struct Record {
     began_us: u64,
     /// The entries after this stamp are complete.
     pub(super) since: u64,
-    /// For writes and for expiries, the stamp up to which each entry has replaced the earlier entries of its key.
+    /// For writes and for expiries, the stamp up to which `upkeep` has left each key only its latest entry.
     tidied: [u64; 2],
 }
 
@@ -222,8 +222,8 @@ impl LedgerState {
         }
     }
 
-    /// Notes that this disk's stamps jump ahead to those of the other members. Readers may have passed the earlier
-    /// entries without reading them, so those entries count as lost.
+    /// Notes that this disk's stamps were far behind, and jump ahead to those of the other members. Readers that
+    /// resumed from the others' stamps have skipped this disk's earlier entries, so those entries count as lost.
     pub(super) fn skip_to(&mut self, stamp: u64) {
         self.stamps.damaged_upto = self.stamps.damaged_upto.max(stamp);
         self.is_unsaved = true;
@@ -306,6 +306,8 @@ impl ChangeFeed<'_> {
         let mut state = self.core.buckets.ledger.state.lock();
         let rules = self.core.buckets.rules();
 
+        // The rules are *decided* once they come from the voters. Until then, a bucket that seems to have no feed may
+        // have one.
         if rules.are_decided {
             state.gaps.retain(|bucket, stamp| {
                 let Some(rule) = rules.by_bucket.get(bucket) else { return false };

@@ -6,8 +6,9 @@
 //!
 //! [`ChangeFeed::origins`] runs on the source, and [`BucketState::moved_change`] on the receiver.
 //!
-//! Entries are sorted by stamp, not by key, so the source looks in two places. For the entries that `upkeep` has
-//! *tidied*, a separate row for each key has the latest stamp. The newer entries have to be scanned.
+//! Entries are sorted by stamp, not by key, so the source looks in two places. A background job, `upkeep`, *tidies* the
+//! entries in order, and stores each key's latest stamp in a row that can be looked up. The entries that it has not
+//! reached yet have to be scanned.
 //!
 //! A key can also have changed without an entry: if entries were lost, or if its row was copied here without an origin.
 //! Such a copy leaves a *mark* for its partition. The source then estimates a stamp from the time of the loss or the
@@ -40,7 +41,8 @@ const SCAN_ROWS: usize = 1_024;
 pub struct Origin {
     /// The key has not changed on the source after this stamp.
     stamp: u64,
-    /// The stamp covers the expiries before this time, in µs since 1970.
+    /// The source has *noted* the expiries before this time, in µs since 1970: it has added their entries to its feed,
+    /// so `stamp` accounts for them.
     noted_us: u64,
 }
 
@@ -54,10 +56,10 @@ impl Origin {
             return None;
         }
 
-        // The source's stamp covers only earlier expiries, and the receiver notes only those that are still to come.
-        // An expiry in between would get no entry. The range excludes 0, which means that a value has no TTL.
-        // An expiry is *noted* when a background job adds its entry. `SETTLED_US` is the time that an entry may need to
-        // leave the engine's queue.
+        // The source has noted the expiries before `noted_us`, and the receiver notes only those that are still to
+        // come. An expiry in between would get no entry, so such a row needs a new stamp.
+        //
+        // The range excludes 0, which means no TTL. `SETTLED_US` allows for the row's time in the engine's queue.
         let unnoted = self.noted_us.max(1)..=now_us.saturating_add(SETTLED_US);
         if object.siblings.iter().any(|sibling| unnoted.contains(&sibling.metadata.expires_us)) {
             return None;
@@ -111,9 +113,9 @@ impl ChangeFeed<'_> {
         let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut stamps = last_entries(engine, &entries, published, keys)?;
 
-        // Every disk needs a few seconds to begin the feed, and no event id is given out before enough disks have. So
-        // the changes before `record.since` only matter if this disk began much later.
-        // `write_span_us` is how far apart the stamps of one write may be on its replicas.
+        // Every disk needs a few seconds to begin the feed, and no client gets a position in it before enough disks
+        // have. So the changes before `record.since` only matter if this disk began much later: by more than the stamps
+        // of one write may differ between replicas (`write_span_us`).
         let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
         let missed_upto = if began_late { record.since } else { 0 };
         let lost_upto = ledger.state.lock().stamps.damaged_upto.max(missed_upto);
@@ -140,15 +142,14 @@ impl BucketState {
         let entries = BucketEntries::of(key.bucket());
         let rule = self.gate(key.bucket()).rule;
 
-        // A change from before the beginning of the feed needs no entry.
-        // Changes up to the horizon are too old to be kept.
+        // A change needs no entry if it is too old to be kept (`horizon`), or precedes the beginning of the feed.
         let horizon = rule.keep_changes.map_or(0, |keep| horizon_us(keep, clock.now_us()));
         if stamp <= horizon.max(rule.feed_start.after_us) {
             return Vec::new();
         }
 
-        // `upkeep` has already passed this stamp, and will not record it as the key's latest. The arrival row lets the
-        // search find it when the key moves again.
+        // `upkeep` has already passed this stamp, and will not record it as the key's latest. So a separate *arrival
+        // row* stores it, where `last_entries` finds it if the key moves again.
         vec![
             entries.put_change(EntryKind::Write, stamp, key.key(), object, None),
             entries::put_stamp(entries.arrival_row(key.key().as_bytes()), stamp),

@@ -44,7 +44,8 @@ pub struct FeedRequest {
     pub began_us: u64,
     /// The page begins after this stamp.
     pub after: u64,
-    /// Asks the disk to give later entries stamps above this one. It goes at most [`DRIFT_US_MAX`] beyond its clock.
+    /// Asks the disk to give later entries stamps above this one. The disk follows this only up to [`DRIFT_US_MAX`]
+    /// beyond its clock, so that one wrong clock does not spread.
     pub floor: u64,
     /// A stamp that most members have reached, or nearly so. Unlike `floor`, it applies however far it is ahead of the
     /// disk's clock.
@@ -120,8 +121,8 @@ impl ChangeFeed<'_> {
         let ledger = &core.buckets.ledger;
         let retention = self.retention(request)?;
 
-        // The bucket's record is created before the stamp is chosen. It is written under the ledger's generation, which
-        // saving brings up to date.
+        // Create the bucket's record before choosing the stamp. `save` comes first because it updates the engine
+        // generation under which the record is written; the engine rejects a write under an outdated one.
         let mut state = ledger.state.lock();
         state.save(core)?;
         state.record(core, &request.bucket, request.began_us)?;
@@ -132,7 +133,8 @@ impl ChangeFeed<'_> {
 
         let is_far_behind = request.agreed > ledger.last_stamp().max(now_us).saturating_add(DRIFT_US_MAX);
         if is_far_behind {
-            // Readers may have passed this disk's earlier entries without reading them, so those count as lost.
+            // Readers resume from the other members' stamps, which are above those of this disk's entries so far. They
+            // may have skipped those entries, so the entries count as lost.
             state.skip_to(request.agreed);
         }
 
@@ -241,7 +243,8 @@ impl ChangeFeed<'_> {
         let decoded = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
         let mut changes = decoded.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
 
-        // Stamps beyond the promise come from a clock that was ahead. The next page cannot continue after them.
+        // End the page at its last entry, unless that is beyond the promised stamp, as it can be if a clock was ahead.
+        // Lower stamps can then still appear, and a next page that began after that entry would skip them.
         if has_more
             && let Some(last) = changes.last()
             && last.stamp <= page.upto

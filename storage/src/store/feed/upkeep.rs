@@ -1,4 +1,5 @@
-//! The two background jobs of the change feed. The store runs them a page at a time (`recovery/rebuild.rs`).
+//! The two background jobs of the change feed, which add entries for expired values and remove obsolete entries. The
+//! store runs them a page at a time (`recovery/rebuild.rs`).
 //!
 //! The feed has an *entry* for each change, sorted by its *stamp*, the time at which this disk stored it.
 //!
@@ -34,8 +35,8 @@ use crate::store::{RowPart, Store, StoreCore, StoreError};
 
 /// The time between two rounds of [`Tidy`] through the buckets.
 const PAUSE_SECONDS: u64 = 10;
-/// The age at which an entry replaces the earlier entries of its key, in µs. By then all entries before it have left
-/// the engine's queue and can be read.
+/// How old an entry must be, in µs, before `Tidy` removes the earlier entries of its key. By then all entries before it
+/// have left the engine's queue and can be read.
 pub(super) const SETTLED_US: u64 = 5_000_000;
 
 /// Follows the store's index of expiry times, once a second, and adds an entry for each value that has expired.
@@ -92,7 +93,7 @@ impl Job for NoteExpiries {
         }
 
         // Like any write, this batch counts as in flight (begun, but not yet stored) before it takes stamps, so that a
-        // reader's page waits for it (S11). The closure says that no fence refuses it.
+        // reader's page waits for it (S11). The closure would let a write be refused; this one never is.
         let _in_flight = store.writes.in_flight.enter(|| true);
         let mut batch = Batch::new();
         for (key, expired_us, object) in expired {
@@ -114,8 +115,8 @@ impl Job for NoteExpiries {
 
 /// The key and the time in a row of the expiry index, if that expiry needs an entry in the feed.
 fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u64)> {
-    // The row's value is empty until an expired document is removed from listings. That happens only after its expiry
-    // has an entry.
+    // A row with a value (`size`) belongs to an expired document that was already removed from listings. That happens
+    // only after its expiry has an entry.
     if !size.is_empty() {
         return None;
     }
@@ -231,7 +232,7 @@ impl Job for Tidy {
     fn postpone(&mut self, store: &StoreCore, chore: Chore, error: &StoreError) {
         tracing::debug!(%error, bucket = chore.bucket, "kept changes are tidied later");
 
-        // Every round plans the other actions again, but it looks for leftovers only on request.
+        // Every round plans `Replace` and `Prune` again, but it plans `Clear` only while `may_have_leftovers` is set.
         store.buckets.ledger.state.lock().may_have_leftovers |= matches!(chore.action, TidyAction::Clear);
     }
 }
@@ -244,8 +245,8 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     for (bucket, rule) in &rules.by_bucket {
         let Some(keep) = rule.keep_changes else { continue };
         let entries = BucketEntries::of(bucket);
-        // `dropped_until_us` is a minute before the time that the members agree on. The horizon precedes it by the
-        // retention and a margin.
+        // An entry is too old once the retention and a margin have passed. The age counts from `dropped_until_us`, a
+        // minute before the time that the members agree on.
         let too_old_upto = horizon_us(keep, store.dropped_until_us());
         let settled_upto = store.clock.now_us().saturating_sub(SETTLED_US);
 

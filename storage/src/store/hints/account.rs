@@ -1,4 +1,5 @@
-//! Enforces the limit on the size of all hints (H3), and shares the [`HintTotals`] of their sizes and ages between threads.
+//! Enforces the limit on the size of all hints (H3). For that it keeps a *ledger* in memory, the [`HintTotals`], with
+//! their number, sizes and ages.
 //!
 //! A new hint is [admitted](HintAccount::admit) before it is queued, and [taken back](HintAccount::take_back) if it is
 //! not written. A removed hint counts until its [removal is durable](HintAccount::finish_removal).
@@ -57,7 +58,8 @@ impl HintAccount {
             tracing::error!(%error, "some hints for other nodes cannot be read: they will be counted again later");
         }
 
-        // Omissions are not stored. The last process may have had no room for further hints for these targets.
+        // Omissions are only in memory, and the previous process may have had no room for some hints. So assume that
+        // each node for which hints are kept has also missed other writes.
         let omissions = Omissions::default();
         for (target, hints) in ledger.targets() {
             omissions.note(target, hints.oldest_us);
@@ -84,8 +86,8 @@ impl HintAccount {
         self.is_certain.store(false, Ordering::SeqCst);
     }
 
-    /// Counts the hints again if some were lost. No hint may be written during the count, so it can take several calls.
-    /// Until then, the ledger counts too many. `now` is the store's count of seconds.
+    /// Counts the hints again if some were lost. A count is valid only if no hint is written during it, so several
+    /// calls may be needed. Until then, the ledger counts too many. `now` is the store's count of seconds.
     pub(in crate::store) fn count_again(&self, engine: &dyn Engine, now: u64) {
         // `None` while a hint is being written. If it is the same after the count, none was written in between.
         let idle_before = self.ledger.lock().idle_moment();
@@ -121,7 +123,8 @@ impl HintAccount {
         !self.is_certain() || self.ledger.lock().has(target)
     }
 
-    /// Adds a row to the ledger if there is room for its additional bytes.
+    /// Adds a hint to the ledger if there is room for its additional bytes. `hint.adds` describes the new hint, and
+    /// `hint.removes` the one that it replaces. The write counts as in progress from `ledger.begin` until `ledger.end`.
     pub(super) fn admit(&self, hint: &HintRow) -> Result<(), StoreError> {
         let new_bytes = hint.adds.map_or(0, |entry| entry.bytes);
         let old_bytes = hint.removes.map_or(0, |entry| entry.bytes);

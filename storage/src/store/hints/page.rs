@@ -3,8 +3,8 @@
 //! The rows of hints are sorted by their target, the node that they are kept for, and then by key. So the hints for one
 //! target are one range, whereas the hints for one key take a look-up for each target.
 //!
-//! `self.account` counts the hints of each target in memory. It is not *certain* while some hints are damaged, and may
-//! then lack targets.
+//! `Hints` is the store's handle for hints. Its `account` counts the hints of each target in memory. It is not
+//! *certain* while some hints are damaged, and may then lack targets.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, Token};
@@ -111,7 +111,7 @@ impl Hints<'_> {
         self.core.unless_moved(key, planned, self.stored(key))
     }
 
-    /// The published hints for a key, whatever the topology. For inspections and tests.
+    /// Like `read`, but without the check of the topology.
     pub fn stored(&self, key: &Key) -> KeyHints {
         let core = self.core;
         let mut targets = Vec::new();

@@ -1,4 +1,4 @@
-//! Takes the rows of hints through the engine's queue, and keeps the ledger of hints in step with them.
+//! Queues the writes and removals of hints for the engine, and updates the in-memory count of hints when they end.
 //!
 //! A hint is queued either in the batch of a local write of its key, or in a batch of hints only. Either way,
 //! [`StoreCore::push_hints`] adds it to the batch. [`StoreCore::finish_hints`] follows when the batch is done, or
@@ -52,6 +52,8 @@ impl StoreCore {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
+        // `stripe` is the key's lock. `session` has the engine's generation, which rises with each failed write, and
+        // `room` says whether the batch may use the disk's reserve.
         let KeyAccess { stripe, session, entered, room, .. } = access;
         let mut batch = Batch::new();
         let queued = self.push_hints(&stripe, session, rows, durability, &mut batch);
@@ -59,7 +61,8 @@ impl StoreCore {
 
         let core = self.clone();
         let token = key.token();
-        // The write counts as in flight, so that others can wait for it, until `leave` is called with this value.
+        // Since the key was locked, the write has counted as in flight (`entered`), so that others can wait for it.
+        // That lasts until `leave` is called with this value.
         let period = entered.into_period();
         let finish = Box::new(move |result: Result<(), EngineError>| {
             core.finish_hints(token, &queued, &result);

@@ -191,7 +191,8 @@ impl DepartureLogs {
         log.departures.push_back((now, departure));
     }
 
-    /// Drops the oldest departure of the largest log, so that a busy index does not end the queries of a quiet one.
+    /// Drops the oldest departure of the largest log. A query fails if departures that it needs are gone, and a busy
+    /// index must not cause that for a quiet one.
     fn drop_oldest(&mut self) {
         let log = self.logs.values_mut().max_by_key(|log| log.bytes).expect("invariant: the bytes are in a log");
         let (logged_at, departure) = log.departures.pop_front().expect("invariant: a log with bytes has a departure");

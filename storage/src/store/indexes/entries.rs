@@ -76,12 +76,12 @@ impl Indexing {
 
         let mut departures = Vec::new();
         for ((index, old), new) in self.indexes.iter().zip(old).zip(&new) {
-            // A key that enters or leaves the index does not match for the whole duration of any running query, so
-            // those queries may miss it.
+            // A key that enters or leaves the index needs no departure. A query only has to find the keys that match
+            // for its whole duration.
             let has_moved = old != *new && !old.is_empty() && !new.is_empty();
             if has_moved {
-                // The departure has all old entries, even those that stay. A query finds a key at its first entry in
-                // the range, and a new item in an array can take that role from an entry that stays.
+                // The departure has all old entries, even those that stay, because a query finds a key only at its
+                // first entry in the range. If `[5]` becomes `[2, 5]`, a query that has passed 2 would skip 5.
                 let departure = Departure { index: index.prefix.clone(), key: key.key().into(), versions: old };
                 departures.push(Arc::new(departure));
             }
@@ -124,8 +124,8 @@ impl Indexing {
             }
 
             for (terms, neighbours) in &new {
-                // An entry whose neighbours change is written again even if its value will be empty, because it may
-                // have been stored with neighbours before the node last started.
+                // Skip an entry only if it is sure to be stored with the same neighbours. The neighbours are compared
+                // even without `is_lean`, because an earlier process may have stored them.
                 let is_stored = has_old_entries && index.is_complete && old.get(terms) == Some(neighbours);
                 if !is_stored {
                     let value = Some(self.entry_value(*neighbours));

@@ -72,7 +72,8 @@ pub(super) enum Phase {
     Counting,
     /// The keys that have a *name* get their entries. A name is the row by which listings find a key with a value.
     Named,
-    /// Before cluster version 9, expired and deleted documents get their entries too, although they have no name.
+    /// Before cluster version 9, expired and deleted documents get their entries too, although they have no name. From
+    /// that version on, this phase does nothing.
     Unnamed,
     /// The index is complete, and serves queries.
     Ready,

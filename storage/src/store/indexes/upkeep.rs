@@ -44,8 +44,8 @@ const KEYS_PER_PAGE: usize = 512;
 const ENTRIES_PER_PAGE: usize = 4_096;
 /// The number of rows in a page that counts keys or removes entries. Neither reads an object, so the page is larger.
 const CHEAP_ROWS_PER_PAGE: usize = 8_192;
-/// Appended to a prefix, this is above all rows with that prefix. Eight bytes would not be enough: a token can consist
-/// of eight such bytes, but then a bucket name follows.
+/// Appended to a prefix, this is above all rows with that prefix. A row can continue with a token of eight 0xff bytes,
+/// but the bucket name after it never begins with 0xff, so nine are enough.
 const ABOVE_ALL_ROWS: [u8; 9] = [u8::MAX; 9];
 
 /// The state between two calls of [`Indexes::advance`].
@@ -79,7 +79,8 @@ enum IndexTask {
 
 impl Indexes<'_> {
     /// Does the next step, on a thread that may wait for the disk. It returns [`Rebuild::Advanced`] after a full page,
-    /// and the caller may then pause. After an error or [`Rebuild::Finished`], call it again in a second.
+    /// and the caller may then pause. [`Rebuild::Waiting`] means to call again shortly, once the queued writes are
+    /// done. After an error or [`Rebuild::Finished`], call it again in a second.
     pub fn advance(&self) -> Result<Rebuild, StoreError> {
         let store = self.core;
         let mut upkeep = self.upkeep.lock();
@@ -91,6 +92,7 @@ impl Indexes<'_> {
             return Ok(Rebuild::Waiting);
         }
 
+        // Steps 2 and 3 of the previous page.
         if let Some(queued) = upkeep.queued.take()
             && let Some(id) = &upkeep.last_index
         {
@@ -99,6 +101,7 @@ impl Indexes<'_> {
             return Ok(Rebuild::Waiting);
         }
 
+        // Step 1 of the next page.
         let Some((id, progress, task)) = store.indexes.next_task(&*store.engine, upkeep.last_index.as_ref())? else {
             return Ok(Rebuild::Finished);
         };
@@ -146,8 +149,8 @@ impl LocalIndexes {
     ) -> Result<Option<(IndexId, Progress, IndexTask)>, StoreError> {
         let is_damaged = engine.damage().iter().any(concerns_indexes);
 
-        // The progress rows were damaged at the start, and can now be read. Writes have not updated their indexes in
-        // the meantime, so each begins again with the first phase.
+        // The progress rows were damaged at the start (`is_incomplete`), and can now be read. Writes have not updated
+        // their indexes in the meantime, so each joins this disk's indexes (`held`) in the first phase.
         if !is_damaged && self.table.lock().is_incomplete {
             let stored = progress::read_all(engine)?;
             let mut table = self.table.lock();
@@ -173,7 +176,8 @@ fn task_during_damage(phase: Phase) -> Option<IndexTask> {
 }
 
 impl IndexTable {
-    /// What an index needs in order to match the catalogue. It needs nothing while the catalogue is unknown.
+    /// What an index needs in order to match the catalogue's indexes (`wanted`). It needs nothing while those are
+    /// unknown.
     fn task_for(&self, id: &IndexId, phase: Phase) -> Option<IndexTask> {
         let is_wanted = self.wanted.as_ref()?.contains(id);
         match phase {

@@ -48,8 +48,8 @@ impl StoreCore {
         }
         let (positions, complete_since) = self.departed_positions(page, range, search, since);
 
-        // The log has lost departures even from the time in which the page was read, so the page does not count towards
-        // the quorum of any partition.
+        // The log is limited in size. If it has dropped departures even from the time in which the page was read, the
+        // page may miss keys. It then does not count towards the quorum of any partition.
         if complete_since > began {
             page.untrusted = range.partitions.clone();
         }
@@ -132,6 +132,7 @@ fn first_within(page: &ListPage, range: &ListRange, search: &Search, departure: 
     let ListRange { bucket, selection, after, partitions, .. } = range;
     let order = selection.order;
 
+    // A query of a grouped index covers only the keys of one group.
     let group = KeyGroup::of_key(bucket, &departure.key).filter(|_| search.fields.is_grouped());
     if group != selection.group(bucket) {
         return None;
@@ -141,6 +142,7 @@ fn first_within(page: &ListPage, range: &ListRange, search: &Search, departure: 
     let is_within_end =
         |position: &String| page.through.as_ref().is_none_or(|last| order.compare(position, last).is_le());
 
+    // `terms` are the encoded values of the indexed fields.
     let positions = search.positions_in(&departure.versions, order).into_iter().map(|terms| terms + &departure.key);
     let within_page = positions.filter(is_after_start).filter(is_within_end);
     let first = within_page.min_by(|one, other| order.compare(one, other))?;

@@ -1,12 +1,11 @@
-//! Lists the hints that a fallback holds for one group, so that a sloppy listing of that group can count the fallback
-//! in place of a replica.
+//! Lists the hints that a fallback holds for one group (the keys that share a partition key), so that a sloppy listing
+//! of that group can count the fallback in place of a replica.
 //!
 //! Hints are not sorted by key, and have no secondary indexes. But the hints of a group are stored next to each other,
 //! so each page goes through all of them and picks the first ones in the order of the listing.
 //!
-//! A *position* is a key, or in an index query the encoded values of the indexed fields followed by the key.
-//!
-//! A *group* is the keys that share a partition key. A *search* is an index query.
+//! A *position* is a key, or in a *search* (an index query) the encoded values of the indexed fields followed by the
+//! key.
 
 use std::collections::BTreeSet;
 
@@ -43,6 +42,7 @@ impl Hints<'_> {
                 page_bytes += bytes;
             }
 
+            // The page is full. `through` is the position after which the next page continues.
             if examined >= rows_max || page_bytes >= bytes_max {
                 page.through = Some(position);
                 break;

@@ -7,10 +7,11 @@
 //! - For a query, the name is an entry of a secondary index. The prefix identifies the index and ends with a *stem*,
 //!   the values of the fields that the query fixes. The position has the values of the other fields, and the key.
 //!
-//! A plain listing has one range of names. A query can have several, and the [`MergedRanges`] merges them by position. A walk
-//! can also jump past a folder without reading the rest of it.
+//! A plain listing has one range of names. A query can have several, which [`MergedRanges`] merges by position.
+//! `list.rs` takes the positions one at a time to fill a page, which is called a *walk*.
 //!
-//! A *folder* is the keys that are equal up to the listing's delimiter; the client sees it as one item.
+//! A walk can *jump* past the rest of a *folder*: the keys that are equal up to the listing's delimiter, which the
+//! client sees as one item.
 
 use bytes::Bytes;
 
@@ -261,8 +262,9 @@ impl<'a> RangeScan<'a> {
             None => self.to.clear(),
         }
 
-        // The engine reports a stop only if the limit has ended its scan. If the limit is reached exactly with an entry
-        // that is skipped below, the walk stops at that entry.
+        // The engine reports a stop only if `examined_max` has cut its scan short. If the limit is reached exactly at
+        // the last entry, and that entry is skipped below, the caller would never learn how far the walk has come. So
+        // the walk reports a stop at that entry.
         self.stopped_at = batch.stopped_at;
         if self.stopped_at.is_none()
             && self.examined >= EXAMINED_MAX

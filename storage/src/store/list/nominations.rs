@@ -1,14 +1,15 @@
 //! Decides which index entries put their key into the page of a query, and avoids reading a row once for each entry.
 //!
-//! An entry *nominates* its key if it is the *position* of one of the key's stored versions, which means that version's
-//! first entry in the query's range. A position consists of the encoded field values (the *terms*) and the key.
+//! An entry consists of the encoded field values (the *terms*) and the key. A version's *position* is its first entry
+//! in the query's range, and only that entry *nominates* the key for the page. For example, `[2, 5, 9]` has three
+//! entries, and in a query for 4 to 10 its position is the entry for 5.
 //!
 //! An array gives a key many entries. The walk through the index skips nearly all of the later ones, because each entry
 //! says where its [neighbours](crate::index::Neighbours) are. But entries from before cluster version 9 do not. So
 //! after reading a row with several entries, a page remembers its positions, and skips its other entries.
 //!
 //! If such a key is written meanwhile, its new position may be skipped too. The key is not lost: the page also names
-//! the keys that writes have recently moved within the index, as [departed](super::Departed).
+//! the keys that writes have recently moved within the index, as `DepartedKeys`.
 
 use std::collections::HashMap;
 

@@ -92,6 +92,7 @@ impl<'a> RowReader<'a> {
         }
 
         let key = self.key_at(position)?;
+        // `InSummary` means that the head was enough, so that the row itself was not read.
         match self.fetch(&key, upcoming) {
             HeadRead::InSummary(head) => Some(self.row_of_head(position, head)),
             HeadRead::Row(stored) => self.range.row_at(position, stored, nominations),
@@ -155,7 +156,8 @@ impl ListRange {
         self.selection.with_values && bytes <= ENVELOPE_BYTES_MAX
     }
 
-    /// Turns a stored row into a row of the page. It returns `None` in the same cases as [`RowReader::read`].
+    /// Turns a stored row into a row of the page. It returns `None` if the object does not exist, or if `nominations`
+    /// rejects the index entry, as in [`RowReader::read`].
     pub(super) fn row_at(
         &self,
         position: &str,

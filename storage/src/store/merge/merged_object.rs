@@ -105,13 +105,14 @@ impl MergedObject {
     }
 
     /// Whether the merge counts against the room for copies, the disk space that repairs and transfers may use.
-    /// `needed` tells whether the incoming object is a delete.
+    /// `needed` is `Deletes` if the incoming object is a delete, and `Everything` if it has a value.
     pub(super) fn takes_room(&self, needed: AllowedWrites) -> bool {
         match self.replaced {
             ReplacedRow::Nothing => true,
             // The damaged row takes up its room already.
             ReplacedRow::Unreadable => false,
-            // A delete frees room, and a partition transfer must get past the rows that are here already.
+            // Only a new value counts. A delete frees room, and an unchanged row must not stop a partition transfer on
+            // a disk that is short of space.
             ReplacedRow::Digest(_) => needed == AllowedWrites::Everything && self.is_new(),
         }
     }
