@@ -1,6 +1,5 @@
-//! The state machine that keeps the nodes of a formed cluster informed about each other: their addresses, and whether
-//! they are alive. It does no I/O. Its *driver* (`node/server/src/membership`) supplies the time and sends the
-//! messages.
+//! Keeps the nodes of a cluster informed of each other's addresses, and of who is alive. This is a state machine
+//! without I/O. Its *driver* (`node/server/src/membership`) supplies the time and sends the messages.
 //!
 //! - Each node publishes a *record* about itself ([`NodeInfo`]), whose version is called its *stamp*.
 //! - A node contacts the other members in turn. The request and the reply each carry an *exchange*: a heartbeat with
@@ -112,9 +111,13 @@ pub struct Gossip {
     turn: usize,
     /// When each member last had its turn.
     last_contact: BTreeMap<NodeId, Duration>,
+    /// When the next member is contacted.
     next_turn: Duration,
+    /// When this node next looks for missing members through the seeds.
     next_search: Duration,
+    /// The earliest time for the next comparison of the member table with another node's.
     next_comparison: Duration,
+    /// The same for the registry.
     next_registry_comparison: Duration,
 
     /// The requests that the driver has not taken yet.
@@ -247,6 +250,7 @@ impl Gossip {
     pub fn tick(&mut self, now: Duration) {
         self.advance_time(now);
 
+        // A node that is still starting probes and accuses no member.
         if self.members.this().serves() {
             self.expire_probes();
             self.expire_indirect_probes();

@@ -9,7 +9,7 @@
 //! A node that cannot write, or is far slower than the others, *steps down*: it lets other replicas coordinate writes,
 //! evaluate conditions and lead linearizable keys. A node is blamed for being slow only if there is a *witness*:
 //! another peer that has done the same work quickly at the same time. So no node steps down if all are slow. Only the
-//! limits for telling the operator are absolute.
+//! warnings for the operator use absolute limits.
 //!
 //! | file | question |
 //! |---|---|
@@ -120,7 +120,8 @@ impl Monitor {
             routing.stuck.push(sample.this);
         }
 
-        // *Findings* are what the operator is told. Stepping down for slowness becomes one only once it has lasted.
+        // *Findings* are what the operator is told. That this node has stepped down for slowness is reported only after
+        // some seconds.
         let step_down_finding = self.step_down_report.update(&condition, sample.now);
         let findings = condition.findings(step_down_finding);
 
@@ -143,15 +144,16 @@ impl Monitor {
         }
     }
 
-    /// Whether the verdict may change at any moment. Requests wait for it, so the next check should come early.
+    /// Whether the verdict may change at any moment. Requests may be waiting for a node that is about to be found slow,
+    /// so the next check should come early.
     pub fn is_alert(&self) -> bool {
         self.disk.is_in_doubt() || self.peers.is_in_doubt()
     }
 
     /// Whether the driver should measure a sync of this node's disk.
     fn needs_own_sync(&self, sample: &Sample) -> bool {
-        // In an idle cluster, no other write would show that a failed disk works again.
-        // `totals` is a reading of the counters, which about one sample a second has.
+        // The last write has failed. In an idle cluster, only this sync would show that the disk works again.
+        // (`totals`, a reading of the disk's counters, is present in about one sample a second.)
         if sample.totals.is_some_and(|totals| totals.last_write_failed) {
             return true;
         }

@@ -30,7 +30,8 @@ use upgrade::{ReadinessRequest, UpgradeReadiness};
 
 /// First byte of a message that every release may read.
 const FORMAT: u8 = 8;
-/// First byte of a message that release 0.1.0 must refuse, because it would store the content without its cluster version.
+/// First byte of a message that release 0.1.0 must refuse, because it would store the content without its cluster
+/// version.
 const FORMAT_VERSIONED: u8 = 9;
 /// First byte of a request that release 0.2.0 must refuse too, because it would take the region for a part of the zone.
 const FORMAT_REGION: u8 = 10;
@@ -38,7 +39,7 @@ const FORMAT_REGION: u8 = 10;
 /// One side of a gossip exchange: a heartbeat with recent updates. The request and the response each carry one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// The version of the sender's record ([`NodeInfo`]), including its heartbeat.
+    /// The version of the sender's record ([`NodeInfo`]).
     pub stamp: RecordVersion,
     /// Bytes that the sender's data uses.
     pub disk_used_bytes: u64,
@@ -50,7 +51,7 @@ pub struct Exchange {
     pub members: u64,
     /// The epoch of the sender's catalogue. While the sender has no catalogue, the hash of its registry.
     pub registry: u64,
-    /// The position of the topology that the sender uses.
+    /// Identifies the topology that the sender uses, so that the receiver notices if it has missed one.
     pub topology: Position,
     /// Updates about members.
     pub updates: Vec<Update>,
@@ -107,7 +108,7 @@ pub enum Message {
     Digests {
         /// The numbers of the parts that differ. These are hash buckets, not buckets of keys.
         buckets: Vec<u8>,
-        /// A digest of each member in these parts.
+        /// The id and the record version of each member in these parts.
         digests: Vec<Digest>,
     },
     /// One hash for each part of the sender's registry. The response is `RegistryDigests`.
@@ -167,7 +168,7 @@ pub enum Message {
     },
 }
 
-/// A request to send.
+/// A request that a state machine asks its driver to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// The address, host:port.
@@ -193,6 +194,8 @@ impl Message {
     /// Encodes the message for the wire.
     pub fn encode(&self) -> Vec<u8> {
         let trailer = self.trailer();
+        // Use the oldest format byte that is safe. `is_for_every_release` is true for the messages with which a node
+        // finds its cluster, whose trailer may be ignored.
         let format = if self.joins_a_region() {
             FORMAT_REGION
         } else if trailer.is_empty() || self.is_for_every_release() {

@@ -1,15 +1,14 @@
-//! Anti-entropy for gossip: finds and repairs the differences between two nodes' member tables, or their registries.
+//! Anti-entropy for gossip: finds and repairs the differences between two nodes' tables. The *member table* has each
+//! member's *record*, with its address. The *registry* has bucket properties and access tokens.
 //!
-//! An update is sent a bounded number of times, so a node can miss it. Every exchange therefore carries a hash of each
-//! table. A table's rows are spread over hash *buckets*, which have nothing to do with the buckets that hold keys.
-//! If node A sees that node B's hash differs from its own, they compare their tables:
+//! Gossip sends each *update* of a row a bounded number of times, so a node can miss it. Every heartbeat message
+//! (*exchange*) therefore carries a hash of each table. A table's rows are spread over hash *buckets*, which have
+//! nothing to do with the buckets that hold keys. If node A sees that node B's hash differs from its own, they compare
+//! their tables:
 //!
 //! 1. A sends its *summary*, which has one hash for each bucket.
 //! 2. B replies with a *digest* (the key and the version) of each row in the buckets that differ.
 //! 3. A sends the rows that B lacks, and requests the rows that it lacks itself.
-//!
-//! The *member table* has each member's *record*, with its address. An *update* is news about one row, and an
-//! *exchange* is the heartbeat message that carries updates.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use crate::records::update::Digest;
 /// Minimum interval between two comparisons of the member table. Most differences need no repair, because they are only
 /// updates in transit.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
-/// Replaces [`COMPARISON_INTERVAL`] while this node has updates to send.
+/// Replaces [`COMPARISON_INTERVAL`] while this node has updates to send, and so expects the tables to differ.
 const COMPARISON_INTERVAL_BUSY: Duration = Duration::from_secs(5);
 /// Minimum interval between two comparisons of the registry. A change must be in force on every node within a second.
 const REGISTRY_COMPARISON_INTERVAL: Duration = Duration::from_millis(250);

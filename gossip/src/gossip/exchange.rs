@@ -9,8 +9,6 @@
 //!
 //! An exchange also carries changed entries of the registry, and a hash of both the member table and the registry. If a
 //! hash differs from the receiver's, the receiver starts a comparison that finds the updates that either has missed.
-//!
-//! `local_health` counts the signs that this node is slow itself as penalty points, which lengthen its timeouts.
 
 use rondo_ring::NodeId;
 
@@ -27,7 +25,7 @@ const ENTRIES_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of records that are requested, or sent on request, at once.
 pub(super) const RECORDS_MAX: usize = 128;
 
-/// What came of an update about this node itself.
+/// The result of handling an update about this node itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnUpdateOutcome {
     /// Nothing more needs to be done.
@@ -62,6 +60,7 @@ impl Gossip {
         let records_to_send = reply.wants.clone();
 
         // The member has answered while this node was still waiting for it, which suggests that this node is not slow.
+        // `local_health` counts the signs of slowness as penalty points, which lengthen this node's timeouts.
         if self.probes.contains_key(&from) {
             self.local_health.remove_point();
         }
@@ -165,7 +164,8 @@ impl Gossip {
             return OwnUpdateOutcome::Handled;
         }
 
-        // Only the record can tell whether a later incarnation belongs to a process that started later.
+        // A stamp begins with the incarnation, which rises at each start. A higher one may belong to a process that
+        // started later, but only the full record can tell.
         if record.is_none() && update.stamp.incarnation > own_stamp.incarnation {
             return OwnUpdateOutcome::MissingRecord;
         }
@@ -183,7 +183,7 @@ impl Gossip {
         self.members.change_this(|this| this.raise_stamp(update.stamp));
         self.updates.push(self.members.this().id);
 
-        // Other nodes could not reach this one, so it may be slow.
+        // Other nodes could not reach this node, so it may be slow.
         if update.is_accusation() {
             self.local_health.add_points(1);
         }

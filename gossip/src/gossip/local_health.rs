@@ -1,6 +1,7 @@
-//! Lifeguard's local health (Dadgar et al., 2018). A node that is slow itself sees all other nodes as slow, and would
-//! wrongly report them as unreachable. So gossip counts the signs that this node is slow as penalty *points*, and
-//! lengthens its timeouts for each point.
+//! Lengthens gossip's timeouts while this node is slow itself: the *local health* of Lifeguard (Dadgar et al., 2018).
+//!
+//! A node that is slow itself sees all other nodes as slow, and would wrongly report them as unreachable. So gossip
+//! counts the signs that this node is slow as penalty *points*, and lengthens its timeouts for each point.
 
 /// The maximum number of points.
 const POINTS_MAX: u8 = 8;
@@ -30,8 +31,8 @@ impl LocalHealth {
         u32::from(self.0) + 1
     }
 
-    /// Whether this node has no points. Only then does it count if this node fails to reach a member on another node's
-    /// behalf.
+    /// Whether this node has no points. If it probes a member for another node and fails, that counts against the
+    /// member only if this is true.
     pub fn is_healthy(self) -> bool {
         self.0 == 0
     }

@@ -94,6 +94,9 @@ impl GossipOptions {
     ///
     /// This is the formula of Lifeguard (Dadgar et al., 2018):
     /// max − ln(confirmations + 1) / ln(expected + 1) · (max − min).
+    ///
+    /// With the default settings and `expected` = 2, that is 6 s without a confirmation, 3.5 s with one, and 2 s with
+    /// two.
     pub(crate) fn suspicion(&self, confirmations: usize, expected: usize) -> Duration {
         let confirmations = confirmations.min(expected);
         let expected = expected.max(1);

@@ -1,4 +1,4 @@
-//! Probes, by which a node finds out whether it can reach the other members (SWIM, Das et al., 2002, section 4.3).
+//! Probes the other members, to find out whether this node can reach them (SWIM, Das et al., 2002, section 4.3).
 //!
 //! 1. A node contacts the members in turn, at a constant rate. A probe is an ordinary heartbeat (an *exchange*) whose
 //!    answer the node waits for.
@@ -88,7 +88,7 @@ impl Gossip {
         self.probe(node);
     }
 
-    /// Contacts a member, and starts waiting for its answer if a failure would be news.
+    /// Contacts a member, and starts waiting for its answer unless the member is already known to be unreachable.
     pub(super) fn probe(&mut self, node: NodeId) {
         // A plain heartbeat, which neither sends nor requests the details of any particular member.
         let message = self.build_exchange(Some(node), &[], Vec::new());
@@ -110,9 +110,9 @@ impl Gossip {
             return true;
         }
 
-        // A member is locally down if this node gave up on it while no other node could be asked. Once another node is
-        // up, this node must accuse the member again. The other node may have accused it too, and need a second
-        // accuser.
+        // A member is *locally down* if this node gave up on it while no other node was up to confirm that. Once
+        // another node is up, this node must probe and accuse the member again, because it takes two accusers to mark
+        // the member down for all.
         self.locally_down.contains(&node) && self.members_up().is_empty()
     }
 

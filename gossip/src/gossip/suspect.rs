@@ -95,8 +95,8 @@ impl Gossip {
         arrivals.phi(running_time, deviation_min_ms) >= f64::from(self.options.suspect_phi)
     }
 
-    /// Whether to accept another node's claim that a member is down. When nodes that were cut off from the cluster come
-    /// back, they make that claim about all others, so it needs checking (G8).
+    /// Whether to accept another node's claim that a member is down. The claim needs checking, because nodes that were
+    /// cut off from the cluster have marked all others down, and spread that when they come back (G8).
     pub(super) fn believes_down(&self, node: NodeId, new_accusers: &[NodeId]) -> bool {
         // This node has recently heard from the member itself.
         if let Some(arrivals) = self.arrivals.get(&node)
@@ -138,7 +138,7 @@ impl Gossip {
         self.updates.push(node);
     }
 
-    /// Reacts to new accusations against a member that gossip has brought.
+    /// Reacts when gossip brings new accusations against a member.
     pub(super) fn on_accused(&mut self, node: NodeId) {
         let Some(member) = self.members.get(node) else { return };
         if member.down {
@@ -196,6 +196,7 @@ impl Gossip {
         }
     }
 
+    /// Decides on one accusation that has stood for at least the minimum time.
     fn check_accusation(&mut self, node: NodeId, members_up: &[NodeId]) {
         let accusation = self.accusations[&node];
         let Some(member) = self.members.get(node) else { return };

@@ -42,8 +42,8 @@ impl DiskComparison {
 
     /// Decides whether the disk is slow. The last result stands while the witnesses' answers are outstanding.
     pub(super) fn check(&mut self, sample: &Sample, limits: Limits, probes: &mut Probes) {
-        // A *pause*, a time in which the process did not run, is no fault of its disk. The measured pause is shorter
-        // than the real one, so it counts twice.
+        // Subtract the recent *pause*, the time in which the process did not run, because it is no fault of the disk.
+        // Pauses are always underestimated, so it is subtracted twice.
         let own_time = sample.disk.sync_time.saturating_sub(2 * sample.recent_pause);
         if own_time < limits.late_sync() {
             self.compared_since = None;
@@ -53,8 +53,9 @@ impl DiskComparison {
 
         let Some(witness_time) = self.sync_time_of_witnesses(sample, probes) else { return };
 
-        // The lower factor applies to a disk that is already slow, so that leadership does not move back and forth. It
-        // also applies to syncs so long that requests would time out.
+        // The disk is slow if it takes `factor` times as long as the witnesses' disks. `STILL_SLOW_FACTOR` is the lower
+        // one. It applies to a disk that is already slow, so that leadership does not move back and forth, and to syncs
+        // so long that requests would time out.
         let factor = if self.is_slow() || own_time >= STUCK_AFTER { STILL_SLOW_FACTOR } else { SLOW_FACTOR };
         // However quick the witnesses are, a sync is not slow if it takes no longer than the shortest *failover delay*,
         // the time for which a request waits for a silent peer.

@@ -54,8 +54,8 @@ pub(super) const WITNESSES: usize = 3;
 
 /// A shorter pause is normal on a busy machine, and is not added to the total of pauses.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(35);
-/// The seconds that a client's request may take to reach a process that runs. The client libraries give up on an
-/// attempt sooner.
+/// The longest time, in seconds, that a client's request is assumed to be on its way while this process is not paused.
+/// The client libraries give up on an attempt sooner.
 pub(super) const TRANSIT_SECONDS: usize = 10;
 
 // This disk, compared with those of the peers
@@ -74,13 +74,13 @@ pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// For how long a witness's sync time is used before it is measured again.
 pub(super) const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// If a peer leaves a write unanswered for this long, this node measures its own disk, to learn whether all disks are
-/// slow. The peer is not suspect yet by then.
+/// slow. This is sooner than gossip would suspect the peer.
 pub(super) const WRITE_LATE_AFTER: Duration = Duration::from_millis(100);
 
 // This disk and this process, by absolute limits
 
-/// The number of intervals, of about a second each, that are evaluated. So the status shows a problem for at most that
-/// long after its cause has gone.
+/// The counters of syncs and pauses are read about once a second, and this many of the intervals are evaluated. So the
+/// status shows a problem for at most that long after its cause has gone.
 pub(super) const INTERVALS_MAX: usize = 10;
 /// A sync or a pause of this length is long enough for clients to notice.
 const LONG_DELAY_MIN: Duration = Duration::from_millis(100);

@@ -1,10 +1,11 @@
-//! The *pace* of a node: how long it takes at present for some kind of work, such as answering a read or syncing its
-//! disk.
+//! Estimates the *pace* of a node: how long it takes at present for some kind of work, such as answering a read or
+//! syncing its disk.
 //!
 //! A node counts as late only if it takes far longer than the pace of the others. So when all nodes are slow, time
 //! limits grow, and no node is blamed (docs/decisions/0095-slow-nodes.md).
 //!
-//! [`RecentTimes`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three seconds.
+//! [`RecentTimes`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three
+//! seconds.
 
 use std::time::Duration;
 
@@ -79,7 +80,8 @@ impl RecentTimes {
         Some(pace)
     }
 
-    /// The longest time that was reached in each of the last three periods. `None` if one of them has no sample.
+    /// The longest time that was reached in each of the last three periods: 40 ms if their slowest samples took 90, 40
+    /// and 70 ms. `None` if one of them has no sample.
     pub fn sustained(&self, now: Duration) -> Option<Duration> {
         let current = period_of(now);
 

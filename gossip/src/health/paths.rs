@@ -326,8 +326,8 @@ impl Paths {
         }
 
         // When this node becomes isolated, its paths turn narrow one after the other, and later they open one after the
-        // other. No peer is at fault meanwhile. So while some path is open, a peer is blamed only if there is a
-        // witness.
+        // other. No peer is at fault meanwhile. So while some path is open, a peer is blamed only if another path
+        // delivered a large echo while its own path was losing them (`has_witness`).
         let needs_witness = self.has_open_path();
         self.narrow_paths().filter(|(_, path)| path.has_witness || !needs_witness).map(|(node, _)| *node).collect()
     }

@@ -15,7 +15,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Measures pauses from the gaps between the calls of [`note_running`](Self::note_running). Whatever exceeds the
 /// expected interval is a pause, so each pause is underestimated by up to that interval.
 ///
-/// After a pause, any thread may run first. So every reading includes the pause that has not been noted yet.
+/// After a pause, another thread may read these values before `note_running` is called again. So every reading includes
+/// the pause that has not been noted yet.
 #[derive(Clone, Debug)]
 pub struct Pauses {
     /// The longest gap between two calls that is no pause.
@@ -79,8 +80,8 @@ impl Pauses {
         latest - self.all_pauses - self.unnoted_pause(now)
     }
 
-    /// For how long the process has recently been kept from running: the longest pause of the last moments, or one that
-    /// has recurred in the last three seconds. This is its [pace](RecentTimes::at) for work without a disk.
+    /// For how long the process has recently been kept from running: the longest pause of about the last 400 ms, or one
+    /// that has recurred in the last three seconds. This is its [pace](RecentTimes::at) for work without a disk.
     pub fn recent(&self, now: Duration) -> Duration {
         let noted = self.recent.at(now).unwrap_or_default();
         self.unnoted_pause(now).max(noted)

@@ -10,9 +10,8 @@
 //! A peer that is sluggish, or that stalls again while it is recovering, is asked to *step down*: to let other replicas
 //! coordinate writes and lead keys. A node's *pace* is the time that it takes for some work at present.
 //!
-//! The check also passes on which nodes are *stuck* (they report that they get no write done in time), which have a
-//! full disk, and which are `silent` (even reads to them fail or are overdue). A *probe* is a small request that
-//! measures a peer. `Probes::measure` queues one, and returns its time at a later check, once the answer is there.
+//! A *probe* is a small request that measures a peer. `Probes::measure` queues one, and returns its time at a later
+//! check, once the answer is there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use super::limits::{
 use super::probes::Probes;
 use super::{Action, PeerSample, Sample, Traffic, WorkKind};
 
-/// A peer may be about to stall once it has been silent for the failover delay divided by this.
+/// After a tenth of the failover delay in silence, a peer may be about to stall, and the checks become more frequent.
 const DOUBT_DIVISOR: u32 = 10;
 
 /// What this node remembers of its *near* peers, those in its own data centre.
@@ -75,6 +74,8 @@ impl Peers {
             }
         }
 
+        // Routing also needs the peers to which even reads fail or are overdue (`silent`), those that report that they
+        // get no write done in time (`stuck`), and the nodes with a full disk.
         let silent = sample.peers.iter().filter(|(_, peer)| peer.is_silent).map(|(node, _)| *node).collect();
         let stuck = stuck_peers(sample, probes);
         let full = full_nodes(sample, probes);
@@ -137,8 +138,8 @@ impl Peers {
             return false;
         };
 
-        // The witnesses are probed after the peer. If the silence were due to a pause of this process, the peer's
-        // answer would therefore be read before theirs.
+        // Only witnesses that were probed after the peer count. If the silence were due to a pause of this process, the
+        // peer's answer would be read before theirs, and would end the silence first.
         let since = probed_at.max(peer.answered_at);
         let mut has_witness = false;
         for witness in sample.witnesses(node) {
@@ -203,8 +204,8 @@ fn is_sluggish(sample: &Sample, node: NodeId, limits: Limits) -> bool {
 
 /// The peers that report themselves as *stuck*, which means that they get no write done in time.
 ///
-/// If each node worked that out from its own timings, the nodes would disagree for seconds on whose vote is needed, and
-/// so on the leader.
+/// A peer's own word is used so that all nodes agree at once. If each went by its own timings, they would disagree for
+/// seconds on which replicas are usable, and would choose different leaders.
 fn stuck_peers(sample: &Sample, probes: &mut Probes) -> Vec<NodeId> {
     let mut stuck = Vec::new();
     for (&node, peer) in &sample.peers {

@@ -1,5 +1,6 @@
-//! The health monitor's probes. A probe measures a peer by giving it a little work: a trivial request, or a sync of its
-//! disk. Probes have their own connections, so they wait behind no other work. They are unrelated to gossip's probes.
+//! Keeps track of the probes with which the health monitor compares peers. A probe measures a peer by giving it a
+//! little work: a trivial request, or a sync of its disk. Probes have their own connections, so they wait behind no
+//! other work. They are unrelated to gossip's probes.
 //!
 //! The monitor does no I/O, so a measurement spans several checks. The first call of [`Probes::measure`] queues a
 //! probe, which the driver sends. Its answer arrives in a later [`Sample`], and the same call then returns the time.

@@ -70,7 +70,7 @@ pub struct Sample {
     pub peers: BTreeMap<NodeId, PeerSample>,
     /// The members that are suspect or down.
     pub not_up: BTreeSet<NodeId>,
-    /// The probes that have ended since the last sample.
+    /// The results of the probes, small requests that measure a peer, that have ended since the last sample.
     pub answers: Vec<ProbeResult>,
     /// The echoes, which test paths with large packets, that have come back since the last sample.
     pub echoes: Vec<Echo>,
@@ -83,9 +83,9 @@ pub struct DiskSample {
     pub is_full: bool,
     /// A lower bound on the age of the oldest write that is in progress.
     pub write_age: Duration,
-    /// The [pace](super::pace::Pace::at) of the measured syncs, including one that is in progress.
+    /// The [pace](super::pace::RecentTimes::at) of the measured syncs, including one that is in progress.
     pub sync_time: Duration,
-    /// For how long the measured sync has been in progress. Zero if there is none.
+    /// The node times single syncs of its disk. This is the age of the one in progress, or zero.
     pub sync_age: Duration,
 }
 
@@ -126,8 +126,8 @@ pub struct PeerSample {
     pub traffic: [TrafficSample; 5],
     /// The peer's paces, indexed by [`WorkKind`]. `None` without recent work.
     pub paces: [Option<Duration>; 2],
-    /// The time that the peer's writes keep taking ([`Pace::sustained`](super::pace::Pace::sustained)). Writes go to
-    /// every replica, so they also measure a peer that reads avoid.
+    /// The time that the peer's writes keep taking ([`RecentTimes::sustained`](super::pace::RecentTimes::sustained)).
+    /// Writes go to every replica, so they also measure a peer that reads avoid.
     pub sustained_write_time: Option<Duration>,
 }
 

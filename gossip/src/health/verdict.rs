@@ -1,4 +1,5 @@
-//! The verdict: whether this node can write, how requests are routed, and what the operator is told.
+//! Builds the health monitor's verdict: whether this node can write, how requests are routed, and what the operator is
+//! told.
 //!
 //! At the end of each check, the health monitor collects the results of its rules in a [`NodeCondition`]. Two things
 //! follow from it. The [`Cause`] makes the node step down at once. The [`Finding`]s appear in the status, where a node
@@ -159,8 +160,9 @@ impl NodeCondition {
         }
     }
 
-    /// Lists what the operator is told. A cause under which the node stores nothing is reported at once. The other
-    /// causes are reported once they have lasted, through the `step_down_finding` of the [`StepDownReport`].
+    /// Lists what the operator is told. A full, failed or hung disk and a narrow path are reported at once. That the
+    /// node has stepped down for mere slowness is reported only after some seconds, through the `step_down_finding` of
+    /// the [`StepDownReport`].
     pub(super) fn findings(&self, step_down_finding: Option<Finding>) -> Vec<Finding> {
         let mut findings = Vec::new();
 

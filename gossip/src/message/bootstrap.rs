@@ -73,8 +73,8 @@ pub struct BootstrapRecord {
 }
 
 impl BootstrapRecord {
-    /// The cluster's first topology, which is the same on every member. A record for which this fails is neither
-    /// proposed nor accepted.
+    /// The cluster's first topology, which is the same on every member. A bootstrap record for which this fails is
+    /// neither proposed nor accepted.
     pub fn topology(&self) -> Result<Topology, TopologyError> {
         let members = self.members.iter().map(NodeInfo::topology_member).collect();
         let mut topology = Topology::bootstrap_with(members, Arc::new(self.layout.clone()))?;

@@ -1,8 +1,8 @@
 //! The contents of the messages with which members agree to raise the cluster version.
 //!
-//! A member with a newer release polls the others with a [`ReadinessRequest`], and each responds with its [`UpgradeReadiness`].
-//! The version rises only after every member has given a [`Pledge`] (G18). An operator can *hold* the cluster at its
-//! version, so that it does not rise by itself (G19).
+//! A member with a newer release polls the others with a [`ReadinessRequest`], and each responds with its
+//! [`UpgradeReadiness`]. The version rises only after every member has given a [`Pledge`] (G18). An operator can *hold*
+//! the cluster at its version, so that it does not rise by itself (G19).
 
 use rondo_ring::ClusterVersion;
 use serde::{Deserialize, Serialize};

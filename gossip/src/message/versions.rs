@@ -1,22 +1,21 @@
-//! The *trailer* of a message: the bytes after its postcard encoding.
+//! Encodes and decodes the *trailer* of a message between nodes: the bytes after its postcard encoding.
 //!
-//! Release 0.1.0 fixed the postcard encoding of bootstrap records and topologies, and ignores any bytes after it. The
-//! fields that later releases added therefore travel in the trailer, in this order:
+//! The postcard encoding of topologies and of *bootstrap records*, which describe a cluster as it was formed, must stay
+//! as in release 0.1.0. That release ignores any bytes after it. The fields that later releases added therefore travel
+//! in the trailer, in this order:
 //!
-//! 1. One byte for the cluster version of the introduction, bootstrap record or request to join, if there is one.
+//! 1. One byte for the cluster version in an `Introduce`, a `Join` or a bootstrap record, if the message has one.
 //! 2. One byte for the cluster version of the topology, if there is one.
-//! 3. The later parts of that topology, each encoded with postcard: its former members, its replica slots (`places`),
-//!    its losses and its compatibility. Empty parts at the end are left out.
+//! 3. The later parts of that topology, each encoded with postcard. Empty parts at the end are left out.
 //!
 //! If all of the versions are the first cluster version, the trailer is empty.
 //!
-//! The *former members* are those that have gone. The *losses* record the recoveries that gave up a majority of a
-//! partition's replicas. The *compatibility* says whether clients still get the results of an earlier release, as they
-//! did before an upgrade. The `ClusterVersion` constants with these names are the versions with which the parts begin.
+//! The later parts are:
 //!
-//! An *introduction* is the message by which nodes without a cluster find each other, and a *bootstrap record*
-//! describes a cluster as it was formed. The file also has the two tests by which `Message::encode` chooses the first
-//! byte of a message, which makes older releases refuse what they would misread.
+//! - the *former members*, which have left or were removed;
+//! - the replica slots (`places`);
+//! - the *losses*, which record the recoveries that gave up a majority of a partition's replicas;
+//! - the *compatibility*, which says whether clients still get the results of an earlier release after an upgrade.
 
 use rondo_ring::regions::region_of;
 use rondo_ring::{ClusterVersion, Topology};
@@ -32,7 +31,8 @@ impl Message {
         matches!(self, Self::Introduce(_) | Self::Formed(_) | Self::Join(..))
     }
 
-    /// Whether a node with a region asks to join.
+    /// Whether a node with a region asks to join. `Message::encode` marks such a request, so that releases without
+    /// regions refuse it.
     pub(super) fn joins_a_region(&self) -> bool {
         matches!(self, Self::Join(info, _) if region_of(&info.zone).is_some())
     }
@@ -65,7 +65,7 @@ impl Message {
         Ok(())
     }
 
-    /// The cluster version of the message's introduction, bootstrap record or request to join.
+    /// The cluster version in an `Introduce`, a `Join` or a bootstrap record.
     fn bootstrap_version(&self) -> Option<ClusterVersion> {
         match self {
             Self::Introduce(candidates) => Some(candidates.version),
@@ -125,7 +125,7 @@ fn append_later_parts(topology: &Topology, bytes: &mut Vec<u8>) {
     let losses = topology.losses();
     let compatibility = topology.compatibility();
 
-    // In earlier versions, the version itself implies the compatibility.
+    // Below the cluster version `COMPATIBILITY`, it is not sent, because the version itself implies it.
     let has_compatibility = topology.cluster_version() >= ClusterVersion::COMPATIBILITY && !compatibility.is_current();
 
     let written = if has_compatibility {

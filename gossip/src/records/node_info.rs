@@ -1,9 +1,10 @@
 //! The record that a node publishes about itself, and that gossip spreads to all members. It tells them where the node
 //! is, and which start of its process is running.
 //!
-//! A node is identified by its id, not by its address. Its record has a version, the [`RecordVersion`], and a record with a
-//! higher stamp replaces the old one as a whole (G4). When other nodes *accuse* a node of being unreachable, they name
-//! its stamp. So a node that is alive refutes all accusations by raising its stamp.
+//! A node is identified by its id, not by its address. Its record has a version, called its *stamp*
+//! ([`RecordVersion`]). A record with a higher stamp replaces the old one as a whole (G4). When other nodes *accuse* a
+//! node of being unreachable, they name its stamp. So a node that is alive refutes all accusations by raising its
+//! stamp.
 
 use std::net::SocketAddr;
 
@@ -15,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The most by which the `heartbeat` of a stamp rises at once.
 const HEARTBEAT_STEP_MAX: u64 = 1 << 16;
 
-/// The version of a record. Stamps are ordered by incarnation, and then by heartbeat.
+/// The version of a record, or its *stamp*. Stamps are ordered by incarnation, and then by heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordVersion {
     /// Raised at every start of the node.
@@ -57,8 +58,8 @@ pub struct NodeInfo {
     pub disk_used_bytes: u64,
     /// Bytes that are available for the node's data, as of the last report.
     pub disk_available_bytes: u64,
-    /// The second part of the [`RecordVersion`]. The node raises it with every change of its record within one incarnation, and
-    /// to refute accusations.
+    /// The second part of the [`RecordVersion`]. The node raises it with every change of its record within one
+    /// incarnation, and to refute accusations.
     #[serde(default)]
     pub heartbeat: u64,
 }

@@ -1,6 +1,6 @@
 //! The Paxos acceptor: it keeps the latest decided value that this node knows, and the node's votes on the next one.
-//! The values, of type `T`, are topologies or versions of the catalogue. They form a chain, in which each has a
-//! `Position`.
+//! The values, of type `T`, are topologies or versions of the catalogue. They form a chain: each value names the voters
+//! that decide its *successor*. A `Position` is a value's place in the chain.
 //!
 //! Paxos requires that an acceptor never forgets a vote, but a node may have been restored from an old copy of its
 //! disk. So after each start, the acceptor abstains until one of two things happens (G14):
@@ -36,8 +36,8 @@ pub struct AcceptorState<T> {
     pub recovery: RecoveryId,
     /// Whether the disk was an old copy, so that votes may be missing (G14).
     pub lacks_votes: bool,
-    /// The cluster version that the successor of `known` may have. The node has pledged to run only releases that
-    /// support this version until it knows that successor (G18).
+    /// Set while an upgrade finishes: the cluster version that the successor of `known` may have. Until it knows that
+    /// successor, the node has pledged not to be downgraded to a release that lacks this version (G18).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pledge: Option<ClusterVersion>,
 }
@@ -122,6 +122,7 @@ impl<T: Decided> Acceptor<T> {
         self.state.pledge = None;
 
         let position = self.state.known.position();
+        // Adopt the value's recovery, unless this node has already agreed to a later one.
         if position.recovery.count >= self.state.recovery.count {
             self.state.recovery = position.recovery;
         }
@@ -212,6 +213,7 @@ impl<T: Decided> Acceptor<T> {
         }
 
         self.state.recovery = recovery;
+        // The recovery's value is decided only after this agreement, so learning it lets this node vote again.
         self.note_without_successor(Position { recovery, ..after });
         DecisionResponse::Accepted
     }

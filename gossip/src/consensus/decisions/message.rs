@@ -1,5 +1,5 @@
 //! The Paxos messages with which the voters decide the next value of a chain. `T` is the type of the values: a
-//! topology, or an edition of the catalogue.
+//! topology, or an edition of the catalogue. Each value names the voters that decide the next one, its *successor*.
 //!
 //! `Prepare` and `Accept` are the two phases of single-decree Paxos, and `Ask` and `Learn` spread decided values.
 //! `Recover` continues the chain after a majority of the voters is lost, if all remaining members, the *survivors*,

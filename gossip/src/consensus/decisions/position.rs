@@ -1,11 +1,11 @@
-//! Where a decided value stands in its chain, and which of two values wins.
+//! Orders decided values, so that all nodes agree on which of two is the later one.
+//!
+//! The voters decide topologies, or versions of the catalogue, one after another. Each such sequence is a *chain*.
 //!
 //! Normally the value with the higher epoch is the later one. But if a cluster loses a majority of its voters, a
 //! *recovery* continues the chain without them, and must override anything that they may have decided. So recoveries
 //! are counted, and positions are ordered by that count first. Two different recoveries with the same count have no
 //! order, which is a [`Conflict`].
-//!
-//! A *chain* is the sequence of topologies, or of versions of the catalogue, that the voters decide one after another.
 
 use std::cmp::Ordering;
 use std::fmt;

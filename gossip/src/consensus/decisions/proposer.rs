@@ -1,4 +1,7 @@
-//! The Paxos proposer: it gets the voters of the known value to decide a successor.
+//! The Paxos proposer: it gets the next topology, or the next version of the catalogue, decided.
+//!
+//! These values, of type `T`, form a chain. The latest decided one (`known`) names the voters that decide its
+//! *successor*. The proposer does no I/O: its caller passes in the time and the responses, and sends the requests.
 //!
 //! A proposal consists of up to [`BALLOTS_MAX`] ballots, each of which runs the two phases of single-decree Paxos. If a
 //! phase times out or another proposer has a higher ballot, the proposer pauses for a random time and then starts a new
@@ -107,7 +110,8 @@ impl<T: Decided> Proposer<T> {
     }
 
     /// The position of `known`, if it is certain that no successor had been decided when this proposal began. That is
-    /// certain once a majority has promised a ballot without having accepted any value.
+    /// certain once a majority has promised a ballot without having accepted any value. A node that may have forgotten
+    /// votes needs this, to recognise a value that was decided after its start.
     pub(super) fn without_successor(&self) -> Option<Position> {
         if self.found_no_successor { Some(self.after()) } else { None }
     }

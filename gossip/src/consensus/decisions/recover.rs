@@ -1,4 +1,4 @@
-//! Recoveries: how the chain of topologies continues when no majority of its voters can vote.
+//! Starts *recoveries*, which decide a new topology when no majority of the voters can vote.
 //!
 //! A recovery proposes a topology with a higher *recovery count*, which overrides every topology with a lower count. It
 //! takes effect only if all remaining members, the *survivors*, agree (G16). There are two kinds:
@@ -88,8 +88,8 @@ impl Decisions<Topology> {
         Ok(recovery)
     }
 
-    /// Proposes a recovery that changes nothing, for a cluster in which most voters lack votes (G14). Every member must
-    /// agree, so the recovery continues from the latest topology that any of them knows.
+    /// Proposes a recovery that changes nothing, for a cluster in which most voters may have forgotten votes (G14).
+    /// Every member must agree, so the recovery continues from the latest topology that any of them knows.
     pub fn recover_votes(&mut self, down: &BTreeSet<NodeId>, now: Duration) {
         let members = remaining_members(self.known(), &BTreeSet::new());
         if !members.is_disjoint(down) || self.is_proposing_recovery() {

@@ -1,8 +1,9 @@
-//! The reports from which one voter, the [`driver`](super::driver), computes the next topology.
+//! Collects the members' reports, from which the next topology is computed. One voter does that: the live one with the
+//! smallest id, called the [`driver`](super::driver).
 //!
-//! Each member reports the topology that it has installed, the partitions that it has copied, and the membership
-//! changes that operators or new nodes have requested from it. The driver keeps only the last report of each member, in
-//! memory. Members repeat their reports every second, so any other voter can take over as the driver (G17).
+//! Each member reports the topology that it has *installed* (put in force), the partitions that it has copied, and the
+//! membership changes that operators or new nodes have requested from it. The driver keeps only the last report of each
+//! member, in memory. Members repeat their reports every second, so any other voter can take over as the driver (G17).
 //!
 //! [`Reports`] has both sides:
 //!
@@ -34,11 +35,11 @@ const LOST_VOTES_AFTER: Duration = Duration::from_secs(10);
 /// A request that the voters have not carried out after this time is dropped.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
 /// An empty node repeats its request to join every 500 ms, and the request is dropped this long after it was last made.
-/// By then the node may have joined, left and exited, and must not become a member again. Leaving takes at least
-/// [`QUIET`].
+/// If it stayed longer, the node could meanwhile join, leave (which takes at least [`QUIET`]) and exit, and the old
+/// request would make it a member again.
 const JOIN_AGE_MAX: Duration = QUIET;
-/// A request to join counts only once the node has repeated it at least this much later. A single request may have been
-/// delayed for a long time, and if this process was paused, many old ones arrive at once.
+/// A request to join counts only once the node has repeated it at least this much later. That shows that the node is
+/// still running. A single request may be old, and so may several that arrive together after a pause of this process.
 const JOIN_REPEATED_AFTER: Duration = Duration::from_millis(300);
 /// A request to *stay* cancels a member's request to leave. It is kept for this time even if the member is not leaving,
 /// because the request to leave may have been made at another node, and may not have been carried out yet.
@@ -172,6 +173,7 @@ struct ObservedMembership {
     /// The epoch of the last topology that was observed.
     epoch: Epoch,
     members: Vec<TopologyMember>,
+    /// The replica slots.
     places: ReplicaSlots,
     version: ClusterVersion,
     /// The epoch of the last topology that may have changed the members, the replica slots or the cluster version.

@@ -4,8 +4,8 @@
 //! A node that starts may have been restored from an old copy of its disk, and so may have forgotten votes. It abstains
 //! until the other members have confirmed its disk, or until a new topology has been decided (G14).
 //!
-//! `Decisions` is one node's Paxos state machine, and `known()` is the latest decided topology that it has. The
-//! *driver* is here not the code that does I/O, but the voter that proposes changes: the live one with the smallest id.
+//! `Decisions` is one node's Paxos state machine, and `known()` is the latest decided topology that it has. In this
+//! file, the *driver* is the voter that proposes changes: the live one with the smallest id.
 
 use std::collections::BTreeSet;
 
