@@ -1,8 +1,9 @@
 //! Raises the cluster version once every member runs a release that supports a higher one.
 //!
 //! 1. A member whose release is ahead of the cluster version polls all members for the version that they support.
-//! 2. When there has been no [`UpgradeObstacle`] for the settle time, the voter that drives topology changes asks each member
-//!    for a [`Pledge`]: a durable promise not to go back to an earlier release (G18).
+//! 2. When there has been no [`UpgradeObstacle`] for the *settle time* (`settle_s`, ten minutes by default), the voter
+//!    that drives topology changes asks each member for a [`Pledge`]: a durable promise not to go back to an earlier
+//!    release (G18).
 //! 3. With all pledges, that voter proposes the same topology with the higher version.
 //!
 //! A pledge ends with the next decided topology. If none comes, the member proposes an unchanged one, so that a failed
@@ -15,9 +16,8 @@
 //! [`Upgrade::reply`] takes a response. Pledges are stored in [`Decisions::state`], which the caller makes durable
 //! before it sends a response. A request to the node itself takes the same path.
 //!
-//! The *settle time* is the setting `settle_s`, ten minutes by default. `Decisions` is this node's Paxos state machine
-//! for topologies: `known()` is the latest decided topology, and a `Position` identifies one of them. A *round* is here
-//! one set of polls, sent once a second.
+//! `Decisions` is this node's Paxos state machine for topologies. Its `known()` is the latest decided topology, and a
+//! `Position` identifies a topology in that sequence.
 
 mod options;
 mod status;
@@ -33,7 +33,7 @@ pub use crate::message::upgrade::{Pledge, ReadinessRequest, UpgradeReadiness};
 pub use options::UpgradeOptions;
 pub use status::{Stage, Status, UpgradeObstacle};
 
-/// Interval between two rounds of requests.
+/// Interval between two *rounds*, in each of which this node polls some of the members.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of members that one round polls, in rotation. A round asks all members if it collects pledges, or follows an
 /// operator's command.
@@ -114,7 +114,7 @@ impl Upgrade {
         true
     }
 
-    /// Takes an operator's order to finish the upgrade now, even if it is held.
+    /// Accepts an operator's order to finish the upgrade now, even if it is held.
     pub fn finish(&mut self, now: Duration) {
         if self.ordered_at.is_none() {
             self.responses.clear();
@@ -134,6 +134,7 @@ impl Upgrade {
         let position = decisions.known().position();
 
         if let Some(wanted) = request.pledge {
+            // A pledge holds only for the decision that follows one particular topology.
             let is_current = wanted.after == position;
             let is_supported = wanted.version <= self.highest;
             let is_allowed = request.is_ordered || !self.is_held_here(decisions.known());
@@ -262,7 +263,7 @@ impl Upgrade {
         self.responses.retain(|node, _| topology.member(*node).is_some());
         let obstacles = self.obstacles(topology, down);
 
-        // An order gets its full time as long as only responses are missing.
+        // An order expires early if a member is down or runs an earlier release, or if partitions are moving.
         let only_awaits_responses = obstacles.iter().all(|obstacle| matches!(obstacle, UpgradeObstacle::Silent(_)));
         let order_timeout = if only_awaits_responses { ORDER_MAX } else { ORDER_MIN };
         if self.ordered_at.is_some_and(|ordered_at| now >= ordered_at + order_timeout) {
@@ -283,7 +284,8 @@ impl Upgrade {
         }
     }
 
-    /// Whether this node should collect the pledges now.
+    /// Whether this node should collect the pledges now: nothing is in the way, and either an operator has ordered it
+    /// to, or the settle time is over and it is the voter that drives topology changes.
     fn collects_pledges(&self, decisions: &Decisions<Topology>, down: &BTreeSet<NodeId>, now: Duration) -> bool {
         if self.ready_since.is_none() {
             return false;

@@ -151,7 +151,8 @@ impl Registry {
     fn put(&mut self, entry: Entry) {
         self.latest_us = self.latest_us.max(entry.version.time_us);
 
-        // The first toggle adds the new entry to the summary, and the second removes the entry that it replaces.
+        // A hash bucket's hash is the XOR of its entries' hashes. So the first toggle adds the new entry, and the
+        // second removes the entry that it replaces.
         let key = entry.name.as_bytes();
         self.summary.toggle(key, entry.hash());
         if let Some(held) = self.entries.get(&entry.name) {

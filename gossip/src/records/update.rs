@@ -22,7 +22,7 @@ pub struct Update {
     /// The member that the update is about.
     #[serde(with = "compact")]
     pub node: NodeId,
-    /// The stamp of the member's record. Accusations are void once the member has raised its stamp.
+    /// The stamp of the member's record. The member refutes accusations by raising its stamp.
     pub stamp: RecordVersion,
     /// Nodes that could not reach the member, sorted by id.
     #[serde(with = "compact::list")]

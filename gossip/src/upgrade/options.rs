@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct UpgradeOptions {
     /// Seconds for which all members run a new release before the upgrade finishes by itself.
     pub settle_s: u32,
-    /// Whether only an operator finishes an upgrade. A new cluster then begins with the version of the previous release.
+    /// Whether only an operator finishes an upgrade. A new cluster then begins with the version of the previous
+    /// release.
     pub hold: bool,
     /// The highest cluster version with which a new cluster begins. With `hold`, it stays there.
     pub founding_version: u8,

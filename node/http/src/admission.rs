@@ -11,8 +11,7 @@
 //! - A bucket or an access token can have a limit on its requests per second.
 //!
 //! Once a handler knows the bucket, it also calls `HttpState::admit_to`, which checks that the bucket can serve
-//! requests at all. A `Problem` is an error response, and a client's `sender` is the state that the node keeps for its
-//! access token.
+//! requests at all. A `Problem` is an error response.
 
 pub(crate) mod backlog;
 pub(crate) mod budget;
@@ -68,8 +67,8 @@ pub(crate) enum Class<'a> {
     Response(usize),
     /// A transaction with a body of this size that waits for another one on the same key.
     Queued(usize),
-    /// A read that goes to the coordinator. `RequestWork` has its size and deadline. For this class and the following ones,
-    /// the caller reports the result with [`Permit::complete`].
+    /// A read that goes to the coordinator. `RequestWork` has its size and deadline. For this class and the following
+    /// ones, the caller reports the result with [`Permit::complete`].
     Read(RequestWork),
     /// A write that goes to the coordinator.
     Write(RequestWork),
@@ -111,6 +110,7 @@ impl HttpState {
             }
 
             Class::TokenRate => {
+                // `sender` is the state that the node keeps for the client's access token.
                 if let Some(sender) = client.sender()
                     && let Err(wait) = sender.rate.admit(self.service().now())
                 {
@@ -131,8 +131,8 @@ impl HttpState {
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
             Class::Response(bytes) => hold(LimitedResource::ResponseBytes, bytes),
             Class::Queued(bytes) => {
-                // Each transaction counts as at least the limit on bytes divided by the limit on requests. So this
-                // limit on bytes is also a limit on the number of queued transactions.
+                // Each transaction counts as at least the limit on bytes divided by the limit on requests: with 100 MB
+                // and 1,000 requests, 100 kB. So this limit on bytes also limits the number of queued transactions.
                 let counted_bytes = bytes.max(limits.bytes_per_request());
                 hold(LimitedResource::QueuedBytes, counted_bytes)
             }
@@ -173,9 +173,11 @@ impl HttpState {
     ) -> Result<Option<Arc<RateLimits>>, Problem> {
         // A grouped bucket is refused while members of an earlier release may run.
         path::check_upgraded(self, bucket)?;
-        // A lost bucket accepts only restores, and a bucket that is being converted accepts nothing.
+        // A bucket that has lost keys accepts only restores, and one that is being converted to another mode or N
+        // accepts nothing.
         restoring::check(self, bucket, client)?;
-        // A bucket can ask for likely mistakes in a request's head to be refused with a 400.
+        // A `strict` bucket refuses likely mistakes in a request's path or headers, such as a header that has no
+        // effect.
         if let Some(mistakes) = &client.mistakes {
             mistakes.refuse_if_strict(&self.service().bucket(bucket))?;
         }

@@ -9,11 +9,10 @@
 //! - The node cannot serve clients, so the client should reconnect to another node ([`dismissal`]).
 //! - The connection has reached its maximum age ([`AgeLimit`]).
 //!
-//! It closes a connection at once if the node is at its connection limit, and a new connection replaces this one.
+//! It closes a connection at once if the node is at its connection limit, and a new connection replaces this one. The
+//! `ConnectionPermit` signals that.
 //!
-//! A `ConnectionPermit` is the connection's place under that limit. `PerWorker` holds one HTTP server for each worker
-//! thread, and `here()` returns the current thread's. A `MovingStream` is a socket that follows its task from one
-//! worker to another. A request's *head* is its request line and headers, and a `Problem` is an error response.
+//! A request's *head* is its request line and headers.
 
 pub(crate) mod accept;
 pub(crate) mod dismissal;
@@ -71,7 +70,8 @@ const AGE_JITTER_PERCENT: u16 = 25;
 /// without a request closes after two seconds. The same happens while the node is not ready. A connection closes at
 /// once when it has to give its place to a new one.
 ///
-/// The future may move between workers. Each request goes to the server of the worker on which it begins.
+/// The future may move between worker threads, and `MovingStream` lets the socket follow it. `http` has one server for
+/// each worker. Each request goes to `http.here()`, the server of the worker on which it begins.
 pub async fn serve_connection(
     stream: TcpStream,
     tls: Option<Arc<TlsIdentity>>,
@@ -162,9 +162,10 @@ async fn serve_http1(
         async move {
             let mut response = answer.await;
 
-            // A busy worker delays its 429s, to slow down clients that retry at once. But a 429 that closes the
-            // connection is never delayed. The rest of a large upload is only read for a short time, so a delayed
-            // response could be lost when the connection is reset.
+            // A busy worker delays its 429s, to slow down clients that retry at once.
+            //
+            // A 429 that closes the connection is not delayed. Its client may still be uploading, and the node discards
+            // that upload for only a short time before the connection is reset, which would lose a delayed response.
             if response.status() == StatusCode::TOO_MANY_REQUESTS && !response.headers().contains_key(CONNECTION) {
                 http.here().state().refusals.wait(response.status(), last_refusal).await;
             }
@@ -183,8 +184,8 @@ async fn serve_http1(
     let connection = http1_builder(began_during_drain).serve_connection(TokioIo::new(guard), service);
     tokio::pin!(connection);
 
-    // A client that has chosen a node that is not ready gets its one response, however long it takes to send the
-    // request.
+    // `not_ready` applies only to connections that began while the node was ready. A client that connects to a node
+    // that is not ready gets one response, even if it is slow to send its request.
     let was_ready = dismissal::is_ready(state.service());
     let not_ready = &state.shared.not_ready;
 

@@ -4,8 +4,8 @@
 //! Start reading at `src/router.rs`. A request takes this path:
 //!
 //! 1. [`accept`] takes the connection and hands it to a worker thread.
-//! 2. [`serve_connection`] runs hyper on the connection. A `Guard` between the two enforces timeouts and refuses
-//!    malformed request heads.
+//! 2. [`serve_connection`] runs hyper on the connection. A `GuardedSocket` between hyper and the socket enforces
+//!    timeouts and refuses malformed request heads.
 //! 3. The router gives the request an id and finds its route in `routes::table`. The route names the access that the
 //!    client needs, the limit that the request counts towards (its *admission class*), and the handler.
 //! 4. The handler checks the request and calls the service.
@@ -30,8 +30,8 @@
 //! - **Y3** Everything that a client can make the node hold or wait for has a limit in
 //!   [`HttpLimits`](rondo_config::HttpLimits).
 //! - **Y4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
-//! - **Y5** Until a node is admitted to a cluster, it serves only its probes, pages and log. So no handler sees its
-//!   empty catalogue.
+//! - **Y5** Until a node is admitted to a cluster, it serves only its health checks, web pages and log. So no handler
+//!   sees its empty catalogue.
 //!
 //! Two things are deliberately absent. There are no queues in front of the handlers: a request above a limit gets a
 //! 429. And a single value is never wrapped in JSON.

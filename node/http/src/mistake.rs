@@ -20,9 +20,7 @@ const WARNING: HeaderName = HeaderName::from_static("rondo-warning");
 const WARNINGS_MAX: usize = 4;
 const WARNING_BYTES_MAX: usize = 300;
 
-/// The labels of the metric. Each warning begins with one.
-///
-/// The metric counts the mistakes by kind.
+/// The names of the kinds of mistake. Each warning begins with one, and a metric counts the mistakes under them.
 const KINDS: [&str; 6] =
     ["empty-key", "empty-prefix", "empty-condition", "ignored-header", "removed-ttl", "keys-remain"];
 /// How often each of the [`KINDS`] has occurred since the process started.
@@ -31,9 +29,9 @@ static COUNTS: [AtomicU64; KINDS.len()] = [const { AtomicU64::new(0) }; KINDS.le
 /// A likely mistake. Most come from a variable that is not set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Mistake {
-    /// `GET /v1/kv/sessions/$COOKIE` lists the bucket.
+    /// `GET /v1/kv/sessions/$COOKIE` lists the bucket if the variable is empty.
     EmptyKey,
-    /// `DELETE /v1/kv/orders?prefix=$CUSTOMER` empties the bucket.
+    /// `DELETE /v1/kv/orders?prefix=$CUSTOMER` empties the bucket if the variable is empty.
     EmptyPrefix,
     /// The header or the field of a line with this name is null or empty, so a write has no condition.
     EmptyCondition(&'static str),
@@ -64,7 +62,7 @@ impl Mistake {
 
     fn is_refused_by(&self, bucket: &Bucket) -> bool {
         match self {
-            // `DELETE /v1/buckets/{bucket}` is the only way to reset a bucket's properties.
+            // This request must keep working, because it is the only way to reset a bucket's properties.
             Self::KeysRemain => false,
             // Programs written for 0.5.0 may send these headers to strict buckets.
             Self::IgnoredS3Header { .. } => false,

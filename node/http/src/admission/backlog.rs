@@ -13,7 +13,8 @@
 //! can complete in time at its present pace, until it has refused nothing for a while.
 //!
 //! Large writes can fill the queues of disks and peers before any of them is late. A write that finds such a queue full
-//! may already be on another replica, so its outcome is unknown. It is better refused here, before it begins.
+//! may already be on another replica, so its outcome is unknown. So it is better to refuse the write here, before it
+//! begins.
 //!
 //! A request is *overtaken* if it is still in flight when another request completes quickly. Overtaken requests do not
 //! count as queued, because they wait for something of their own, such as a missing replica.
@@ -33,8 +34,8 @@ use crate::auth::access::Client;
 const REQUEST_BYTES: u64 = 4 << 10;
 /// This many bytes may always be in flight.
 const BYTES_MIN: u64 = 512 << 10;
-/// This many reads or writes may always be in flight. A batch or a bulk delete never has more operations than this in the
-/// backlog.
+/// This many reads or writes may always be in flight. A batch or a bulk delete never has more operations than this in
+/// the backlog.
 const OBJECTS_MIN: u64 = 64;
 /// This many listings may always wait for their first page.
 const LISTINGS_MIN: u64 = 4;
@@ -117,7 +118,8 @@ impl Backlog {
 
     /// For writes, which wait in queues of this size for the disk and for each peer.
     pub(crate) fn of_writes(queue_bytes: u64) -> Arc<Self> {
-        // The queues also hold the writes of other coordinators, and those that only a slower replica still lacks.
+        // Use only half, because the queues also hold the writes of other coordinators, and acknowledged writes that a
+        // slower replica still lacks.
         let value_bytes_max = Some(queue_bytes / 2);
 
         Arc::new(Self(Mutex::new(BacklogState {
@@ -136,7 +138,8 @@ impl Backlog {
         self.0.lock().is_short()
     }
 
-    /// Admits a request unless it would probably fail. An access token may always have one request in flight.
+    /// Admits a request unless it would probably fail. It is always admitted if little is in flight, or if it is the
+    /// only request of its access token.
     pub(super) fn admit(self: &Arc<Self>, work: RequestWork, client: &Client) -> Option<Admitted> {
         let mut state = self.0.lock();
 
@@ -178,7 +181,8 @@ impl BacklogState {
             return false;
         }
 
-        // Unless a request has been slow, the pace may only show how little the clients have asked for.
+        // Refuse only if a request has recently been slow. Otherwise a low pace may just mean that the clients have
+        // sent little.
         let allowed = work.timeout().mul_f64(TIMEOUT_SHARE);
         let was_slow_lately = self.slowest >= allowed && work.now < self.slowest_until;
         if !was_slow_lately {
@@ -206,14 +210,15 @@ impl BacklogState {
 
     /// Keeps `slowest` from expiring while the node has to refuse requests.
     fn note_refusal(&mut self, work: RequestWork) {
-        // A client with a short timeout may be refused all day. Its refusals do not show that the node is still too
-        // slow for other clients.
+        // Ignore the refusal if its timeout is well below `slowest`. Such a client may be refused all day, which does
+        // not show that the node is still too slow for other clients.
         if !comes_close(work.timeout(), self.slowest) {
             return;
         }
 
-        // The overload continues. The expiry counts from the last measurement rather than from now: if no request ends
-        // any more, those in flight may merely be stuck, and would keep out requests that the node could serve.
+        // The overload continues, so extend `slowest`. The extension counts from the last measurement, not from now.
+        // Otherwise, if the requests in flight were stuck and none ended, the refusals alone would keep the node
+        // refusing for ever.
         self.slowest_until = self.pace.measured + SLOWEST_LASTS;
     }
 
@@ -265,6 +270,7 @@ impl Admitted {
             state.bytes_completed += self.bytes;
         }
 
+        // A fast request overtakes all that are in flight, so they stop counting as queued.
         if is_completed && took < FAST {
             state.last_fast = now;
             state.bytes_since_fast = 0;

@@ -4,8 +4,7 @@
 //! waits for the memory of one operation, so that it always makes progress. It runs further operations at the same time
 //! only while the budget has room for them.
 //!
-//! One access token can use only a share of the budget. A client's `sender` stands for its token, and a `Problem` is an
-//! error response.
+//! One access token can use only a share of the budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +24,7 @@ use crate::state::HttpState;
 pub(crate) const OPERATION_BYTES: usize = 16 << 10;
 
 impl HttpState {
-    /// An empty reservation. What it grows to counts towards the share of the client's access token.
+    /// An empty reservation. What it grows to counts towards the share of the client's access token (its `sender`).
     pub(crate) fn reservation(&self, client: &Client) -> Reservation {
         let token_hash = client.sender().map(|sender| xxh3_64(sender.name.as_bytes()));
         self.shared.budget.reservation(token_hash)
@@ -65,7 +64,8 @@ pub(crate) async fn reserve(memory: &Reservation, bytes: usize, patience: Durati
     if memory.resize(bytes, patience).await { Ok(()) } else { Err(exhausted()) }
 }
 
-/// Resizes a reservation to the last part of a response, and keeps it until that part has been sent.
+/// Resizes a reservation to the length of `text`, the last part of a response. The returned bytes hold the reservation
+/// until they have been sent.
 pub(crate) fn until_sent(memory: impl Into<Arc<Reservation>>, text: impl Into<Bytes>) -> Bytes {
     let memory = memory.into();
     let text = text.into();

@@ -4,8 +4,8 @@
 //! nothing but its place in the queue. A turn ends when others are waiting, so that a slow client that is far behind
 //! does not keep them out.
 //!
-//! After catching up, a watcher remembers which events it has sent ([`SentEvents`]), so that it does not send them twice.
-//! That memory has its own limit.
+//! After catching up, a watcher remembers which events it has sent ([`SentEvents`]), so that it does not send them
+//! twice. That memory has its own limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -42,8 +42,8 @@ pub(crate) struct CatchUpTurn {
 struct WaitingWatcher<'a>(&'a AtomicUsize);
 
 impl CatchUps {
-    /// Turns get `bytes_max` together, at `CATCH_UP_BYTES` each, but there are always 1 to `TURNS_MAX` turns. What
-    /// watchers remember afterwards gets half as many bytes.
+    /// Allows as many turns as fit into `bytes_max` at `CATCH_UP_BYTES` each, but always 1 to `TURNS_MAX`. The
+    /// watchers' `SentEvents` may together take half as much memory as the turns.
     pub(crate) fn new(bytes_max: u64) -> Arc<Self> {
         let bytes = usize::try_from(bytes_max).unwrap_or(usize::MAX).clamp(CATCH_UP_BYTES, TURNS_MAX * CATCH_UP_BYTES);
         let turns = Arc::new(Semaphore::new(bytes / CATCH_UP_BYTES));

@@ -150,8 +150,8 @@ impl OpenConnections {
     fn make_room_from_larger_client(&mut self, client: ClientAddress, now_us: u64) -> Option<PermitSource> {
         let displaced = self.shares.displaced_by(client, self.connections.len())?;
 
-        // The new connections of the larger client may have used up the candidates, although more connections are idle.
-        // Scan again at once, rather than close a busy connection.
+        // The larger client's new connections may have used up the candidates, although the last scan found more idle
+        // connections. Scan again at once, rather than close a busy connection.
         if self.has_more_idle {
             self.next_scan_us = now_us;
             if self.replace_idle(now_us) {
@@ -240,7 +240,8 @@ impl ConnectionPermit {
                 return;
             }
 
-            // It has to count again, or no later connection could replace it.
+            // It was removed from the open connections when it was chosen. Add it back, so that it counts towards the
+            // limit and can be replaced later.
             self.0.limit.state.lock().insert(self.0.number, state.clone());
         }
     }

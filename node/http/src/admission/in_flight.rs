@@ -1,13 +1,12 @@
 //! Fixed limits on the requests and bytes in flight, which protect the node's memory.
 //!
 //! Admission control takes a part of a limit for a request ([`Limits::take`]), and the part is returned when its
-//! [`HeldShare`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has one.
-//! In the code, a client's `sender` is the state that the node keeps for its access token, and an `InFlight` is one set
-//! of these counters.
+//! [`HeldShare`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has
+//! one. An `InFlight` is one set of these counters, and the token's set is in the client's `sender`.
 //!
-//! One access token cannot use up a limit: it may hold three times as much as is still free. With a limit of 700, one
-//! token can thus hold 525 and leave 175 free, and two can hold 300 each and leave 100. (Choudhury and Hahne, *Dynamic
-//! queue length thresholds*, 1998.)
+//! One access token cannot use up a limit: it may hold at most three times the amount that remains free. With a limit
+//! of 700, one token can thus hold 525 and leave 175 free, and two can hold 300 each and leave 100. (Choudhury and
+//! Hahne, *Dynamic queue length thresholds*, 1998.)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +33,7 @@ pub(crate) struct Limits {
 const LISTINGS_MAX: u64 = 512;
 /// A GET holds its value about this many times: once from each replica, and in the response.
 const READ_COPIES: u64 = 4;
-/// This many GETs fit into the limit, whatever the size of their values. An access token has its share of them.
+/// At least this many GETs fit into the limit, because the estimate for one GET is capped accordingly.
 const READS_MIN: u64 = 128;
 /// An access token may hold this many times what is still free.
 const SHARE_FACTOR: u64 = 3;
@@ -86,7 +85,8 @@ impl Limits {
         Ok(held)
     }
 
-    /// The size at which an upload takes equal parts of the limits on bytes and on requests.
+    /// The limit on bytes divided by the limit on requests: the average size of a request if both limits are just
+    /// reached.
     pub(super) fn bytes_per_request(&self) -> usize {
         (self.bytes_max / self.requests_max) as usize
     }
@@ -173,6 +173,7 @@ impl HeldShare {
         // The amount is counted before it is checked. Even after a refusal, only `drop` subtracts it.
         self.amount = amount;
         let added = amount - before;
+        // `fetch_add` returns the old total. Without this request's earlier part, that is what other requests hold.
         let others_on_node = self.what.counter(&self.node.in_flight).fetch_add(added, Ordering::Relaxed) - before;
         let others_of_token = match self.client.sender() {
             Some(sender) => self.what.counter(&sender.in_flight).fetch_add(added, Ordering::Relaxed) - before,

@@ -21,8 +21,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(1);
 /// No refusal waits longer, so that clients do not time out.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// A worker is busy if it works for half of this time. A refusal may also be sent this long before its turn, which
-/// allows a short burst.
+/// The period over which load is measured. A worker is busy if it works for more than half of it. A refusal may also be
+/// sent this long before its turn, which allows a short burst.
 const WINDOW: Duration = Duration::from_millis(100);
 /// A worker that was busy still counts as busy for this long, because delaying its refusals lowers its load.
 const BUSY_FOR: Duration = Duration::from_secs(2);
@@ -103,6 +103,9 @@ impl PaceState {
     }
 
     /// Gives a refusal the next turn, and returns how long it has to wait.
+    ///
+    /// Turns are 1 ms apart, and a refusal may go 100 ms before its turn. So of 300 refusals at once, about 100 are
+    /// sent immediately, and the last waits 200 ms.
     fn take_turn(&mut self, now: Instant) -> Duration {
         let next_turn = self.last_turn + INTERVAL;
         let latest_turn = now + WINDOW + WAIT_MAX;

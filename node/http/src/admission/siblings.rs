@@ -1,11 +1,10 @@
-//! How requests on keys with large siblings use the [memory budget](super::budget).
+//! Reserves memory for requests on keys with large siblings, from the [memory budget](super::budget) that all requests
+//! share.
 //!
 //! The siblings of a key can together be many times as large as one value, so the limits on uploads and responses are
 //! too low for them: one such key would use those limits up, and requests on all other keys would be refused. Instead,
 //! the node remembers the keys on which it has lately met large siblings. Before a handler reads or writes such a key,
 //! it waits here for a reservation of the expected size.
-//!
-//! The *memory budget* is a number of bytes that requests share, and a `Reservation` is one request's part of it.
 
 use rondo_coordinator::Outcome;
 use rondo_server::Reservation;

@@ -1,9 +1,9 @@
 //! A small pool of memory that lets batches run more lines at the same time than they usually may.
 //!
 //! Each line of a batch is one operation. A batch that wants more than its usual number of lines in progress
-//! (`routes/bulk/batch/width.rs`) takes *spare room* for each extra line. Extra lines count only here, neither among
-//! the requests in flight nor in the backlog, so they take no other client's place. A line that finds no room is not
-//! refused: it waits for an earlier line of its batch.
+//! (`routes/bulk/batch/width.rs`) takes *spare room* for each extra line. Extra lines count only here, not against the
+//! node's other admission limits, so they take no other client's place. A line that finds no room is not refused: it
+//! waits for an earlier line of its batch.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::state::HttpState;
 const LINE_BYTES: u64 = 8 << 10;
 /// The size of the room in a large node.
 const BYTES_MAX: u64 = 4 << 20;
-/// The room is this many times smaller than each limit of the node that its lines strain.
+/// The pool is at most the smallest of three limits divided by this: those on requests in flight, on their bodies, and
+/// on the engine's queue.
 const LIMIT_FACTOR: u64 = 16;
 
 /// The pool that all batches of a node share.
@@ -55,8 +56,8 @@ impl SpareRoom {
 impl HttpState {
     /// Takes room for an extra line of this size, if there is any.
     pub(crate) fn spare_room(&self, text_bytes: usize) -> Option<LineRoom> {
-        // `writes` is the *backlog*: the writes that this node is coordinating. If there are many, they already share
-        // their disk syncs, so extra lines would gain nothing.
+        // `writes` counts the writes that this node is coordinating, and `is_short` means that there are few. Many
+        // writes already share their disk syncs, so extra lines would gain nothing.
         if !self.shared.writes.is_short() {
             return None;
         }

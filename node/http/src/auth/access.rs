@@ -49,8 +49,8 @@ pub(crate) struct Client {
     sender: Option<Arc<RequestSender>>,
     /// Whether the request has `Rondo-Restoring: true`, which lets it through to a bucket whose data is lost.
     is_restoring: bool,
-    /// The likely mistakes in the head of its request. A bucket may refuse a request for them, so each line of a batch
-    /// applies them to its own bucket.
+    /// The likely mistakes in the head of its request. A `strict` bucket refuses them. They are kept here so that each
+    /// line of a batch can check them against its own bucket.
     pub(crate) mistakes: Option<Arc<Mistakes>>,
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: RouteMatch) -> 
     let sender = match authenticate(state, &parts.headers) {
         Ok(sender) => sender,
         Err(problem) if matches!(state.service().readiness(), Readiness::Ready) => return Err(problem),
-        // This node may not know all tokens yet.
+        // A node that is not ready may not know all tokens yet, so it responds with a 503 instead of a 401.
         Err(_) => return Err(state.not_ready()),
     };
 

@@ -18,7 +18,7 @@ use http::{Extensions, Request};
 use rondo_api::json::Json;
 use rondo_server::{AuditEntry, AuditFileKind, RequestSender, Scope, Service};
 
-/// Maximum size of a noted body, in characters. It has names and numbers, but no values.
+/// Maximum size of a recorded body, in characters. The bodies of audited requests hold settings, not stored values.
 const BODY_CHARS_MAX: usize = 2_000;
 /// Maximum length of a noted method and path, in characters.
 const ACTION_CHARS_MAX: usize = 400;

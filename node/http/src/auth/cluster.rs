@@ -7,7 +7,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::problem::{Kind, Problem, excerpt};
 
-/// Earlier releases refuse a request for a key that has this header, so none of them can ignore it.
+/// Earlier releases do not know this header, and refuse a request on a key that carries it. So the check is never
+/// silently skipped.
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("rondo-cluster");
 
 /// Removes the header from a request. Returns its value for the response if it names this node's cluster, and a 421 if

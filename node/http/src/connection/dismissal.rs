@@ -39,8 +39,8 @@ pub(crate) fn ends_connection(service: &Service, status: StatusCode) -> bool {
         return true;
     }
 
-    // A node needs seconds to learn that it is cut off, and outside of Kubernetes it never does. If a request fails
-    // while no peer can be reached, the client should retry on another node.
+    // A node that is cut off from its peers stays ready for some seconds, and outside of Kubernetes it stays ready for
+    // good. If a request fails while no peer can be reached, the client should retry on another node.
     let has_failed = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
     has_failed && reaches_no_peer(service)
 }

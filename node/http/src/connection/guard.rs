@@ -1,4 +1,5 @@
-//! Wraps the socket of an HTTP/1 connection, so that every byte that hyper reads or writes passes through a [`GuardedSocket`].
+//! Wraps the socket of an HTTP/1 connection, so that every byte that hyper reads or writes passes through a
+//! [`GuardedSocket`].
 //!
 //! The guard has three jobs:
 //! - It enforces the timeouts for a request's head (its request line and headers), for an idle connection, and for a
@@ -233,8 +234,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
     fn note_written(&mut self, bytes: usize) {
         self.last_active = Instant::now();
 
-        // The client would have been dropped after a pause longer than `body_stall`, so any excess was a pause of this
-        // node.
+        // Charge the pause to the client, but at most `body_stall`. A longer pause would have timed out, so the excess
+        // must be a pause of this process.
         let paused = match self.write_stalled.take() {
             Some(since) => (self.last_active - since).min(self.limits.body_stall()),
             None => Duration::ZERO,

@@ -1,15 +1,14 @@
 //! Serves an HTTP/2 connection. A client chooses HTTP/2 during the TLS handshake (ALPN), and many requests then share
 //! the connection, each as a stream.
 //!
-//! The guard that enforces timeouts for HTTP/1 sees only the bytes of the socket, where the streams are mixed. So this
-//! file has its own versions of two limits:
+//! For HTTP/1, a wrapper around the socket (the *guard*) enforces the timeouts. That cannot work here, because the
+//! socket mixes the bytes of all streams. So this file has its own versions of two limits:
 //! - A connection without requests is closed. [`ConnectionActivity`] counts the open requests.
 //! - A stream whose client reads its response too slowly is reset. Each stream has a [`Patience`], which the response
 //!   body ([`SentBody`]) updates and the stream's task ([`StreamExecutor`]) watches.
 //!
-//! The *guard* is the wrapper around an HTTP/1 socket. Apart from being idle, a connection also ends when it reaches
-//! its maximum age, when the node stops, or when the node *dismisses* its client: it cannot serve, and wants the client
-//! to use another node.
+//! A connection also ends when it reaches its maximum age, when the node stops, or when the node *dismisses* its
+//! client: it cannot serve, and wants the client to use another node.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -108,8 +107,10 @@ pub(crate) async fn serve(
             () = activity.dismissed.notified(), if !is_ending => true,
             // The node is at its limit on connections, and a new one takes the place of this one.
             () = permit.close_requested() => return,
+            // A sleep that allows for pauses of this process, so that the client is not blamed for them.
             _ = client_timeout(CHECK_INTERVAL, pending::<()>()) => {
-                // A client that has chosen a node that is not ready gets its first response.
+                // Dismiss the client while the node is not ready, but only after its first request, so that it gets a
+                // response.
                 if activity.has_served() && !dismissal::is_ready(http.here().state().service()) {
                     activity.dismissed.notify_one();
                 }
@@ -186,7 +187,8 @@ impl Patience {
         let mut state = self.state.lock();
         let paused = state.waiting.take().map_or(Duration::ZERO, |since| now - since);
 
-        // The client would have been dropped after a pause longer than `stall`, so any excess was a pause of this node.
+        // Charge the pause to the client, but at most `stall`. A longer pause would have timed out, so the excess must
+        // be a pause of this process.
         state.left = state.left.saturating_sub(paused.min(self.stall));
     }
 

@@ -1,10 +1,9 @@
 //! Serves the client port of a node that has not opened its store yet, as while it migrates its data.
 //!
-//! The ordinary server needs the store. This small one takes its place and responds to the probes, so that an
+//! The ordinary server needs the store. This small one takes its place and responds to health checks, so that an
 //! orchestrator such as Kubernetes leaves the node running until it has finished.
 //!
-//! The *probes* are the orchestrator's health checks: `/livez` asks whether the process is alive, and `/readyz` whether
-//! it can serve clients.
+//! `/livez` asks whether the process is alive, and `/readyz` whether it can serve clients.
 
 use std::convert::Infallible;
 use std::sync::Arc;

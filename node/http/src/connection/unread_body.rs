@@ -6,7 +6,8 @@
 //!
 //! 1. Before the handler runs, [`wrap_body`] makes a [`RequestBody`] for the handler and an [`UnreadBody`] to keep.
 //! 2. When the handler drops its `RequestBody`, what is left goes into a slot that the two share.
-//! 3. [`UnreadBody::rest`] takes it from there, and [`BodyRemainder::finish_request`] discards it or closes the connection.
+//! 3. [`UnreadBody::rest`] takes it from there, and [`BodyRemainder::finish_request`] discards it or closes the
+//!    connection.
 //!
 //! `RequestBody` also checks the body against any digests (checksums) that the client has sent in headers.
 

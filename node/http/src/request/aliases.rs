@@ -7,9 +7,11 @@
 //! working. An alias is therefore translated only if the handler would accept the result. Otherwise it is a
 //! [`Mistake`]: the client gets a warning, and only a strict bucket refuses the request.
 //!
-//! `HeaderMeaning` says what kind of alias a header is. Only `Prefixed` (`X-Rondo-…`), `Quorum` (a name for R or W) and
-//! `Level` (a consistency level) can be translated. The others are never obeyed: `Standard` (`X-If-Match`), `Similar`
-//! (a name that only resembles an option, such as `Max-Age`), and S3's `S3Metadata` and `CopySource`.
+//! `HeaderMeaning` says what kind of alias a header is:
+//!
+//! - `Prefixed` (`X-Rondo-…`), `Quorum` (a name for R or W) and `Level` (a consistency level) can be translated.
+//! - `Standard` (`X-If-Match`), `Similar` (a name that only resembles an option, such as `Max-Age`), and S3's
+//!   `S3Metadata` and `CopySource` are never obeyed.
 
 mod names;
 
@@ -28,7 +30,8 @@ use crate::routes::table::Handler;
 use crate::state::HttpState;
 use names::HeaderMeaning;
 
-/// Length of a cluster id in hex digits. Gateways may route by a name in `X-Rondo-Cluster`.
+/// Length of a cluster id in hex digits. Any other value of `X-Rondo-Cluster` is not translated, because it may be a
+/// name by which a gateway routes.
 const CLUSTER_ID_DIGITS: usize = 32;
 /// Maximum length of a header's name in a warning, and of `X-Rondo-By`.
 const NAME_BYTES_MAX: usize = 64;
@@ -55,8 +58,8 @@ pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: RouteMatch)
     let mut translation = Translation { state, parts, found, route, added: HeaderMap::new() };
     let mut mistakes = Vec::new();
     for (meaning, name, value) in aliases {
-        // Clients often send the same headers with every request. An ignored header can mislead them only on a route
-        // that reads, writes or watches keys.
+        // Warn only on routes that read, write or watch keys (`is_of_data`). Clients often send the same headers with
+        // every request, and elsewhere an ignored header cannot mislead them.
         if let Err(advice) = translation.add(meaning, value)
             && route.is_of_data()
         {
@@ -99,6 +102,7 @@ impl Translation<'_> {
     fn add(&mut self, meaning: HeaderMeaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
         // These aliases have no `Rondo-…` header to be translated to.
         match meaning {
+            // The request also has the standard header itself, so ignoring the alias is harmless.
             HeaderMeaning::Standard(name) if self.parts.headers.contains_key(name) => return Ok(()),
             HeaderMeaning::Standard(_) => return Err("omit the X- prefix".into()),
             HeaderMeaning::CopySource => {

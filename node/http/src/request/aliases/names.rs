@@ -19,11 +19,12 @@ pub(super) enum HeaderMeaning<'a> {
     /// A name that only resembles an option, such as `Max-Age`. Never obeyed, because the unit or format of its value
     /// is unknown, or because it may be meant for a proxy.
     Similar(&'a str),
-    /// A standard header with an `X-` before it. Never obeyed, because writes that succeed today would be refused.
+    /// A standard header with an `X-` before it. Never obeyed, because earlier releases ignored it, and existing
+    /// programs' writes could begin to fail.
     Standard(&'a str),
     /// `x-amz-meta-…`. Never obeyed.
     S3Metadata(&'a str),
-    /// S3's header for a copy. The PUT stores its own body, which is usually empty.
+    /// S3's header for a copy. Never obeyed: the PUT stores its own body, which is usually empty.
     CopySource,
 }
 
