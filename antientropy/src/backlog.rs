@@ -46,7 +46,8 @@ impl Backlog {
 
     /// Adds what another source knows about the same replica.
     pub fn add(&mut self, other: &Self) {
-        // Each write has its hint on one node, whereas every round finds the same keys.
+        // Hints are added up, because each write has its hint on only one node. Unrepaired keys are not, because the
+        // rounds of different nodes find the same keys.
         self.hints += other.hints;
         self.hint_bytes += other.hint_bytes;
         self.unrepaired = self.unrepaired.max(other.unrepaired);
@@ -121,7 +122,7 @@ impl Backlogs {
         Self { this, handoffs: BTreeMap::new(), repairs: BTreeMap::new(), last_behind_at: None }
     }
 
-    /// Takes the writes that each node has missed. Must be called several times a second.
+    /// Updates the writes that each node has missed. Must be called several times a second.
     pub fn on_missed_writes(&mut self, all: &BTreeMap<NodeId, MissedWrites>, now: Duration) {
         self.handoffs.retain(|node, _| all.contains_key(node));
 
@@ -135,7 +136,7 @@ impl Backlogs {
         }
     }
 
-    /// Takes what the round with `peer` has yet to repair.
+    /// Records what the round with `peer` has yet to repair.
     pub fn on_unrepaired(&mut self, peer: NodeId, unrepaired: Unrepaired, now: Duration) {
         let new = RepairProgress { unrepaired, began_at: now, progressed_at: now, is_confirmed: true };
         let repair = self.repairs.entry(peer).or_insert(new);
@@ -156,7 +157,8 @@ impl Backlogs {
     pub fn on_round_succeeded(&mut self, peer: NodeId, has_covered_all: bool) {
         let Some(repair) = self.repairs.get_mut(&peer) else { return };
 
-        // A large backlog takes several rounds. The partitions that this round left out probably lack writes too.
+        // This round has found old writes, and the partitions that it left out probably lack some too. So keep the
+        // backlog for one more round, which must confirm it again.
         if repair.is_confirmed && !has_covered_all {
             repair.is_confirmed = false;
             return;
@@ -214,8 +216,8 @@ impl HandoffProgress {
             return None;
         }
 
-        // Writes that were missed during an outage are not ordinary lag, however short the outage was. The oldest write
-        // is one of them if it was made no later than the replica was last seen down.
+        // Writes that were missed during an outage are not ordinary lag, however short the outage was. The oldest
+        // missed write was made at `now - age`, and is from the outage if that is no later than `down_at`.
         let is_from_outage = self.down_at.is_some_and(|down_at| down_at + age >= now);
         if age < BEHIND_AFTER && !is_from_outage {
             return None;

@@ -1,6 +1,6 @@
 //! Determines which data two nodes have in common, and computes the Merkle digests with which they compare it.
 //!
-//! Rounds and transfers get a [`ReplicaPair`] with every step, on the asking and on the answering side. The topology's *table*
+//! Anti-entropy rounds and partition transfers use a [`ReplicaPair`] for this, on both nodes. The topology's *table*
 //! lists the replicas of each partition in order, and a bucket is stored on the first N of them. So two nodes can share
 //! a partition without sharing every key in it. While a partition moves, its old and its new replicas both *take
 //! writes*, but reads ask only one of the two sets, the *read set*. A *resize* is a change of a bucket's N, and moves
@@ -37,8 +37,8 @@ pub struct ReplicaPair<'a> {
     pub replication: u64,
 }
 
-/// The topology, and the number that changes with the N of any bucket ([`ReplicaPair::replication`]). Nodes with the same
-/// configuration agree on the replicas of every key.
+/// The topology's epoch, and the number that changes with the N of any bucket ([`ReplicaPair::replication`]). Nodes
+/// with the same configuration agree on the replicas of every key.
 pub type Configuration = (Epoch, u64);
 
 impl std::fmt::Debug for ReplicaPair<'_> {
@@ -72,8 +72,8 @@ impl ReplicaPair<'_> {
             return false;
         }
 
-        // A node that is already a replica can be a receiver too, if it gains some buckets. If a repair overtook that
-        // copy, the rows of those buckets would count as changes.
+        // A node that is already a replica can be a receiver too, if it gains some buckets. If a repair delivered those
+        // rows before the copy did, they would count as new writes, for example in watches.
         let nodes = [self.peer, self.view.this()];
         if self.view.topology().handovers(partition).iter().any(|handover| nodes.contains(&handover.receiver)) {
             return true;
@@ -126,7 +126,7 @@ impl ReplicaPair<'_> {
         replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
     }
 
-    /// Whether the other node copies this row from this node during a move.
+    /// Whether this node must send this row to the other node, which is copying the partition in a move.
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
         let Some(replicas) = self.placement(row) else { return false };
 
@@ -163,7 +163,7 @@ impl ReplicaPair<'_> {
         self.view.topology().is_stranger(self.peer)
     }
 
-    /// Whether this node accepts a row that the other node offers.
+    /// Whether this node accepts a row that the other node offers before removing it from its own disk.
     pub(crate) fn takes_row(&self, row: &[u8]) -> bool {
         let this = self.view.this();
         let Some(replicas) = self.placement(row) else { return false };
@@ -263,9 +263,10 @@ impl Roots {
     }
 }
 
-/// The digests that a group asks for. Returns `None` if there is no tree, or if the group does not fit it. A group
-/// names some tree nodes at `depth`, and asks for the digests `below` levels under them. For example, in a tree with
-/// 1,024 leaves, the root with `below` = 6 gives 64 digests of 16 leaves each.
+/// Computes the digests that a `DigestRequest` asks for. `None` if there is no tree, or the request does not fit it.
+///
+/// A request names some tree nodes at `depth`, and asks for the digests `below` levels under them. For example, in a
+/// tree with 1,024 leaves, the root with `below` = 6 gives 64 digests of 16 leaves each.
 pub(crate) fn digests(store: &Store, group: &DigestRequest) -> Option<Vec<u64>> {
     let leaves = store.merkle().leaves(group.partition)?;
     let height = leaves.len().ilog2();

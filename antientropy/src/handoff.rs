@@ -61,7 +61,7 @@ pub struct AddressedHint {
     /// The node that must acknowledge the hint: its target, or a replica if the target is away for good or for too
     /// long.
     pub to: NodeId,
-    /// The round trip to that node, if it is far away. Otherwise zero.
+    /// The round-trip time to that node, if it is far away. Otherwise zero.
     pub distance: Duration,
     /// The epoch of the topology in which that node owns the key. A node that knows a later move of the key refuses the
     /// hint.
@@ -236,7 +236,7 @@ impl Handoff {
         self.deliveries.values().map(|delivery| delivery.in_flight.len()).sum()
     }
 
-    /// Takes a page that was read, or `None` if the read failed.
+    /// Handles a page that was read, or `None` if the read failed.
     pub fn on_page(&mut self, target: NodeId, page: Option<AddressedHints>, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
         let Some(delivery) = self.deliveries.get_mut(&target) else { return actions };
@@ -260,7 +260,7 @@ impl Handoff {
         actions
     }
 
-    /// Takes the result of sending a hint. Only the version that was sent is removed (O1).
+    /// Handles the result of sending a hint. Only the version that was sent is removed (O1).
     pub fn on_sent(&mut self, target: NodeId, row: &Bytes, sent: SendResult, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
         let Some(delivery) = self.deliveries.get_mut(&target) else { return actions };
@@ -359,7 +359,7 @@ impl Delivery {
     }
 
     fn end_pass(&mut self, now: Duration) {
-        // The receiver responds, so anything that failed is retried soon.
+        // The receiver has stored some hints, so it is reachable, and any failed ones are retried soon.
         if self.delivered > 0 {
             self.backoff.reset();
         }

@@ -33,7 +33,7 @@
 //! - **A4** Nothing is sent for a difference that does not last, so a write in progress causes no repair.
 //! - **A5** Versions are compared first, so a value is sent only to a node that lacks it.
 //! - **A6** A partition is not compared while its tree is incomplete, or while it is untrusted.
-//! - **A7** A new replica begins with nothing, and then keeps what it acknowledges. It removes what it holds of a
+//! - **A7** A new replica begins with nothing, and then keeps what it acknowledges. It removes any leftover rows of a
 //!   partition before it installs the topology in which it begins to receive the partition, and never afterwards.
 //! - **A8** A copy is complete when the receiver has durably stored everything that each source held after the source
 //!   had installed the topology in which the copy began. If sources in a later region do not respond, the receiver
@@ -41,8 +41,8 @@
 //!   that have no replicas in that region.
 //! - **A9** A node removes a partition that it no longer owns only after a replica has acknowledged all the rows that
 //!   the replica lacked.
-//! - **A10** A refusal or an unreadable row never counts as "nothing". A row that a node has seen and does not list
-//!   counts as deleted, so the other replicas would remove their copies.
+//! - **A10** A refusal or an unreadable row never counts as "nothing". If a node has seen a row and does not list it,
+//!   the row counts as deleted, and the other replicas remove their copies.
 //! - **A11** If a round has moved a large page slowly, only to find that the receiver already had its rows, another
 //!   round is probably moving the same rows. The first round then waits for as long as those rows keep arriving.
 

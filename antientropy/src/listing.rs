@@ -5,10 +5,8 @@
 //! after its last row. A row key begins with its token, so rows are in the order of the leaves. This has nothing to do
 //! with the listings that clients request.
 //!
-//! A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and view together with the other node of the
-//! round. A listing also has a `PartitionSyncStatus`. From best to worst, that is `Complete` (no write was lost),
-//! `Recovered` (writes may be lost, and all that is left on the disk has been read) or `Recovering` (some is not read
-//! yet).
+//! A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and view together with the other
+//! node of the round.
 
 use bytes::Bytes;
 use rondo_ring::Token;
@@ -25,7 +23,10 @@ pub(crate) struct Listing {
     pub(crate) rows: Vec<(Bytes, u64)>,
     /// The last row that the listing covers; `None` if it is complete.
     pub(crate) upto: Option<Bytes>,
-    /// How complete this node's data is in these partitions. The worst of them counts.
+    /// How complete this node's data is, in the worst of the listed partitions.
+    ///
+    /// From best to worst: `Complete` (no write was lost), `Recovered` (writes may be lost, but all that is left on the
+    /// disk has been read) or `Recovering` (some of it is not read yet).
     pub(crate) sync_status: PartitionSyncStatus,
 }
 
@@ -123,8 +124,8 @@ impl Listing {
     }
 }
 
-/// Whether the object is deleted or expired, every replica has seen that, and no change feed needs the row. The other
-/// node may have reaped such a row already.
+/// Whether the object is deleted or expired, every replica has seen that, and no change feed needs the row. Such a row
+/// is not listed: the other node may have reaped it already, and the round would send it there again.
 fn is_about_to_be_reaped(pair: &ReplicaPair<'_>, row: &[u8], envelope: &Bytes) -> bool {
     let partition = pair.view.partition_of(token_of(row));
     let stable = pair.store.stability().context(partition);

@@ -5,7 +5,8 @@
 use rondo_ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-/// Asks for the age of the oldest hint that a node keeps. A tombstone may be removed only if no node has an older hint.
+/// Asks for the age of the oldest hint that a node keeps. A tombstone may be removed only if no node has an older hint,
+/// which could bring the deleted value back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldestHint {
     /// The partition that the hint must belong to; `None` for any partition.

@@ -1,23 +1,21 @@
-//! The last part of a round, which repairs the rows under the Merkle leaves that differ.
+//! Repairs the rows under the Merkle leaves that differ between two nodes. This is the last part of an anti-entropy
+//! round.
 //!
 //! The round creates a [`Reconciliation`] for those leaves, and passes its events on to it. The reconciliation works
 //! through them one page at a time:
 //! 1. **List.** Both nodes list their row keys with a digest of each object, and this node compares the listings.
-//! 2. **Drop.** In a complete round, the other node's stable context says which writes it has seen. If it has seen a
-//!    version and no longer has the row, the version was replaced and reaped there, so it is removed here too.
+//! 2. **Drop.** A *complete* round, which must fetch all that the other node had, knows that node's stable context: the
+//!    writes that it has seen. If it has seen a version and no longer has the row, the version was replaced and reaped
+//!    there, so it is removed here too.
 //! 3. **Fetch** and merge the rows that are missing or different here. The request includes a summary of the local
 //!    object, so the other node sends a value only if this node lacks it (A5).
 //! 4. **Send** the rows that the other node lacks, and those that still differ after the merge.
 //!
-//! A *complete* round must fetch all that the other node had, and a *push* must deliver all that this node had. A push
-//! fetches nothing. Instead it **offers** summaries of the rows that differ, and sends those that the other node asks
-//! for.
+//! A *push* is a round that must deliver all that this node had, and fetches nothing. Instead it **offers** summaries
+//! of the rows that differ, and sends those that the other node asks for.
 //!
-//! Two side tasks watch the pages. `ConcurrentTransfers` makes the round pause and list the page again if another round turns out
-//! to be moving the same rows. `OverdueRows` counts the rows that are too old to be writes in flight, so that the cluster
-//! status can say which node is behind. A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and
-//! view together with the other node. The methods of step 3 (`fetch`, `on_values`, `after_merge`) are in
-//! `reconcile/fetch.rs`.
+//! A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and view together with the other
+//! node. The methods of step 3 (`fetch`, `on_values`, `after_merge`) are in `reconcile/fetch.rs`.
 
 mod fetch;
 mod overdue;
@@ -68,7 +66,7 @@ struct DifferingRow {
     is_held: bool,
 }
 
-/// The range of rows that a page of versions covers.
+/// The range of rows that one listing (a *page of versions*) covers.
 #[derive(Clone, Debug, Default)]
 struct ListedRange {
     spans: Vec<LeafSpan>,
@@ -112,7 +110,10 @@ pub(crate) struct Reconciliation {
     spans: VecDeque<LeafSpan>,
     /// The number of leaves in the spans at the beginning.
     total_leaves: u64,
+    /// Counts the rows that are too old to be writes in flight, so that the cluster status can say which node is
+    /// behind.
     overdue: OverdueRows,
+    /// Detects that another round is moving the same rows. This round then pauses, and lists the page again.
     overlap: ConcurrentTransfers,
     /// Whether step 3 has made a request yet. The first one may ask for a single row, to learn its age early.
     has_fetched: bool,
@@ -244,8 +245,9 @@ impl Reconciliation {
         let leaves_left = leaves_in(&self.spans);
         let leaves_listed = (self.total_leaves - leaves_left).max(1);
 
-        // A leaf can also differ by keys that the two nodes do not share. So the remaining leaves are assumed to need a
-        // repair as often as the listed ones, for at most one key each.
+        // Estimate the keys in the leaves that are not listed yet. A leaf may differ only by keys that the two nodes do
+        // not share, so use the rate found so far, up to one key per leaf. For example, 30 keys in 100 listed leaves
+        // give 60 keys for 200 remaining leaves.
         let unlisted = leaves_left * self.keys_differing.min(leaves_listed) / leaves_listed;
 
         let being_fetched = if let RepairStage::Fetching { asked } = &self.stage { asked.len() } else { 0 };
@@ -292,7 +294,7 @@ impl Reconciliation {
     }
 
     /// Leaves out the rows that no longer differ. New differences are not added, because a key that is written all the
-    /// time would keep the round on this page.
+    /// time would keep the round on this page for ever.
     fn leave_out_equal_rows(&mut self, ours: &[(Bytes, u64)], theirs: Vec<(Bytes, u64)>) {
         let theirs = BTreeMap::from_iter(theirs);
         let equal: BTreeSet<&Bytes> =
@@ -414,7 +416,7 @@ impl Reconciliation {
             Err(error) => return Err(error),
         };
 
-        // The change feed still needs this row.
+        // The row of a deleted or expired object must stay while the change feed needs it.
         if pair.keeps_row(row, &ours) {
             return Ok(None);
         }

@@ -26,7 +26,7 @@ use rondo_storage::store::{PartitionSyncStatus, Store};
 
 use crate::round::LEAVES_MAX;
 
-/// Maximum number of concurrent rounds. One can ask while another merges.
+/// Maximum number of concurrent rounds. With several, one can fetch while another merges.
 const ROUNDS_MAX: usize = 4;
 /// How long a node is not asked after a round with it failed.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -34,7 +34,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// What the driver must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
-    /// Make a [`Round::refill`](crate::Round::refill) with this node. [`Refill::on_round_ended`] must follow.
+    /// Run a `RepairRound::refill` with this source, for these partitions. [`Refill::on_round_ended`] must follow.
     Round(NodeId, Vec<PartitionId>),
     /// Trust these partitions again, because there was a round with every source. The [`PartitionSyncStatus`] is the
     /// worst that any source reported about its own data.
@@ -58,8 +58,8 @@ struct UntrustedPartition {
     done: BTreeMap<NodeId, PartitionSyncStatus>,
     /// The worst that any source reported about its own data.
     sync_status: PartitionSyncStatus,
-    /// Set if the source of the last round had not read all of its own disk yet. That may concern another partition of
-    /// the round, so the next round covers this partition alone.
+    /// Set if the source of the last round has reported `Recovering`. A report covers all partitions of a round, and
+    /// the cause may lie in another one. So the next round covers this partition alone.
     needs_own_round: bool,
     /// The parts of the replica list for which the partition can be partly trusted.
     prefixes: Vec<ReplicaPrefix>,
@@ -97,11 +97,13 @@ impl UntrustedPartition {
         let read_set = placement.read_set();
         let mut replicas: Vec<NodeId> = read_set.iter().copied().filter(|&node| !is_lost(view, node)).collect();
 
-        // Without another replica, there is nothing better than what this disk has left.
+        // Without another replica, lost writes cannot come back. The partition is trusted with what this disk has left,
+        // and counts as `Recovered` rather than `Complete`.
         if replicas == [this] {
             self.sync_status = PartitionSyncStatus::Recovered;
         }
 
+        // A node that is no longer a replica of the partition needs no refill.
         if placement.takes_writes(this) {
             replicas.retain(|node| *node != this && !self.done.contains_key(node));
             self.sources = replicas;
@@ -112,7 +114,8 @@ impl UntrustedPartition {
         self.prefixes = replica_prefixes(view, read_set);
     }
 
-    /// The greatest N whose other replicas have all sent their data, and lack nothing themselves.
+    /// The greatest N for which the partition could be partly trusted: each other replica of that prefix has had its
+    /// round, and lacks nothing itself.
     fn n_refilled(&self) -> Option<ReplicationFactor> {
         if self.sync_status != PartitionSyncStatus::Complete {
             return None;
@@ -128,8 +131,8 @@ impl UntrustedPartition {
 
     /// Notes a round that has succeeded.
     fn note_round(&mut self, source: NodeId, reported: PartitionSyncStatus) {
-        // A source that lacks writes may have sent values that were deleted long ago. Only a source with all its data
-        // knows that they were deleted, so the complete sources are asked again.
+        // A source that lacks writes may have missed a delete, and sent a value whose tombstone was reaped long ago. A
+        // round with a complete source removes such values, so the complete sources are asked again.
         if reported != PartitionSyncStatus::Complete {
             let complete = self.done.iter().filter(|(_, status)| **status == PartitionSyncStatus::Complete);
             self.sources.extend(complete.map(|(node, _)| *node));
@@ -205,8 +208,8 @@ impl Refill {
     }
 
     /// Adds the `untrusted` partitions that are not in this refill: those that have lost rows since it began, and those
-    /// that could not be trusted yet. Call it about once a second, so that they do not wait for the sources of other
-    /// partitions.
+    /// that could not be trusted yet. Call it about once a second, so that they need not wait until the whole refill
+    /// has finished.
     pub fn take_up(&mut self, untrusted: Vec<PartitionId>, view: &View, n_max: ReplicationFactor) {
         let known: BTreeSet<PartitionId> = self.untrusted.iter().map(|entry| entry.partition).collect();
 
@@ -219,8 +222,8 @@ impl Refill {
         self.follow(view, n_max);
     }
 
-    /// Takes the current replicas of the partitions. Call it whenever the topology has changed: a partition can move
-    /// during a refill, and a former replica refuses every further round.
+    /// Updates the sources of each partition from its current replicas. Call it whenever the topology has changed: a
+    /// partition can move during a refill, and a former replica refuses every further round.
     pub fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
         self.distances.clone_from(view.distances());
 
@@ -233,9 +236,9 @@ impl Refill {
         }
     }
 
-    /// Drops the partitions whose partial trust the store has refused or withdrawn. They may have lost rows since their
-    /// rounds, so [`take_up`](Self::take_up) begins them again. `partly` has the partitions that the store trusts in
-    /// part, each with the greatest trusted N.
+    /// Restarts the partitions whose partial trust the store has refused or withdrawn, because they may have lost rows
+    /// since their rounds. They are dropped here, and [`take_up`](Self::take_up) adds them again. `partly` has the
+    /// partitions that the store trusts in part, each with the greatest trusted N.
     pub fn follow_store(&mut self, partly: &BTreeMap<PartitionId, u8>) {
         self.untrusted.retain(|entry| match entry.n_trusted {
             Some(n) => partly.get(&entry.partition).is_some_and(|&n_in_store| n_in_store >= n.get()),
@@ -310,7 +313,8 @@ impl Refill {
         Some(NextStep::TrustPartly(partitions, n))
     }
 
-    /// The N up to which a partition should now be trusted, if it is waiting for a source that does not respond.
+    /// The N up to which a partition should now be partly trusted. `None` unless it is waiting for a source that does
+    /// not respond, because otherwise it will soon be trusted in full.
     fn n_to_trust(&self, entry: &UntrustedPartition) -> Option<ReplicationFactor> {
         let n = entry.n_refilled()?;
         if entry.n_trusted.is_some_and(|n_trusted| n_trusted >= n) {

@@ -1,7 +1,7 @@
-//! The requests and responses between two nodes that compare, repair or transfer their data.
+//! Defines the requests and responses between two nodes that compare, repair or transfer their data.
 //!
-//! A [`AntiEntropyRequest`] is a request, and an [`AntiEntropyResponse`] is its response. Rounds (`round.rs`), partition transfers
-//! (`transfer.rs`) and the agreement before reaping (`stability.rs`) send questions, and `responder.rs` serves them.
+//! Anti-entropy rounds (`round.rs`), partition transfers (`transfer.rs`) and the agreement before reaping
+//! (`stability.rs`) each send an [`AntiEntropyRequest`], and `responder.rs` returns an [`AntiEntropyResponse`].
 //!
 //! Every partition has a Merkle tree, whose leaves each cover a range of tokens. A row key begins with its token, so a
 //! run of adjacent leaves, a [`LeafSpan`], is also a range of rows. Rows travel in *pages* of limited size.
@@ -9,10 +9,9 @@
 //! These types are the wire format, encoded with postcard. New variants go at the end, so that a node of an earlier
 //! release still understands the existing ones.
 //!
-//! Some terms recur below. An *exchange* is an anti-entropy round. A *source* is an old replica from which a new one
-//! copies a partition. A node has *installed* a topology once it refuses operations that were planned for older ones,
-//! and has finished those that it had accepted. A partition is not *trusted* while it may lack writes and awaits a
-//! refill.
+//! A *source* is an old replica from which a new one copies a partition. A node has *installed* a topology once it
+//! refuses operations that were planned for older ones, and has finished those that it had accepted. A partition is not
+//! *trusted* while it may lack writes and awaits a refill.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -23,25 +22,26 @@ use serde::{Deserialize, Serialize};
 use crate::compare::Configuration;
 use crate::stability::MemberReport;
 
-/// Maximum number of digests in an answer. A question that asks for more is refused.
+/// Maximum number of digests in a response. A request that asks for more is refused.
 pub(crate) const DIGESTS_MAX: usize = 1 << 16;
-/// Maximum number of rows in a listing of versions, and in a question for values.
+/// Maximum number of rows in a listing of versions, and in a request for values.
 pub(crate) const ROWS_MAX: usize = 1_024;
 /// Size of the values after which a message ends, in bytes. The last object may exceed it.
 pub(crate) const VALUES_BYTES_MAX: usize = 512 << 10;
 /// A page for [`AntiEntropyRequest::ManyRows`] has this many times the rows and bytes of an ordinary page.
 pub(crate) const LARGE_PAGE: usize = 4;
-/// Maximum number of spans in a question for versions.
+/// Maximum number of spans in a request for versions.
 pub(crate) const SPANS_MAX: usize = 1_024;
 
-/// A request from the node that started the exchange. The responding node keeps no state between two requests.
+/// A request from the node that runs the round, the transfer or the agreement. The responding node keeps no state
+/// between two requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AntiEntropyRequest {
     /// Compares one hash over all roots that the asking node could compare.
     Compare {
         /// The hash of the partitions and their Merkle roots, from [`crate::Roots::hash`].
         hash: u64,
-        /// Whether the last exchange of the two nodes ended in agreement. The other node reports this too.
+        /// Whether the last round of the two nodes ended in agreement. The other node reports this too.
         in_sync: bool,
     },
     /// Asks for digests of nodes in Merkle trees. The answer has the same order.
@@ -59,9 +59,11 @@ pub enum AntiEntropyRequest {
     Values(Vec<ValueRequest>),
     /// Asks the other node to merge these objects: row key and envelope.
     Merge(Vec<(Bytes, Bytes)>),
-    /// Asks the other node to start an exchange soon. Used if it is the one that starts the exchanges of the pair.
+    /// Asks the other node to start a round soon. Only one node of each pair starts its scheduled rounds, and its peer
+    /// sends this.
     StartExchange,
-    /// Asks for all leaves of a partition that is being transferred. The answer is [`AntiEntropyResponse::Digests`] for one group.
+    /// Asks for all leaves of a partition that is being transferred. The answer is [`AntiEntropyResponse::Digests`]
+    /// with one entry.
     Leaves {
         /// The partition of the tree.
         partition: PartitionId,
@@ -95,7 +97,7 @@ pub enum AntiEntropyRequest {
     StableContexts {
         /// The partitions.
         partitions: Vec<PartitionId>,
-        /// A number that changes with the N of any bucket ([`crate::Pair::replication`]). If the other node has a
+        /// A number that changes with the N of any bucket (`ReplicaPair::replication`). If the other node has a
         /// different value, it answers with [`AntiEntropyResponse::NotInstalled`], unless all the contexts are empty.
         replication: u64,
     },
@@ -116,7 +118,7 @@ pub enum AntiEntropyRequest {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Like [`Rows`](Self::Rows), for a larger page. A node with clients refuses it.
+    /// Like [`Rows`](Self::Rows), for a larger page. A node that is busy with clients refuses it.
     ManyRows {
         /// The leaves.
         spans: Vec<LeafSpan>,
@@ -130,7 +132,7 @@ pub enum AntiEntropyRequest {
     Seal(Vec<(PartitionId, u64)>),
 }
 
-/// The response to a [`AntiEntropyRequest`].
+/// The response to an [`AntiEntropyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AntiEntropyResponse {
     /// The hashes of the roots are equal.
@@ -142,8 +144,8 @@ pub enum AntiEntropyResponse {
         /// The roots in the order of the partitions, 8 bytes each, little-endian.
         roots: Bytes,
     },
-    /// The digests of each group, 8 bytes each, little-endian. `None` if there is no tree to compare, or if the
-    /// partition is not trusted.
+    /// The digests for each `DigestRequest`, 8 bytes each, little-endian. `None` if there is no tree to compare, or if
+    /// the partition is not trusted.
     Digests(Vec<Option<Bytes>>),
     /// A listing of rows, in order.
     Versions {
@@ -163,11 +165,11 @@ pub enum AntiEntropyResponse {
     },
     /// All objects are durable on the answering node.
     Merged,
-    /// The answering node will start an exchange soon.
+    /// The answering node will start a round soon.
     Starting,
-    /// The answering node cannot answer now, or did not understand the question. Nothing was changed.
+    /// The answering node cannot answer now, or did not understand the request. Nothing was changed.
     Refused,
-    /// The answering node has not installed the topology in the question, or has a different N for some bucket.
+    /// The answering node has not installed the topology in the request, or has a different N for some bucket.
     NotInstalled,
     /// The answering node may lack rows of the partition until it has been refilled. Then the copy must begin again.
     Recovering,
@@ -175,9 +177,9 @@ pub enum AntiEntropyResponse {
     Rows(RowPage),
     /// The offered rows that contain something new, as ascending indexes into the offer.
     Lacking(Vec<u32>),
-    /// The response to [`AntiEntropyRequest::MemberReport`].
+    /// The response to `AntiEntropyRequest::Standing`.
     Standing(Box<MemberReport>),
-    /// The stable contexts of the partitions, in the order of the question.
+    /// The stable contexts of the partitions, in the order of the request.
     StableContexts(Vec<StableContext>),
     /// The consensus rounds that the source has promised, one for each N.
     Rounds(Vec<Round>),
@@ -232,24 +234,24 @@ pub struct ValueRequest {
 }
 
 impl AntiEntropyRequest {
-    /// Encodes the question for the wire.
+    /// Encodes the request for the wire.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Decodes a question. Returns `None` if the bytes are not a question of this release.
+    /// Decodes a request. Returns `None` if the bytes are not a request of this release.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         postcard::from_bytes(bytes).ok()
     }
 
-    /// The same question for a larger page, if there is one. It is meant for idle nodes, because large pages would slow
+    /// The same request for a larger page, if there is one. It is meant for idle nodes, because large pages would slow
     /// clients down.
     pub fn enlarged(&self) -> Option<Self> {
         let Self::Rows { spans, after, since } = self else { return None };
         Some(Self::ManyRows { spans: spans.clone(), after: after.clone(), since: *since })
     }
 
-    /// The partitions that the question names, and that must exist for an answer.
+    /// The partitions that the request names, and that must exist for an answer.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
         let of_spans = |spans: &[LeafSpan]| spans.iter().map(|span| span.partition).collect();
 
@@ -262,17 +264,17 @@ impl AntiEntropyRequest {
             Self::JoinStable { contexts, .. } => contexts.iter().map(|(partition, _)| *partition).collect(),
             Self::Seal(counters) => counters.iter().map(|(partition, _)| *partition).collect(),
             Self::Compare { .. } | Self::StartExchange => Vec::new(),
-            // These are checked for each group or row, rather than for the question as a whole.
+            // These are checked for each `DigestRequest` or row, rather than for the request as a whole.
             Self::Digests(_) | Self::Values(_) | Self::Merge(_) | Self::Offer(_) | Self::Keep(_) => Vec::new(),
         }
     }
 
-    /// Whether the question belongs to the transfer of a partition between a new or former replica and a current one.
+    /// Whether the request belongs to the transfer of a partition between a new or former replica and a current one.
     pub fn is_transfer(&self) -> bool {
         matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_))
     }
 
-    /// Whether the question moves data, so that it is throttled while clients have to wait.
+    /// Whether the request moves data, so that it is throttled while clients have to wait.
     pub fn is_bulk(&self) -> bool {
         match self {
             Self::Versions { .. }

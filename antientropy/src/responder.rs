@@ -4,9 +4,9 @@
 //! - The *agreement* before reaping extends the stable contexts. Each member reports its write counters (its
 //!   *standing*), the replicas repair each other, and then they *join* the result to the contexts that they have.
 //!
-//! The server calls [`reply_installed`] for each question. Most are answered directly from the store. If the work
+//! The server calls [`reply_installed`] for each request. Most are answered directly from the store. If the work
 //! involves waiting, such as for a durable write, the returned [`Reply`] tells the server what to do. No state is kept
-//! between two questions.
+//! between two requests.
 //!
 //! A node must never appear to lack a row that it has merely lost or cannot read, because the other node could conclude
 //! that the row was deleted (A10). So it refuses after a read error, and reports when a partition may be incomplete.
@@ -27,7 +27,7 @@ use crate::request::{
 };
 use crate::transfer::pass;
 
-/// What the caller must do for a question.
+/// What the caller must do for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// Send this answer.
@@ -38,12 +38,12 @@ pub enum Reply {
     Merge(Vec<(Bytes, Bytes)>),
     /// Start an exchange with the asking node soon, and answer with [`AntiEntropyResponse::Starting`].
     StartExchange,
-    /// Read the store's counters, wait until all earlier writes are done, and answer with
-    /// [`standing`](crate::stability::standing) for these partitions.
+    /// Read the store's counters, wait until all earlier writes are done, and answer with the `member_report` for these
+    /// partitions.
     Standing(Vec<PartitionId>),
-    /// Run a [`Round::complete`](crate::Round::complete) with this node. Answer with [`AntiEntropyResponse::Merged`] if it succeeds
-    /// and the other node's data is complete, or else with [`AntiEntropyResponse::Refused`]. Such a round fetches everything that
-    /// the given node has in the given partitions.
+    /// Run a `RepairRound::complete` with the given node. Answer with [`AntiEntropyResponse::Merged`] if it succeeds
+    /// and the other node's data is complete, or else with [`AntiEntropyResponse::Refused`]. Such a round fetches
+    /// everything that the given node has in the given partitions.
     CompleteRound(NodeId, Vec<PartitionId>),
     /// Join these stable contexts, then answer with [`AntiEntropyResponse::Merged`], or with [`AntiEntropyResponse::Refused`] if that fails.
     /// Before joining, read the store's [`moment`](rondo_storage::store::Stability::moment), and then check that
@@ -51,15 +51,16 @@ pub enum Reply {
     JoinStable(Vec<(PartitionId, StableContext)>, u64),
 }
 
-/// Answers a question from the other node in the pair. Reads from the disk. It does not hand over partitions, because
-/// only [`reply_installed`] can tell whether that is safe yet.
+/// Like [`reply_installed`], for a node that has installed no topology. It serves rounds, but not the copying of
+/// partitions.
 pub fn reply(pair: &ReplicaPair<'_>, request: AntiEntropyRequest) -> Reply {
     reply_installed(pair, Epoch(0), request)
 }
 
-/// Like [`reply`], for a node that has installed the topology `installed`. This means that its store refuses operations
-/// that were planned with older topologies, and has finished all those that it accepted before. The pair's view can be
-/// newer than `installed`.
+/// Serves a request from the other node in the pair. Reads from the disk.
+///
+/// `installed` is the topology that this node has *installed*: its store refuses operations that were planned with
+/// older topologies, and has finished all those that it accepted before. The pair's view can be newer than `installed`.
 pub fn reply_installed(pair: &ReplicaPair<'_>, installed: Epoch, request: AntiEntropyRequest) -> Reply {
     let partition_count = pair.view.partitions().get();
     if request.partitions().iter().any(|partition| partition.0 >= partition_count) {
@@ -103,7 +104,7 @@ pub fn reply_installed(pair: &ReplicaPair<'_>, installed: Epoch, request: AntiEn
     Reply::Answer(answer)
 }
 
-/// The topology that this node must have installed before it may answer, if the question names one.
+/// The topology that this node must have installed before it may answer, if the request names one.
 fn required_epoch(request: &AntiEntropyRequest) -> Option<Epoch> {
     match request {
         AntiEntropyRequest::Leaves { since, .. }
@@ -125,7 +126,8 @@ fn compare_roots(pair: &ReplicaPair<'_>, their_hash: u64) -> AntiEntropyResponse
     if roots.hash() == their_hash { AntiEntropyResponse::Same } else { roots.to_answer() }
 }
 
-/// A `DigestRequest` names some nodes of one Merkle tree, and asks for the digests that lie `below` levels under them.
+/// Each `DigestRequest` (a *group*) names some nodes of one Merkle tree, and asks for the digests that lie `below`
+/// levels under them.
 fn all_digests(pair: &ReplicaPair<'_>, groups: &[DigestRequest]) -> AntiEntropyResponse {
     let requested = groups.iter().map(digest_count).fold(0, usize::saturating_add);
     if requested > DIGESTS_MAX || groups.len() > DIGESTS_MAX {
@@ -224,7 +226,7 @@ fn promised_rounds(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntrop
 
 /// The leaves of a partition that is being transferred. The asking node may no longer be a replica of it.
 fn leaves(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntropyResponse {
-    // The table lists each partition's replicas, both before and after a move.
+    // This node must be a replica of the partition, either before or after the move.
     if !pair.is_in_table(pair.view.this(), partition) {
         return AntiEntropyResponse::Refused;
     }
@@ -263,8 +265,9 @@ fn lacking(pair: &ReplicaPair<'_>, offered: &[ValueRequest]) -> AntiEntropyRespo
         return AntiEntropyResponse::Refused;
     }
 
-    // A former replica removes its rows after offering them to one node, so all of them must belong here. Only a node
-    // that the cluster has forgotten offers its rows to every replica.
+    // A former replica offers its rows to one node, and then removes them. If one of them did not belong here, it could
+    // be lost, so the whole offer is refused. The exception is a node that the cluster has forgotten, which offers its
+    // rows to every replica.
     let belongs_here = |offer: &ValueRequest| pair.takes_row(&offer.row);
     if !pair.is_peer_forgotten() && !offered.iter().all(belongs_here) {
         return AntiEntropyResponse::Refused;
@@ -285,7 +288,7 @@ fn lacking(pair: &ReplicaPair<'_>, offered: &[ValueRequest]) -> AntiEntropyRespo
 fn is_lacking(pair: &ReplicaPair<'_>, offer: &ValueRequest) -> bool {
     match pair.store.row(&offer.row) {
         Ok(Some(held)) => adds_to(&offer.summary, &held),
-        // A row that cannot be read is replaced.
+        // A row that cannot be read counts as lacking, so that the offered one replaces it.
         Ok(None) | Err(_) => true,
     }
 }
@@ -315,7 +318,8 @@ fn stable_contexts(pair: &ReplicaPair<'_>, partitions: &[PartitionId], their_rep
     let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
 
     // To use a context, the other node must know which buckets this node stores, so both must agree on every bucket's
-    // N. The other node must not continue without the contexts either, so it gets an error rather than empty ones.
+    // N. If they disagree, it gets an error. With empty contexts it would continue, and keep versions that were
+    // replaced here.
     if their_replication != pair.replication && contexts.iter().any(|context| !context.seen.is_empty()) {
         return AntiEntropyResponse::NotInstalled;
     }
@@ -342,8 +346,8 @@ fn join_stable(
         return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
-    // A node takes a new storage instance whenever it may have lost writes. The first of its two instances is the one
-    // under which it writes as a replica.
+    // A node takes a new storage instance whenever it may have lost writes. So if its instance has changed, it may no
+    // longer have what it reported. `instances[0]` is the one under which it writes as a replica.
     let (instances, _) = pair.store.stability().counters_used();
     if instances[0] != instance {
         return Reply::Answer(AntiEntropyResponse::Refused);

@@ -1,4 +1,5 @@
-//! One anti-entropy round between two nodes, on the side that starts it. The other side is in `responder.rs`.
+//! Runs one anti-entropy round, in which two nodes compare their data and repair what differs. This is the side that
+//! starts the round. The other side is in `responder.rs`.
 //!
 //! An ordinary round has four steps:
 //! 1. **Compare** the Merkle roots of all partitions that the two nodes share.
@@ -18,14 +19,7 @@
 //! next event. The round reads the store but never waits, and its memory is bounded by [`LEAVES_MAX`] and one page of
 //! versions. It can be dropped at any moment: merged data stays merged, and the next round finds what remains.
 //!
-//! Steps 2 and 3 are the methods in `round/descent.rs`: `descend` and `on_digests` fill `leaves`, and `check_again` and
-//! `on_confirmation` move those that last to `persistent`. They ask for digests in `DigestRequest`s, each of which names some
-//! tree nodes at `depth`, and wants the digests `below` levels under them. A `LeafSpan` is a run of adjacent leaves, and a
-//! `ReplicaPair` is this node's store and view together with the other node.
-//!
-//! Roots also differ if only one of the two nodes stores some keys, as in a bucket with a small N. A round that finds
-//! no other cause records the difference as *explained*, in the `PairState` that it passes on to the pair's next round.
-//! Later rounds skip the partition while its difference stays the same.
+//! A `ReplicaPair` is this node's store and view together with the other node. Steps 2 and 3 are in `round/descent.rs`.
 
 mod descent;
 mod leaves;
@@ -50,9 +44,9 @@ pub use outcome::{PairState, RoundOutcome};
 pub const PARTITIONS_MAX: usize = 64;
 /// Number of differing leaves after which a round descends no further.
 pub const LEAVES_MAX: usize = 1 << 16;
-/// The number of tree levels that one question covers. A tree node then has 64 digests below it, which take 512 bytes.
+/// The number of tree levels that one request covers. A tree node then has 64 digests below it, which take 512 bytes.
 const LEVELS: u8 = 6;
-/// Number of digests after which a question is full.
+/// Number of digests after which a request is full.
 const QUESTION_DIGESTS_MAX: usize = DIGESTS_MAX / 4;
 
 /// What has happened.
@@ -60,7 +54,7 @@ const QUESTION_DIGESTS_MAX: usize = DIGESTS_MAX / 4;
 pub enum Event {
     /// The round starts.
     Begin,
-    /// The other node has answered the question.
+    /// The other node has responded to the request.
     Answered(AntiEntropyResponse),
     /// The requested time has passed.
     Waited,
@@ -108,11 +102,12 @@ enum RoundState {
     AskingStable,
     /// The other node is asked whether it has the same roots as these.
     Comparing(Roots),
-    /// The other node is asked for the digests in `asked`. The groups in `frontier` come next.
+    /// The other node is asked for the digests in `asked`. The requests in `frontier` come next. A `DigestRequest`
+    /// names some tree nodes at `depth`, and asks for the digests `below` levels under them.
     Descending { asked: Vec<DigestRequest>, frontier: VecDeque<DigestRequest> },
     /// The round pauses, so that writes in flight can reach both nodes.
     Waiting,
-    /// The other node is asked again for the leaves in `asked`. The groups in `left` come next.
+    /// The other node is asked again for the leaves in `asked`. The requests in `left` come next.
     Confirming { asked: Vec<DigestRequest>, left: VecDeque<DigestRequest> },
     /// The rows under the differing leaves are being repaired.
     Reconciling(Box<Reconciliation>),
@@ -130,13 +125,13 @@ pub struct RepairRound {
     /// The depth of the leaves in each tree.
     height: u8,
     state: RoundState,
-    /// The leaves that differ. They are sorted while they are being confirmed.
+    /// The leaves that differ, as step 2 finds them. They are sorted while they are being confirmed.
     leaves: Vec<Leaf>,
     /// The other node's stable contexts, in a complete round.
     stable: BTreeMap<PartitionId, StableContext>,
     /// The leaves whose difference has changed since the last check.
     changing: Vec<Leaf>,
-    /// The leaves whose difference has lasted, and which are therefore repaired.
+    /// The leaves whose difference has lasted through step 3, and which are therefore repaired.
     persistent: Vec<Leaf>,
     /// How many times the differing leaves have been checked again.
     checks: u32,
@@ -146,7 +141,8 @@ pub struct RepairRound {
 }
 
 impl RepairRound {
-    /// Creates a round with the other node of the pair.
+    /// Creates an ordinary round with the other node of the pair. `pair_state` is what their previous round has passed
+    /// on.
     pub fn new(pair: &ReplicaPair<'_>, pair_state: PairState, options: &AntiEntropyOptions) -> Self {
         Self {
             purpose: RoundPurpose::Compare,
@@ -220,7 +216,7 @@ impl RepairRound {
                 let action = reconciliation.step(event, pair);
                 self.on_repair_action(reconciliation, action)
             }
-            // A failure, a refusal, or an answer that does not fit the question.
+            // A failure, a refusal, or an answer that does not fit the request.
             _ => self.fail(),
         }
     }
@@ -262,7 +258,8 @@ impl RepairRound {
             }
         }
 
-        // A partition that was lost is listed as a whole, because all of it differs. An empty tree has the root 0.
+        // If this node has nothing left of a partition, all of it differs. It goes into `partial`, and is listed as a
+        // whole without a descent. An empty tree has the root 0.
         let is_lost =
             |partition: &PartitionId| *is_refill && pair.store.merkle().root(*partition).is_none_or(|root| root == 0);
         let (lost, compared): (Vec<_>, Vec<_>) = partitions.iter().copied().partition(is_lost);
@@ -286,6 +283,7 @@ impl RepairRound {
 
         let differences = ours.differences(&theirs);
         self.outcome.compared = differences.len();
+        // Whether both nodes had a root for every shared partition. This is unrelated to a complete round.
         self.outcome.complete = differences.len() == self.shared.len();
 
         let partitions = self.choose_partitions(&differences);
@@ -299,7 +297,9 @@ impl RepairRound {
     fn choose_partitions(&mut self, differences: &[(PartitionId, u64)]) -> Vec<PartitionId> {
         let pair_state = &mut self.outcome.pair_state;
 
-        // A difference that comes only from unshared keys is ignored for as long as it stays exactly the same.
+        // Roots also differ if only one of the two nodes stores some keys, as in a bucket with a small N. `explained`
+        // has the differences for which an earlier round has found no other cause. Such a partition is skipped for as
+        // long as its difference stays exactly the same.
         pair_state
             .explained
             .retain(|&partition, difference| differences.binary_search(&(partition, *difference)).is_ok());
@@ -329,6 +329,7 @@ impl RepairRound {
     fn repair_persistent(&mut self, pair: &ReplicaPair<'_>) -> Action {
         self.persistent.sort_unstable();
         self.outcome.leaves = self.persistent.len();
+        // If the next round has the same fingerprint, this repair has made no progress.
         self.outcome.fingerprint = leaves::fingerprint(&self.persistent);
 
         self.repair(spans(&self.persistent), pair)
@@ -349,6 +350,7 @@ impl RepairRound {
         self.repair(all.into(), pair)
     }
 
+    /// Begins step 4 for these `LeafSpan`s, which are runs of adjacent leaves.
     fn repair(&mut self, spans: VecDeque<LeafSpan>, pair: &ReplicaPair<'_>) -> Action {
         let direction = match self.purpose {
             RoundPurpose::Compare | RoundPurpose::Complete { .. } => Direction::Both,

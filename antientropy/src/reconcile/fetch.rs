@@ -8,9 +8,10 @@
 //! next action. A queued row `is_held` if this node has an object in it too. Fetched rows are also shown to `overdue`,
 //! which notes their age for the cluster status, and to `overlap`, which detects another round moving the same rows.
 //!
-//! A *complete* round, such as a refill's, also has the other node's stable contexts in `stable`. If such a context
-//! covers a local version that the other node's object lacks, that version was replaced there. `cover_replaced` then
-//! returns that object with the version added to its context, so that merging it removes the version here.
+//! A *complete* round, which must fetch all that the other node has (as in a refill), also has the other node's stable
+//! contexts in `stable`. If such a context covers a local version that the other node's object lacks, that version was
+//! replaced there. `cover_replaced` then returns that object with the version added to its context, so that merging it
+//! removes the version here.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +28,8 @@ const FEW_ROWS: usize = 4;
 impl Reconciliation {
     /// Asks the other node for its objects in the next rows.
     pub(super) fn fetch(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
-        // The first request is for one row. Its age shows early that this node is behind, even on a slow link where a
-        // whole page takes long.
+        // If many rows differ, the first request is for only one. If that row is old, the cluster status can report at
+        // once that this node is behind, even on a slow link where a whole page takes long.
         let is_first_of_many = !self.has_fetched && self.to_fetch.len() > FEW_ROWS;
         let count = if is_first_of_many { 1 } else { self.to_fetch.len().min(ROWS_MAX) };
         self.has_fetched = true;
@@ -42,7 +43,8 @@ impl Reconciliation {
     }
 
     fn value_request(&self, differing: &DifferingRow, pair: &ReplicaPair<'_>) -> ValueRequest {
-        // Tried with an empty object, this finds out whether the stable context covers any local version.
+        // With an empty object, `cover_replaced` returns `Some` if the other node's stable context covers any local
+        // version.
         let summary = match self.cover_replaced(&differing.row, Object::default(), pair) {
             Ok(None) => summary_of(pair, differing),
             // The other node may have seen a local version replaced. Only its object can tell, and an empty summary
@@ -89,8 +91,8 @@ impl Reconciliation {
         }
 
         // A row can differ merely because the other node has already dropped from its context the *retired* storage
-        // instances, which no longer write (the stable context's `gone`). Merging the local object with itself drops
-        // them here too.
+        // instances, which no longer write (the stable context's `gone`). Every merge drops them, so merging the local
+        // object with itself makes the two rows equal.
         for differing in &asked {
             if differing.is_held
                 && let Some(envelope) = envelope_with_retired_instances(pair, &differing.row)

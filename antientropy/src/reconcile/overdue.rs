@@ -55,7 +55,7 @@ impl OverdueRows {
             return None;
         }
 
-        // When no key is left, the last page is still on its way, so at least one key counts.
+        // Count at least one key. Even with none left in the queues, the last page is still on its way.
         let share = |part: u64| (keys_left.max(1) * part).div_ceil(found);
         Some(Unrepaired { here: share(self.here), there: share(self.there), age: self.oldest })
     }

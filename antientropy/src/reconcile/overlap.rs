@@ -9,17 +9,20 @@
 //! long as rows keep arriving. The other round notices nothing. So no lock is needed, and if the other round fails, the
 //! yielding round takes over after one pause.
 //!
-//! Each round reports its pages to an [`ConcurrentTransfers`], and checks [`ConcurrentTransfers::pause`] before it moves the next one. A
-//! *round* is one comparison and repair between two nodes, and a *page* is the rows in one of its messages.
+//! Each round reports its pages to a [`ConcurrentTransfers`], and checks [`ConcurrentTransfers::pause`] before it moves
+//! the next one. A *round* is one comparison and repair between two nodes, and a *page* is the rows in one of its
+//! messages.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
 
-/// A smaller page costs too little to wait for. Its rows may also be mere writes in flight.
+/// A round does not yield after a page below this size. Sending it twice costs little, and its rows may merely have
+/// been writes in flight.
 const PAGE_BYTES_MIN: usize = 64 << 10;
-/// A page that takes less time shows that the link is fast enough to carry it twice.
+/// A round does not yield after a page that took less time than this, because the link is fast enough to carry it
+/// twice.
 const PAGE_TIME_MIN: Duration = Duration::from_millis(250);
 /// Limits the measured time of a page, because it comes from the wall clock, which can jump.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(300);
@@ -66,10 +69,11 @@ impl ConcurrentTransfers {
         let took = Duration::from_micros(now_us.saturating_sub(self.page_began_us));
         let was_costly = self.page_bytes >= PAGE_BYTES_MIN && took >= PAGE_TIME_MIN;
 
-        // The pages of two rounds need not begin at the same row. If they overlap by half, one round must still yield.
+        // The page is a duplicate if at most half of its rows were new. The pages of two rounds need not begin at the
+        // same row, so they may overlap only in part.
         let was_duplicate = 2 * changed <= self.page_rows as u64;
 
-        // The other transfer has shared the link with this page, so twice the time is ample for its next one.
+        // Pause for twice as long as this page took, which is ample for the other round to move its next page.
         if was_costly && was_duplicate {
             self.pause = Some(2 * took.min(PAGE_TIME_MAX));
         }

@@ -1,8 +1,9 @@
 //! Reads single keys for requests, and pages of rows for anti-entropy.
 //!
 //! Reads see only *published* rows, whose writes have left the engine's queue. A read of a key looks in the cache of
-//! recent values, and then in the engine. The result is a vote in a quorum only if this node can vouch for it: if the
-//! row is damaged, or the partition may lack acknowledged writes, the key is [`StoredKey::Unknown`], never missing (S3).
+//! recent values, and then in the engine. The result is this node's *vote* in a quorum. If the row is damaged, or the
+//! partition may lack acknowledged writes, the result is [`StoredKey::Unknown`], which does not count. It is never
+//! reported as missing (S3).
 //!
 //! A *page* is the rows that one call of a scan returns. A row's key begins with the key's token, so a range of tokens
 //! is a range of rows.
@@ -82,9 +83,9 @@ impl StoreCore {
             return Some(HeadRead::Row(self.as_vote(key, StoredKey::Found(envelope))));
         }
 
-        // The row may be cached only if no write of its stripe is queued during the read. Otherwise it could replace a
-        // newer value in the cache.
-        // A stripe is a set of keys that share a write lock. Its version is `None` while one of their writes is queued.
+        // The row may be cached only if no write to its *stripe*, the keys that share its write lock, is queued during
+        // the read. Otherwise it could replace a newer value in the cache. The stripe's version detects such a write,
+        // and is `None` if one is queued already.
         let stripe_version =
             if self.writes.value_cache.is_enabled() { self.writes.stripes.version(key.token()) } else { None };
 
@@ -96,7 +97,8 @@ impl StoreCore {
         if let Some(stripe_version) = stripe_version
             && let StoredKey::Found(envelope) = &stored
         {
-            // The key may be a slice of a network buffer, and the envelope a slice of a table block.
+            // Copy both. The key may be a slice of a network buffer, and the envelope a slice of a table block, which
+            // the cache would otherwise keep in memory.
             let row = Bytes::copy_from_slice(key.row());
             let copy =
                 if envelope.len() > COPIED_BYTES_MAX { envelope.clone() } else { Bytes::copy_from_slice(envelope) };
@@ -115,12 +117,13 @@ impl StoreCore {
         }
     }
 
-    /// What a row from the engine counts as in a request.
+    /// Checks a row from the engine, and turns it into this node's vote on the key.
     pub(super) fn stored_as(&self, key: &Key, row: EngineRow) -> StoredKey {
         self.as_vote(key, self.verified(row))
     }
 
-    /// False if this node may lack acknowledged writes of the key (S3).
+    /// Whether this node's reads of the key count in a quorum. False if it does not serve yet, or may lack acknowledged
+    /// writes of the key (S3).
     pub(super) fn reads_count(&self, key: &Key) -> bool {
         self.serving.get().is_some() && self.is_trusted(key.token(), key.bucket())
     }

@@ -160,7 +160,8 @@ impl Store {
     /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file
     /// system does not tell its size. Does not wait for the disk.
     ///
-    /// A *move* copies a partition to a new replica. Such copies stop before they take the space that clients need.
+    /// A *move* copies a partition to a new replica. Moves and repairs stop before they take the space that clients
+    /// need.
     pub fn copy_room_bytes(&self) -> Option<i64> {
         let engine = self.core.engine.status();
         self.core.writes.guard.copies.bytes(engine.data_bytes())

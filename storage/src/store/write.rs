@@ -9,11 +9,9 @@
 //! 4. When the batch is written or has failed, the writer's thread calls [`StoreCore::finish`]. That updates the Merkle
 //!    tree and the cache, informs the watches, and acknowledges the write.
 //!
-//! A write holds a `KeyAccess` from step 1 to step 3. It has the key's lock (`stripe`, which also lists the queued
-//! writes of the keys that share the lock), the bucket's rule (`gate`), its secondary indexes (`indexing`), the kind of
-//! free space that the write needs (`room`), and the `session`: the storage instance, and the engine's *generation*.
-//! That generation is not a bucket's. It rises whenever a write fails, and the engine then refuses batches that were
-//! built under an earlier one.
+//! A write holds a `KeyAccess` from step 1 to step 3, with the key's lock and what was read under it. That includes the
+//! engine's *generation*, which is unrelated to a bucket's. It rises whenever a write fails, and the engine then
+//! refuses batches that were built under an earlier one, because they may build on the failed write.
 //!
 //! A row is *published* once reads can see it. A write is *in flight* until step 4, and other work can wait for the
 //! writes that are in flight.
@@ -99,7 +97,7 @@ struct WriteInFlight {
     digest: Option<u64>,
     /// The highest counter of each storage instance in the new object.
     counters: Counters,
-    /// Identifies the count of writes in flight that includes this one.
+    /// The ticket with which the write leaves the count of writes in flight.
     period: WritePeriod,
     /// Set for a write with an fsync: the earlier writes that this fsync also makes durable.
     sync_point: Option<SyncPoint>,
@@ -113,7 +111,8 @@ struct WriteInFlight {
 struct FieldIndexChanges {
     /// `None` if the bucket has no indexes.
     entries: Option<Batch>,
-    /// The positions in the indexes that the key leaves, of which running queries are told (X7).
+    /// The index positions that the key leaves. Running queries are told of them, so that they do not miss a key that
+    /// moves to a position which they have already passed (X7).
     departures: Option<QueuedDepartures>,
 }
 
@@ -144,9 +143,11 @@ impl Store {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
         let core = &self.core;
+        // A new value must leave the disk's reserve free. A delete may use it.
         let room = AllowedWrites::for_values([&change.value]);
         core.check_space(room)?;
 
+        // Lock the key and read its stored state. `access.gate` has the bucket's settings.
         let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
 
@@ -186,7 +187,8 @@ impl StoreCore {
         let AppliedWrite { row, mut updated, includes_old_receipts } =
             row::apply(object, change, &facts).map_err(|refusal| self.counters.refused(refusal))?;
 
-        // A replica whose row has the same digest as the replaced one can then merge without decoding any receipts.
+        // Tell the other replicas on which row this write builds. One that has the same row can merge without decoding
+        // any receipts.
         updated.base = match replaced {
             ReplacedRow::Digest(digest) if includes_old_receipts => Some(digest),
             _ => None,
@@ -209,7 +211,7 @@ impl StoreCore {
         Ok(updated)
     }
 
-    /// Records in the data directory, if there is one, which partitions may lack writes.
+    /// Records in the data directory (`lifecycle`), if the store has one, which partitions may lack writes.
     pub(super) fn save_untrusted(&self, untrusted: &UntrustedPartitions) -> Result<(), DirectoryError> {
         match &self.lifecycle {
             Some(lifecycle) => lifecycle.directory.change(|identity| identity.distrust = untrusted.clone()),
@@ -229,7 +231,8 @@ impl StoreCore {
         Ok(())
     }
 
-    /// Queues a batch in the engine. A batch that adds values must leave the disk's reserve free. Others may use it.
+    /// Queues a batch in the engine. A batch that adds values (`AllowedWrites::Everything`) must leave the disk's
+    /// reserve free. Others may use it.
     pub(super) fn submit(
         &self,
         room: AllowedWrites,
@@ -253,6 +256,9 @@ impl StoreCore {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
+        // `stripe` is the key's lock, and lists the queued writes of the keys that share it. `session` has the engine's
+        // generation, `entered` counts the write as in flight, `gate` has the bucket's settings, and `room` says
+        // whether the write may use the disk's reserve.
         let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
 
@@ -284,8 +290,8 @@ impl StoreCore {
             None => Vec::new(),
         };
 
-        // The size is noted before the write is submitted. A count of the bucket's size that has waited for this write
-        // must not be told of it afterwards.
+        // Update the bucket's size before the write is submitted. Later, a recount that has waited for this write could
+        // already include it, and it would count twice.
         let bytes_before = stored_bytes.get();
         let bytes_after = object.len();
         self.buckets.note_size(&self.serving, &self.clock, key, bytes_before, bytes_after);
@@ -350,6 +356,7 @@ impl StoreCore {
         let Some(indexing) = indexing else { return FieldIndexChanges::default() };
         let (entries, departures) = indexing.changes(key, envelope, index.has_field_entries());
 
+        // The earlier departures of a copied row are known only to the replica that it came from.
         if matches!(cause, Cause::Copy(_))
             && let Some(serving) = self.serving.get()
         {
@@ -383,6 +390,7 @@ impl StoreCore {
 
             // No client has asked for a copied row. In the cache it would push out the values that clients use.
             let is_copy = matches!(write.cause, Cause::Copy(_));
+            // Unless this is the key's last queued write, a newer value may already be published.
             if is_stored && is_last && !is_copy {
                 self.writes.value_cache.put(row_key, envelope);
             } else {

@@ -1,4 +1,4 @@
-//! The clocks of the store.
+//! Provides the store with the time, for TTLs and for the counters of dots.
 //!
 //! - [`WallClock`] is the machine's clock, which the caller provides.
 //! - [`ClusterClock`] decides when TTLs begin and end. It follows the machine's clock, unless gossip shows that this
@@ -6,9 +6,7 @@
 //! - [`DotClock`] issues the counters of dots. It is a hybrid logical clock (after Kulkarni et al., "Logical Physical
 //!   Clocks", 2014).
 //!
-//! A clock is *steady* if it counts from an arbitrary moment and never jumps. Besides the present time, `ClusterClock`
-//! keeps the times of the slowest and the fastest member, the *agreed* time up to which expired values may be dropped,
-//! and a count of seconds that schedules background work.
+//! A clock is *steady* if it counts from an arbitrary moment and never jumps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,7 +25,8 @@ pub trait WallClock: Send + Sync + 'static {
 
 /// A clock that differs more than this from those of most members is wrong. Gossip measures to about 50 ms.
 const TOLERANCE_US: u64 = 1_000_000;
-/// The most by which the times of two members differ, since each is within the tolerance of most members.
+/// The largest possible difference between the times of two members, since each is within the tolerance of most
+/// members.
 const SPREAD_US_MAX: u64 = 2 * TOLERANCE_US;
 
 /// What a node knows of the present time of its cluster, in µs since 1970.
@@ -52,14 +51,15 @@ pub struct ClusterClock {
     machine: Arc<dyn WallClock>,
     /// The time of most members at the zero of the steady clock, in µs since 1970. 0 while it is not known.
     origin_us: AtomicU64,
-    /// The origin of the latest clock that may be right. 0 unless the time is [`ClusterTime::Between`].
+    /// Like `origin_us`, for the latest time that may be right. 0 unless the time is [`ClusterTime::Between`], in which
+    /// case `origin_us` is for the earliest.
     latest_origin_us: AtomicU64,
     is_unknown: AtomicBool,
     /// How far the slowest clock among the members is behind this one, in µs.
     lead_us: AtomicU64,
-    /// How far the fastest one is ahead.
+    /// How far the fastest clock among the members is ahead of this one, in µs.
     lag_us: AtomicU64,
-    /// The time that the members agree on, in µs since 1970. Values that have expired by then may be dropped.
+    /// The time up to which the members agree that expired values may be dropped from disk, in µs since 1970.
     agreed_us: AtomicU64,
     /// The number of [ticks](crate::store::Store::tick) so far. Background work is scheduled by it.
     seconds: AtomicU64,
@@ -93,7 +93,7 @@ impl ClusterClock {
         self.agreed_us.store(agreed_us, Ordering::Relaxed);
     }
 
-    /// The time that the members agree on, or this clock's if that is earlier, in µs since 1970.
+    /// The time up to which expired values may be dropped, in µs since 1970. It is never later than this clock.
     pub(in crate::store) fn agreed_us(&self) -> u64 {
         self.now_us().min(self.agreed_us.load(Ordering::Relaxed))
     }
@@ -110,7 +110,8 @@ impl ClusterClock {
         let origin_us = followed_us.saturating_sub(steady_us);
         let latest_origin_us = latest_us.saturating_sub(steady_us);
 
-        // The latest time rises first and falls last, so that a concurrent write gets no TTL that is too short.
+        // The two origins cannot be stored atomically. So `latest_origin_us` is raised before `origin_us` changes, and
+        // lowered only after it. Otherwise a write in between could count its TTL from too early a time.
         self.latest_origin_us.fetch_max(latest_origin_us, Ordering::Release);
         self.origin_us.store(origin_us, Ordering::Release);
         self.latest_origin_us.store(latest_origin_us, Ordering::Release);
@@ -202,9 +203,9 @@ impl crate::store::Store {
 /// The wall clock is not followed beyond the year 2255, so that a wrong clock cannot use up the counters.
 const WALL_US_MAX: u64 = 1 << 53;
 
-/// A counter that strictly increases for the whole instance, and hence for each key. It stays near the wall clock in
-/// µs. If the wall clock is set back, the counter increases by one for each dot. If the wall clock is set ahead, the
-/// counter follows. That is harmless, since only age limits use a counter as a time.
+/// A counter that strictly increases for the whole storage instance, and hence for each key. It stays near the wall
+/// clock in µs. If the wall clock is set back, the counter increases by one for each dot. If the wall clock is set
+/// ahead, the counter follows. That is harmless, since only age limits use a counter as a time.
 #[derive(Debug)]
 pub(in crate::store) struct DotClock {
     last: AtomicU64,
@@ -216,8 +217,8 @@ impl DotClock {
         Self { last: AtomicU64::new(last) }
     }
 
-    /// Returns a counter above all earlier ones and above `above`. `None` if no counter is left, because another
-    /// instance's counters are absurdly high.
+    /// Returns a counter above all earlier ones and above `above`. `None` if no counter is left, which happens only if
+    /// `above` is absurdly high.
     pub(in crate::store) fn next(&self, above: u64, wall_us: u64) -> Option<u64> {
         let floor = above.checked_add(1)?.max(wall_us.min(WALL_US_MAX));
         let successor = |last: u64| last.checked_add(1).map(|next| next.max(floor));

@@ -5,8 +5,8 @@
 //! enough for a read that needs only the digest, and for a write that removes all of the old values anyway. In all
 //! other cases, the whole row is read.
 //!
-//! A result is a *vote* if it may count towards a quorum. That requires that this node has lost no writes of the key,
-//! and that the row is of its bucket's present generation. `mode` says whether a call may wait for the disk.
+//! A result counts as a *vote* in a quorum only if this node has lost no writes of the key, and the row is of its
+//! bucket's present generation. `mode` says whether a call may wait for the disk.
 
 use bytes::Bytes;
 use rondo_ring::Epoch;
@@ -34,11 +34,11 @@ pub(in crate::store) type EngineRow = Result<Option<Bytes>, EngineError>;
 /// What a write does with the values that the row has.
 #[derive(Clone, Copy)]
 pub(in crate::store) enum OldValues<'a> {
-    /// It may read or keep them.
+    /// The write may read or keep them.
     Needed,
-    /// It removes those that this object has replaced.
+    /// The write merges this object, and so removes the values that the object has replaced.
     ReplacedBy(&'a Object),
-    /// It drops those that had expired at this time, in µs since 1970.
+    /// The write drops the values that had expired at this time, in µs since 1970.
     ExpiredAt(u64),
 }
 
@@ -106,8 +106,8 @@ impl StoreCore {
             return self.head_for_request(key, summary).map(|head| head.digest);
         }
 
-        // A short summary does not name the row's generation, so it counts only while no generation of the bucket has
-        // ended.
+        // A short summary does not name the row's generation, so it counts only if the bucket is still in its first
+        // generation.
         let summary = Summary::decode(summary)?;
         if !self.can_vote(key, Generation::FIRST) {
             return None;

@@ -1,14 +1,15 @@
 //! Lets a caller wait for all writes that began before some moment, without stopping new ones. It works like the grace
-//! periods of read-copy-update. For example, after a fence is raised, the writes that had passed it must be waited for.
+//! periods of read-copy-update. For example, a node that begins to refuse some writes (raises a *fence*) must wait for
+//! those that it has already accepted.
 //!
 //! Time is divided into numbered *periods*, and a write is counted in the period in which it begins. A caller notes the
-//! current period `p`, so every earlier write is in `p` or before it. **A period begins only when the last but one has
-//! no writes left.** So when `p + 2` begins, all earlier writes are done. Two counters are enough, since at most two
-//! periods have writes.
+//! current period `p`, so every earlier write is in `p` or before it. **Period `p + 2` may begin only once period `p`
+//! has no writes left.** So when it begins, all those earlier writes are done. Two counters are enough, since at most
+//! two periods have writes.
 //!
-//! Any number of callers can wait at the same time. None of them owns a period: each begins the next one for all, as
-//! soon as the rule allows. If every caller began a new period on arrival, the second one would reuse the counter for
-//! which the first still waits.
+//! Any number of callers can wait at the same time. Each of them advances the period as soon as the rule allows. If a
+//! caller advanced it on arrival instead, new writes could enter the counter that another caller is waiting to see
+//! empty.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -58,7 +59,8 @@ impl InFlightWrites {
                 return WritePeriod(period);
             }
 
-            // The period has ended meanwhile. Its counter may have been found empty, or may belong to a later period.
+            // The period has ended meanwhile, and a waiter may already have found its counter empty. So undo the count,
+            // and try again in the new period.
             self.leave(WritePeriod(period));
         }
     }

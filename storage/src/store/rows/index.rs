@@ -13,10 +13,6 @@
 //!
 //! A row's key is the key's token, followed by its name. Names are stored in `Keyspace::Names`, and the other entries
 //! in `Keyspace::Meta`, the part of the engine for bookkeeping.
-//!
-//! Two more things are derived here. The *mark* of transactions is one number for the whole disk, which changes
-//! whenever an intent that may change keys is stored; a backup compares it before and after its copy. And `Counters`
-//! are the highest dot counters in an object, from which the replicas agree on the partition's stable context.
 
 use bytes::Bytes;
 use rondo_ring::Token;
@@ -42,6 +38,9 @@ const INTENT: &[u8] = b"intent/";
 pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
 
 /// The row in [`Keyspace::Meta`] with the [mark](crate::store::Registers::mark) of transactions.
+///
+/// The mark is one number for the whole disk, which changes whenever an intent that may change keys is stored. A backup
+/// compares it before and after its copy, to learn whether a transaction ran meanwhile.
 pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 
 /// The highest counter of each storage instance in an object's context. Most objects were written by three replicas at
@@ -49,7 +48,8 @@ pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
 /// The counters of an object that the replicas should agree on for the partition's stable context. A register's counter
-/// is included only once the register has no value, because an agreement on it can cost an election.
+/// is included only once the register is deleted, and needs the agreement to be reaped. Agreeing on it can force a
+/// leader election.
 pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
     object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || needs_register_counter(object))
 }
@@ -79,8 +79,8 @@ pub(in crate::store) struct IndexEntries {
     kind: RowKind,
     is_document: bool,
     has_intent: bool,
-    /// The counter of the register's version, if its intent
-    /// [changes keys](crate::versions::intent::Intent::changes_keys).
+    /// The counter of the register's version, if its intent [changes
+    /// keys](crate::versions::intent::Intent::changes_keys), rather than only reading or checking them.
     changing_intent_counter: Option<u64>,
     /// The expiry times of the values, in µs since 1970.
     expiries_us: SmallVec<u64, 1>,
@@ -152,7 +152,7 @@ impl IndexChange {
     }
 
     /// Whether the old row is sure to have its entries in the secondary indexes. Those entries are written and removed
-    /// together with the name.
+    /// together with the name, so this holds unless the name has to be written or removed.
     pub(in crate::store) fn has_field_entries(&self) -> bool {
         !self.changes_name()
     }

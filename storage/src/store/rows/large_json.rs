@@ -3,8 +3,8 @@
 //! Every write calls [`TroubledKeys::check_json`] once it has read the stored row. If the write is non-blocking and
 //! would parse much JSON, it is refused as [`StoreError::NeedsDisk`], and the caller repeats it on a disk thread.
 //!
-//! The method belongs to `TroubledKeys` because that type remembers the *bulky* keys, on which work is slow even with a
-//! good disk.
+//! The method belongs to `TroubledKeys` because that type remembers the *bulky* keys, whose large values make requests
+//! slow even on a healthy disk.
 
 use bytes::Bytes;
 
@@ -17,7 +17,8 @@ use crate::versions::document::LARGE_JSON_BYTES;
 /// What a write brings to a row.
 #[derive(Clone, Copy)]
 pub(in crate::store) enum WriteInput<'a> {
-    /// A client's request. The read of a register has no change, but may write its version again.
+    /// A client's request. `None` for the read of a register, which brings no change but may store the current version
+    /// again.
     Change(Option<&'a Change>),
     /// The object of another node.
     Envelope(&'a Bytes),
@@ -25,8 +26,8 @@ pub(in crate::store) enum WriteInput<'a> {
 
 impl TroubledKeys {
     /// Refuses a [non-blocking](IoMode::NonBlocking) write that has to parse much JSON, for an edit, a condition, a
-    /// document or an index. The key is noted as [bulky](crate::store::Recovery::is_bulky), so that the thread which
-    /// repeats the write gets enough time.
+    /// document or an index. The key is noted as [bulky](crate::store::Recovery::is_bulky), so that the repeated write
+    /// gets more time.
     pub(in crate::store) fn check_json(
         &self,
         access: &KeyAccess<'_>,

@@ -23,7 +23,7 @@ pub trait WriteObserver: Send + Sync {
     /// Reads show the write by then. Must not block, and must not write.
     fn written(&self, row: &Bytes, envelope: &Bytes);
 
-    /// Whether it wants to know of values that expire in this bucket.
+    /// Whether the observer wants to be told of values that expire in this bucket.
     fn observes(&self, bucket: &str) -> bool;
 
     /// Called by [`Store::report_expiries`] with the envelope of a key that has a value which expired at this time.
@@ -42,7 +42,8 @@ impl Store {
     pub fn report_expiries(&self, since_us: u64, until_us: u64) -> Result<(), StoreError> {
         let Some(observer) = self.core.writes.observer.get() else { return Ok(()) };
 
-        // Each expiry time has an entry, and the entries are sorted by time.
+        // For each value with a TTL, the store keeps an entry whose key is the expiry time followed by the row key. So
+        // a range of times is a range of entries.
         let mut from = expiry_row(since_us.saturating_add(1), &[]);
         let to = expiry_row(until_us.saturating_add(1), &[]);
 

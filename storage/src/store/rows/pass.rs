@@ -41,7 +41,7 @@ pub(in crate::store) struct Cursor {
     rows_max: usize,
     /// Where the next page begins. `None` before the first page and after the last.
     next: Option<Vec<u8>>,
-    /// The writes that must be done before the next page is read.
+    /// The writes that must be done before the next page is read: those that were in flight when the last page ended.
     awaited_writes: Option<EarlierWrites>,
 }
 
@@ -98,6 +98,7 @@ impl<J: Job> PagedPass<J> {
         }
 
         let Some((subject, mut cursor)) = self.running.take() else { return Rebuild::Finished };
+        // The engine's generation changes when any write fails. That write may have been one of this pass.
         let result = if store.engine.generation() == cursor.generation {
             self.job.page(store, &subject, &mut cursor)
         } else {

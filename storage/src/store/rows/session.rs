@@ -1,8 +1,8 @@
 //! Chooses the storage instance, the actor in this node's dots, and replaces it whenever the node may have lost a
 //! write.
 //!
-//! A replica's dot covers all earlier writes of the key by the same instance, which is safe only if it still has them
-//! (S2):
+//! When a replica coordinates a write, the object's context claims all earlier dots of the same instance as seen. That
+//! is safe only if the replica still has those writes (S2):
 //!
 //! 1. n1 coordinates Ann's write as (a, 1), and sends it to n2. Its own write to the disk then fails.
 //! 2. If n1 coordinated Bob's concurrent write as (a, 2), n2 would take Ann's write as replaced, and drop it.
@@ -39,17 +39,17 @@ impl Session {
         Self { generation, actor, knows_after: 0 }
     }
 
-    /// The session of a fallback, which removes writes after it has delivered them to the replicas. Its dots have their
-    /// own instance: this node may become a replica of the key, and a replica's dot covers all earlier writes of its
-    /// instance.
+    /// The session of a fallback, which removes writes after it has delivered them to the replicas. So its dots get a
+    /// separate instance. If this node later became a replica of the key, its next dot under the same instance would
+    /// mark those writes as replaced.
     pub(in crate::store) fn for_fallback(self, knows_after: u64) -> Self {
         let actor = ActorId(xxh3_64_with_seed(b"standing in for the owners", self.actor.0));
         Self { actor, knows_after, ..self }
     }
 }
 
-/// The partitions in which the current instance may have made a dot. Each instance that wrote a key stays in the key's
-/// context, so an instance is replaced only if it may have lost a write.
+/// The partitions in which the current instance may have made a dot. Losing any other partition is no reason to replace
+/// the instance. That matters because each new instance makes the contexts of the keys that it writes longer.
 #[derive(Debug)]
 pub(in crate::store) struct UsedPartitions(Box<[AtomicBool]>);
 
@@ -129,12 +129,13 @@ impl DotSource {
         *session
     }
 
-    /// Replaces the instance because rows of these partitions are lost or removed. They may contain writes of this
-    /// instance that only another replica keeps, and a later dot of the same instance would cover them.
+    /// Replaces the instance because rows of these partitions are lost or removed. Other replicas may still have writes
+    /// of this instance from those rows, and a later dot of the same instance would mark them as replaced.
     pub(in crate::store) fn forget_instance(&self, serving: &ServingState, lost: &[PartitionId]) {
         let mut session = self.session.lock();
         if serving.used_partitions.any_of(lost) {
-            // The partitions are cleared before the next instance becomes visible, so that its first dot stays noted.
+            // Clear first. In the other order, a write under the new instance could note its partition, and have that
+            // note erased.
             serving.used_partitions.clear();
             session.actor = successor(session.actor, session.generation);
         }
@@ -156,8 +157,8 @@ fn successor(actor: ActorId, generation: u64) -> ActorId {
 /// The instances that a process uses from `first` on, for as long as no write fails. Each is followed by the instance
 /// that goes with it for writes as a fallback. The sequence is endless.
 ///
-/// A process changes its instance whenever it gives up a partition that it has written to, and records only the last
-/// one.
+/// This serves to find the node behind an instance. A process changes its instance whenever it gives up a partition
+/// that it has written to, and does not record them all.
 pub fn instances_from(first: ActorId) -> impl Iterator<Item = ActorId> {
     let replicas = std::iter::successors(Some(first), |actor| Some(successor(*actor, 0)));
     replicas.flat_map(|actor| [actor, Session::new(0, actor).for_fallback(0).actor])

@@ -57,7 +57,7 @@ impl SiblingSizes {
         }
     }
 
-    /// The key's slot and its tag. The token would not do as a hash, because all keys of a group share it.
+    /// The key's slot and its tag. The key's token is not used as the hash, because all keys of a group share it.
     fn slot_of(&self, key: &Key) -> (&AtomicU64, u64) {
         let hash = xxh3_64(key.row());
         (&self.slots[hash as usize % SLOTS], hash & TAG_BITS)
@@ -85,8 +85,8 @@ impl SiblingLimits {
         self.sizes.get(key).is_some()
     }
 
-    /// The size from which a key is reported to operators as large: half of the limit. One value is at most the other
-    /// half, so a key is reported before a write to it is refused.
+    /// The size from which a key is reported to operators as large: half of the limit. A single value is at most half
+    /// of the limit too, so a key is always reported before one more sibling would exceed the limit.
     pub(in crate::store) fn large_key_bytes(&self) -> usize {
         self.bytes_max().min(LARGE_ROW_BYTES) / 2
     }

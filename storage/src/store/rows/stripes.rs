@@ -10,10 +10,6 @@
 //!
 //! A write is *published* once the engine returns it to readers. `generation` is the engine's, which rises whenever a
 //! write fails.
-//!
-//! The stripes have two further uses. A reader takes a `StripeVersion` to find out whether a write has raced with its
-//! read, before it caches the value. And each stripe remembers up to which dot counter hints of its keys may have been
-//! removed, which this node needs when it coordinates a write as a fallback.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,18 +26,19 @@ use crate::store::WriteCallback;
 /// disk read.
 const STRIPES: usize = 1_024;
 
-/// A queued write whose `done` has not been called.
+/// A write that the engine has not finished yet.
 struct QueuedWrite {
     id: u64,
     row: Bytes,
     generation: u64,
     durability: Durability,
     object: Bytes,
-    /// The callbacks of merges that bring nothing beyond this write.
+    /// The callbacks of merges whose data this write already contains. They write nothing, and are acknowledged with
+    /// it.
     waiters: Vec<WriteCallback>,
 }
 
-/// The queued writes of one stripe, oldest first. All stripes together have as many as the engine's queue takes.
+/// The queued writes of one stripe, oldest first. The engine's queue limits their total number.
 #[derive(Default)]
 struct StripeQueue {
     /// The id of the last write. While it is the same, no write has been queued.
@@ -55,8 +52,10 @@ struct StripeQueue {
 struct Stripe {
     exclusive: Mutex<()>,
     queue: Mutex<StripeQueue>,
-    /// The node's highest dot counter at the time when a hint of the stripe was last removed or lost. A fallback builds
-    /// its writes on its hints, and has to know which of its earlier writes they may lack.
+    /// The node's highest dot counter at the time when a hint of the stripe was last removed or lost.
+    ///
+    /// When this node coordinates a write as a fallback, it builds on its hints for the key. Its earlier writes up to
+    /// this counter may be missing from them, so the new write must not claim to replace those.
     hints_forgotten_upto: AtomicU64,
 }
 
@@ -71,7 +70,8 @@ pub(in crate::store) struct Stripes {
     stripes: Box<[Stripe]>,
 }
 
-/// The id of a stripe's last write at a moment when all writes were done.
+/// The id of a stripe's last write, taken while none was queued. A reader uses it to find out whether a write has raced
+/// with its read, before it caches the value.
 #[derive(Clone, Copy)]
 pub(in crate::store) struct StripeVersion(u64);
 

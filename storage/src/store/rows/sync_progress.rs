@@ -1,18 +1,17 @@
 //! Tracks which of the queued writes are on disk.
 //!
-//! An *interval write*, with [`Durability::Interval`], is visible to reads before it is on disk. So is a *copy*: an
-//! interval write of a row from a partition transfer, which may not even be in the log. That matters in two places:
+//! A write with `Durability::Fsync` waits for an fsync. An *interval write*, with [`Durability::Interval`], does not:
+//! it is *published* (visible to reads) before it is on disk. So is a *copy*, an interval write of a row from a
+//! partition transfer, which may even bypass the commit log. That matters in two places:
 //!
 //! - A replica that already has an incoming object may acknowledge it as durable without a write, but only if no such
 //!   write is outstanding.
-//! - Each message to a peer carries a numbered *disk report*, which says how much of this node's data is durable.
+//! - Each message to a peer carries a numbered *disk report*, which says how much of this node's data is durable. Peers
+//!   remember the reports, so that the node can find out at its next start whether its disk was replaced by an older
+//!   copy.
 //!
 //! Counters are enough, because an fsync covers all writes that were queued before it. If it covers as many interval
 //! writes as were ever begun, all of them are on disk.
-//!
-//! The other durability, `Durability::Fsync`, makes a write wait for an fsync. A write is *published* once reads can
-//! see it. Peers remember the disk reports, so that a node can find out at its next start whether its disk was replaced
-//! by an older copy.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -33,17 +32,17 @@ pub(in crate::store) struct SyncProgress {
     interval_queued: AtomicU64,
     /// How many of the queued interval writes an fsync has covered.
     interval_synced: AtomicU64,
-    /// The value of `interval_queued` after the last copy.
+    /// The value of `interval_queued` just after the last copy was queued.
     last_copy: AtomicU64,
     /// The highest sequence number of the engine that is known to be on disk.
     durable: AtomicU64,
     /// The number of disk reports sent to peers.
     reports_sent: AtomicU64,
-    /// Everything that was queued before the first this many reports is on disk.
+    /// The number of disk reports whose writes are on disk. With 5, that is all that was queued before reports 0 to 4.
     reports_synced: AtomicU64,
 }
 
-/// What an fsync covers: the interval writes queued before it, and everything queued before this many disk reports.
+/// What an fsync will cover: the values of two counters from just before it was queued.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct SyncPoint {
     interval_queued: u64,
@@ -130,7 +129,8 @@ impl SyncProgress {
     /// `start` identifies this run of the node. In the result, `turn` is the number of this report, and the writes that
     /// were sent with a report numbered below `over` are on disk.
     pub(in crate::store) fn progress(&self, start: NodeStart) -> DiskProgress {
-        // `durable` must cover the synced reports, so the two are read in the opposite order to that of `on_synced`.
+        // `on_synced` raises `durable` first, and `reports_synced` second. Reading them in the opposite order ensures
+        // that `durable` includes the writes of all reports that count as synced.
         let reports_synced = self.reports_synced.load(Ordering::SeqCst);
         let durable = self.durable.load(Ordering::SeqCst);
 

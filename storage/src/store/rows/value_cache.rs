@@ -2,8 +2,8 @@
 //! tables. It needs no checksum, because that was verified when the envelope was added.
 //!
 //! The cache never returns a value that the engine would not return. A write is added when it is published. A value
-//! that was read is added only if no write of its stripe was in the queue at any time during the read (see
-//! `Stripes::if_unchanged`).
+//! that was read is added only if no write of its stripe was queued during the read (`Stripes::if_unchanged`), because
+//! it could otherwise replace a newer value.
 //!
 //! A write is *published* once the engine returns it to readers. A *stripe* is a set of keys that share a write lock.
 //! The callers keep the two rules above; this file is only the table.

@@ -1,4 +1,4 @@
-//! The first half of every write: it locks the key, and reads the stored state that the write builds on.
+//! Locks a key, and reads the stored state that a write builds on. This is the first half of every write.
 //!
 //! The stored state is not always in the engine. A write releases the key's lock as soon as it is queued, so the next
 //! write of the key has to build on the queued one (S1). A row is *published* once the engine returns it to readers.
@@ -30,18 +30,19 @@ pub(in crate::store) struct KeyAccess<'a> {
     /// The engine's generation and the storage instance, from before the stored state is read. If a write fails after
     /// that moment, the engine fails this write too, because it may build on the failed one (E6).
     pub(in crate::store) session: Session,
-    /// Counts the write as in flight, from before it was checked against the partition's fence (S5).
+    /// Counts the write as in flight, from before it was checked against the partition's *fence*, which refuses writes
+    /// that were planned for an outdated topology (S5).
     pub(in crate::store) entered: EnteredWrite<'a>,
-    /// The rule of the key's bucket, such as its generation and whether it is being converted. It is read once the
-    /// write is in flight (S10).
+    /// The settings of the key's bucket, such as its generation and whether it is being converted. They are read once
+    /// the write is in flight, so a change of them can wait for every write that still uses the old ones (S10).
     pub(in crate::store) gate: Gate,
     /// Set if the bucket has indexes. They are looked up once the write is in flight, so the build of a new index
     /// waits for any write that does not know of it.
     pub(in crate::store) indexing: Option<Indexing>,
     /// The length of the envelope that the write builds on, once that has been read. 0 if there is none.
     pub(super) stored_bytes: Cell<usize>,
-    /// The room that the write needs on the disk. By default it may use the *reserve*, like a delete. That is the free
-    /// space which new values must leave.
+    /// Whether the write may use the disk's *reserve*, the free space that new values must leave. By default it may,
+    /// like a delete.
     pub(in crate::store) room: Cell<AllowedWrites>,
 }
 
@@ -112,8 +113,9 @@ impl StoreCore {
         old_values: OldValues<'_>,
         mode: IoMode,
     ) -> Result<StoredState, StoreError> {
-        // The queue is checked first, so that no write is missed: one that leaves the queue meanwhile is published.
-        // Queued and cached envelopes need no checksum, because this process has already encoded or decoded them.
+        // Check the queue before the engine. In the other order, a write could be published between the two checks, and
+        // be found in neither. Queued and cached envelopes need no checksum, because this process has already encoded
+        // or decoded them.
         if let Some(latest) = access.stripe.latest(key, access.session.generation) {
             let is_removal = latest.object.is_empty();
             if is_removal {
