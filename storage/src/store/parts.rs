@@ -21,7 +21,7 @@ pub struct Hints<'a> {
 }
 
 /// The keys of linearizable buckets, with their leaders and leases, and this node's promises to refuse the writes of
-/// earlier rounds (S8).
+/// earlier leaders (S8).
 pub struct Registers<'a> {
     pub(super) leases: &'a rounds::Leases,
     pub(super) latest: &'a rounds::LatestVersions,
@@ -34,7 +34,8 @@ pub struct Stability<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }
 
-/// What this node remembers of other nodes' disks, and tells them of its own.
+/// The progress of this node's disk and of its peers' disks, by which a node detects that it has started on an old copy
+/// of its disk.
 pub struct DiskRecords<'a> {
     pub(super) disks: &'a peer_disks::PeerDisks,
     pub(super) core: &'a Arc<StoreCore>,
@@ -52,7 +53,8 @@ pub struct Recovery<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }
 
-/// The fences of the partitions, and the removal of those that have moved (S5, S6).
+/// The fences that reject requests planned for an outdated layout, and the removal of partitions that have moved (S5,
+/// S6).
 pub struct Partitions<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }

@@ -8,9 +8,11 @@
 //!
 //! What can be repaired from this disk alone is repaired in the background ([`rebuild`]).
 //!
-//! A partition's *sync status* on a node is, from best to worst: `Complete` if the node has every write that it
-//! acknowledged; `Recovered` if it may lack some, and has read all that is left on its disk; `Recovering` if it has yet
-//! to read a *quarantined* engine, a damaged one that was moved aside at the start.
+//! Each source of a refill reports its *sync status* for the partition. From best to worst:
+//!
+//! - `Complete`: it has every write that it acknowledged.
+//! - `Recovered`: it may lack some, and has read all that is left on its disk.
+//! - `Recovering`: it has yet to read a *quarantined* engine, a damaged one that was moved aside at the start.
 
 pub(super) mod backoff;
 pub(super) mod damage;
@@ -73,7 +75,7 @@ impl Recovery<'_> {
         let refilled: Vec<_> =
             partitions.iter().copied().filter(|&partition| self.is_refilled(partition, status)).collect();
 
-        // If the sources lack data too, some writes may be lost on every replica, and the change feeds have to say so.
+        // If the sources lack data too, some writes may be lost on every replica, so the change feeds report a gap.
         if status != PartitionSyncStatus::Complete && !refilled.is_empty() {
             self.store.change_feed().note_gap_of_unknown_buckets();
         }
@@ -97,8 +99,9 @@ impl Recovery<'_> {
         worst == PartitionSyncStatus::Recovered
     }
 
-    /// Trusts partitions for the buckets with up to this N, when the data of those buckets' other replicas has been
-    /// merged here durably. This has no effect on a partition that has lost more data meanwhile.
+    /// Trusts partitions only for the buckets with up to this N, when the data of those buckets' other replicas has
+    /// been merged here durably. Such buckets have fewer replicas, so they need not wait for the whole refill. This has
+    /// no effect on a partition that has lost more data meanwhile.
     pub fn trust_partly(&self, partitions: &[PartitionId], n: ReplicationFactor) {
         self.core.recovery.eligibility.add_partly(partitions, n.get());
     }

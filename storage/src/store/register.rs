@@ -69,24 +69,24 @@ pub struct MajorityRead {
     pub round: Round,
     /// The greatest version, as an envelope. `None` if none of them has the key.
     pub greatest: Option<Bytes>,
-    /// Set if all of them hold the same as this node did. Contains the digest from [`StoreError::FirstTouch`], which is
-    /// `None` if this node had no copy.
+    /// `Some` if all of them hold the same copy as the leader did when the read began. The inner value is the digest of
+    /// that copy, from [`StoreError::FirstTouch`], or `None` if the leader had no copy.
     pub agree_with: Option<Option<u64>>,
 }
 
 /// The leader's response to a request, and what must happen before the client may get it.
 #[derive(Clone, Debug)]
 pub struct LeaderResponse {
-    /// The decision.
+    /// The result for the client.
     pub outcome: RegisterOutcome,
-    /// The version that it is based on. `None` if the key was never written.
+    /// The version that the outcome is based on, as an envelope. `None` if the key was never written.
     pub object: Option<Bytes>,
     /// Whether a majority has this version already. Otherwise a majority must accept it first.
     pub is_decided: bool,
     /// The dot of the version, if an earlier request of this round has written it. Then the other replicas most likely
     /// have it, and need only [confirm](Registers::confirm) that.
     pub kept: Option<Dot>,
-    /// The round in which to send it.
+    /// The leader's round, in which the version is sent to the replicas.
     pub round: Round,
 }
 
@@ -265,7 +265,8 @@ impl Registers<'_> {
             return Err(behind());
         }
 
-        // The row may have come with a partition transfer, which is less durable than any write of a client.
+        // The row may have come with a partition transfer, whose writes may not even be in the commit log. Only an
+        // fsync then makes it as durable as a client's write.
         let durability = if core.writes.sync_progress.has_unsynced_copies() { Durability::Fsync } else { durability };
 
         let done = claim().ok_or(StoreError::GivenUp)?;

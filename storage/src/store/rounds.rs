@@ -1,13 +1,14 @@
 //! Keeps this node's promises to the leaders of linearizable buckets, and tracks which keys it leads itself (S8).
 //!
 //! Keys of one partition in buckets with the same N have the same replicas, so they share a leader: they are a
-//! [`LeaderGroup`]. A leader's term is a numbered *round*, like a ballot in Paxos. A node becomes the leader when a majority
-//! of the replicas has [promised](Registers::promise) it a round. A version's counter consists of its round and a
-//! *sequence* number within that round.
+//! [`LeaderGroup`]. A leader's term is a numbered *round*, like a ballot in Paxos. A node becomes the leader when a
+//! majority of the replicas has [promised](Registers::promise) it a round. The *counter* in a version's dot has the
+//! round in its upper 32 bits, and a *sequence* number within that round in the lower 32.
 //!
 //! A replica that has promised a round accepts no more versions from lower rounds. The promise works like a
-//! [fence](super::partitions::fence): it is raised first, and then the writes that were already in flight are waited
-//! for. Otherwise a version from an earlier leader could reach the disk after the new leader has read the key.
+//! [fence](super::partitions::fence): the replica first raises its promised round, and then waits for the writes that
+//! were already in flight. Otherwise a version from an earlier leader could reach the disk after the new leader has
+//! read the key.
 //!
 //! Promises are stored on disk, in one row for each partition. Everything else here is in memory only.
 //!
@@ -78,7 +79,7 @@ pub enum Candidacy {
 struct GroupRounds {
     /// The highest round that was promised.
     promised: Round,
-    /// The highest round for which all earlier versions are on disk.
+    /// The highest round whose promise is complete: all writes that were accepted from earlier rounds are on disk.
     settled: Round,
     /// No new version gets a counter up to this one ([`Registers::seal`]).
     sealed: u64,
@@ -110,11 +111,12 @@ struct Leadership {
     round: Round,
     /// The epoch of the replicas that have promised the round.
     planned: Epoch,
-    /// The engine's generation. After a failed write, other replicas may have a version of this round that is not here.
+    /// The engine's generation at the election. After a failed write, other replicas may have a version of this round
+    /// that is not here.
     generation: u64,
     /// The sequence number of the last version.
     sequence: u32,
-    /// When its lease ends.
+    /// When this node's lease ends, on the monotonic clock.
     leased_until: Duration,
 }
 
@@ -321,7 +323,8 @@ impl Registers<'_> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
 
-        // The promise counts as a write in flight, so that a new replica of the partition takes it over.
+        // The promise counts as a write in flight. A move of the partition waits for those, so the new replica gets
+        // this promise when it copies the others.
         let passes_fence = || self.core.accepts_write(token, planned);
         let entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
         if candidacy == Candidacy::New && !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
@@ -382,7 +385,8 @@ impl Registers<'_> {
     }
 
     /// Adopts the promises of a replica that this node replaces. They are on disk after the next
-    /// [`sync`](crate::store::Store::sync), if the [`generation`](crate::store::Store::generation) is still the same.
+    /// [`sync`](crate::store::Store::sync), unless a failed write has changed the
+    /// [`generation`](crate::store::Store::generation).
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
         let mut groups = self.core.serving()?.rounds.lock(partition);
         for (group, round) in groups.iter_mut().zip(rounds) {

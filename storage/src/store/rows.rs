@@ -79,6 +79,8 @@ impl WritePath {
         }
     }
 
+    /// Whether a delete may go ahead although the guard refuses deletes.
+    ///
     /// The default reserve exists only for the engine, so the engine decides how much of it deletes may take. If the
     /// operator has set a larger reserve, it is meant for other programs too, and deletes must not use it up.
     fn lets_deletes_use_whole_reserve(&self, engine: &dyn Engine) -> bool {

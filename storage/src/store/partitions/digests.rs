@@ -4,13 +4,13 @@
 //! A *record* has a header, the tree of each partition, and a checksum. Two numbers in the header, its *label*, say
 //! which state of the disk it describes. Records are used in two ways:
 //!
-//! - A clean shutdown [`save`]s one record. Its label is the directory's [`HighWaterMark`], so [`load`] accepts it only
-//!   while that mark shows that nothing has been written since.
+//! - A clean shutdown [`save`]s one record. Its label is the data directory's [`HighWaterMark`]: the engine's last
+//!   sequence number (`published`) and the highest counter of any dot. So [`load`] accepts the record only if nothing
+//!   has been written since.
 //! - [`flushed_trees`](super::flushed_trees) saves a record with each flush, for a start after a crash.
 //!
-//! The mark is kept in the data directory. It has the engine's last sequence number (`published`) and the highest
-//! counter of any dot. Beside its leaves, each tree has *counters*: the highest dot counter of each storage instance in
-//! the partition. A tree is *ready* once it covers all rows.
+//! Each tree is saved with its *counters*: the highest dot counter of each storage instance in the partition. Only a
+//! *ready* tree is saved, which is one that covers all rows of its partition.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -24,8 +24,9 @@ use crate::store::directory::high_water_mark::HighWaterMark;
 use crate::store::directory::{disk_space, files};
 use crate::versions::ActorId;
 
-/// Format 3 also has the counters of deleted registers. The number keeps earlier releases from loading them, and taking
-/// them for the counters of a storage instance.
+/// The first bytes of a record, which end with the format number. Format 3 adds the counters of deleted registers.
+/// Earlier releases would mistake them for the counters of a storage instance, so the number makes them reject the
+/// record.
 const MAGIC: &[u8; 8] = b"RONDODG3";
 /// The magic, the two numbers of the label, the number of partitions, and the number of leaves per tree.
 const HEADER_BYTES: usize = 8 + 8 + 8 + 4 + 4;
@@ -64,7 +65,8 @@ pub(in crate::store) fn save(path: &Path, trees: &Trees, mark: HighWaterMark) ->
 }
 
 /// Fails if the records would take much of the free space. Records only save time, whereas without free space the
-/// engine could not even delete keys. The trees take up to 10 MiB, which exceeds the whole reserve of a small volume.
+/// engine could not even delete keys. The trees take up to 10 MiB, which exceeds all the space that the store keeps
+/// free on a small volume.
 pub(super) fn check_room(path: &Path, records: &[u8]) -> Result<(), DirectoryError> {
     let free_bytes = path.parent().and_then(disk_space::of).map_or(u64::MAX, |(available, _)| available);
     if records.len() as u64 > free_bytes / FREE_SPACE_DIVISOR {
@@ -105,6 +107,7 @@ pub(super) fn encode(trees: &Trees, label: [u64; 2], leaves: SavedLeaves) -> (Ve
 }
 
 fn put_tree(record: &mut Vec<u8>, tree: SavedTree, saved_leaves: SavedLeaves, leaf_count: usize) {
+    // `leaves` has the nonzero leaves if `is_whole`, and otherwise those that have changed.
     let SavedTree { is_whole, leaves, counters } = tree;
 
     if is_whole && leaves.is_empty() {

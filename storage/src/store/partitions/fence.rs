@@ -5,18 +5,16 @@
 //! not carry out operations that were planned for other replicas. So a node raises its fences before it reports a
 //! topology as installed.
 //!
-//! A write is compared with the fence *after* it is counted as in flight, and a read *after* it has its value. The
-//! opposite order would allow this:
+//! A write is *in flight* from before it reads its row until the engine has stored or failed it, and an installation
+//! waits for such writes. A write is compared with the fence *after* it is counted as in flight, and a read *after* it
+//! has its value. The opposite order would allow this:
 //!
 //! 1. An operation passes the fence, and its thread pauses.
 //! 2. The fence is raised. The partition is copied to its new replica, and removed here.
 //! 3. The thread continues. A write is acknowledged although no replica keeps it, or a read reports a key as missing.
 //!
-//! Operations without a plan, such as background work, carry [`Epoch::ANY`] and pass every fence.
-//!
-//! A write is *in flight* from before it reads its row until the engine has stored or failed it. Reads and writes are
-//! refused if their plan is too old. A write is also refused if its plan is too new, on a node that reads do not ask
-//! yet.
+//! Operations without a plan, such as background work, carry [`Epoch::ANY`], the highest possible epoch, and pass every
+//! fence.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -38,7 +36,7 @@ const INSTALL_PAUSE: Duration = Duration::from_millis(1);
 pub struct Fence {
     /// The lowest epoch that reads and writes may have been planned with.
     pub from: Epoch,
-    /// The highest epoch that writes may have been planned with.
+    /// The highest epoch that writes may have been planned with. `Epoch::ANY` means no limit.
     pub upto: Epoch,
 }
 
@@ -52,7 +50,8 @@ impl Fence {
     pub fn of(topology: &Topology, partition: PartitionId, node: NodeId) -> Self {
         let placement = topology.placement(partition, topology.n());
 
-        // A node that reads do not ask accepts a write only once it has installed the topology of that write.
+        // A node that does not serve the partition's reads accepts a write only once it has installed the topology of
+        // that write. Before that, it may still remove its old rows of the partition, and the write with them.
         let upto = if placement.read_set().contains(&node) { Epoch::ANY } else { topology.epoch() };
         // `since` is the epoch that last changed which nodes serve the partition.
         Self { from: placement.since, upto }
@@ -170,6 +169,7 @@ impl Partitions<'_> {
 impl StoreCore {
     /// Returns true if the fence accepts a read that was planned with this epoch. Call it after the value was read.
     pub(in crate::store) fn accepts_read(&self, token: Token, planned: Epoch) -> bool {
+        // `serving` is unset until `Store::begin`. There are no fences before that.
         self.serving.get().is_none_or(|serving| serving.fences.accept_read(token, planned))
     }
 
@@ -184,9 +184,10 @@ impl StoreCore {
         let Some(serving) = self.serving.get() else { return true };
         let fences = &serving.fences;
 
-        // A fence applies to the greatest N, so it can be open on a node that is no replica for a bucket with a smaller
-        // N. Such a node must also wait for the topology of the plan. It removes the bucket's rows before it installs
-        // that topology, and the write would be removed with them.
+        // A fence is computed for the greatest N. So it accepts future epochs on the third replica, for example,
+        // although that node is no replica of a bucket with N=2. For such a bucket, the node must first install the
+        // write's topology. It removes the bucket's rows before it installs that topology, and the write would be
+        // removed with them.
         let has_installed_plan = planned == Epoch::ANY || planned.0 <= fences.raised.load(Ordering::SeqCst);
         // `owns` tells whether this node is a replica of the bucket's keys in the partition.
         if !has_installed_plan && !serving.stable.owns(fences.partitions.partition_of(key.token()), key.bucket()) {

@@ -47,7 +47,7 @@ pub(in crate::store) struct FlushedTrees {
     path: PathBuf,
     trees: OnceLock<Arc<Trees>>,
     is_enabled: AtomicBool,
-    /// The last batch of the latest flush whose record has all trees.
+    /// The number of the last write batch in the latest flush whose record is complete.
     saved_through: AtomicU64,
     /// Held while the file changes. It is locked before `chain`, which the engine's writer also takes.
     writing: Mutex<()>,
@@ -86,8 +86,8 @@ impl FlushedTrees {
         let _ = self.trees.set(trees);
     }
 
-    /// Turns the saving on. Call it once no earlier release can open the directory again. Such a release would drop
-    /// damaged rows without removing the file, whose trees would then be wrong.
+    /// Turns the saving on. Call it once no earlier release can open the directory again. Such a release does not know
+    /// the file. It would drop damaged rows and leave the file, whose trees would then be wrong.
     pub(in crate::store) fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
@@ -101,7 +101,8 @@ impl FlushedTrees {
         replay: Replay,
     ) -> Option<Trees> {
         let (last_batch, trees) = self.read_last_record(partitions, engine)?;
-        // The record must end with the batch after which the replay begins.
+        // The replay begins after the batch `replay.flushed`. If the record ends elsewhere, writes would be missed or
+        // counted twice.
         if last_batch != replay.flushed {
             return None;
         }
@@ -148,7 +149,8 @@ impl FlushedTrees {
             return;
         }
 
-        // If this fails, the next call tries again.
+        // A flush needs at least one write, so remove a row that never exists. If this fails, the next call tries
+        // again.
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(UNUSED_ROW), value: None };
         if engine.submit(engine.generation(), SmallVec::from([row]), Durability::Interval, Box::new(|_| ())).is_ok() {
             engine.request_flush();
@@ -208,7 +210,8 @@ impl FlushedTrees {
 }
 
 impl FlushObserver for FlushedTrees {
-    /// Encodes the record for the memtables that end with the batch `published`, and returns the row that names it.
+    /// Encodes the record for the memtables whose last batch has the number `published`. Returns the extra row for the
+    /// flush, which identifies that record.
     fn closed(&self, published: u64) -> Option<Write> {
         let trees = self.trees_to_save()?;
         if are_complete(trees) {

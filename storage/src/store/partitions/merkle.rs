@@ -9,8 +9,9 @@
 //! All trees together have about 2²⁰ leaves of 8 bytes, so with a million keys there is about one key per leaf. A
 //! partition's leaves are allocated when it gets its first row.
 //!
-//! Trees are also *exported* to a file and *imported* at the next start, which spares that scan. And each tree keeps
-//! the highest dot counter of each storage instance in its rows, from which the replicas agree on the stable context.
+//! Trees are *exported* to a file and *imported* at the next start, which spares a scan of all rows. Each tree also
+//! keeps the highest dot counter of each storage instance in its rows, from which the replicas agree on the stable
+//! context.
 //!
 //! # Building a tree
 //! A tree that was not saved is built by a scan (`recovery/rebuild.rs`), one page at a time, while writes continue. A
@@ -142,6 +143,7 @@ impl Trees {
     /// The first and last token of a leaf, both inclusive.
     pub(in crate::store) fn leaf_tokens(&self, partition: PartitionId, leaf: usize) -> (Token, Token) {
         let (first, last) = self.partitions.tokens(partition);
+        // The width of a leaf's range minus one, because `last` is inclusive.
         let width_less_one = (last.0 - first.0) >> self.leaves_log2;
         let start = first.0 + leaf as u64 * (width_less_one + 1);
         (Token(start), Token(start + width_less_one))
@@ -249,7 +251,7 @@ impl Trees {
     }
 
     /// Adds a page to its tree. Call this when every write that was queued before the page was read is done. Then the
-    /// noted writes are at least as new as the page, and each later write reports what it replaced.
+    /// noted writes are at least as new as the page, and each later write updates the leaves by itself.
     pub(in crate::store) fn count_page(&self, page: ScannedPage) {
         let tree = &mut *self.tree(page.partition).lock();
         tree.raise_counters(&page.counters);
@@ -328,6 +330,7 @@ impl Trees {
         }
     }
 
+    /// Makes the trees ready again, once all writes from the commit log have been reported.
     pub(in crate::store) fn end_replay(&self) {
         for tree in &self.trees {
             let mut tree = tree.lock();

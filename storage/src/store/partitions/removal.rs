@@ -49,13 +49,13 @@ struct QueuedPage {
 }
 
 impl Partitions<'_> {
-    /// Begins to remove all rows of a partition. Call it only while the installed topology does not make this node a
-    /// replica, since a write that arrives meanwhile may be removed as well. A node that becomes a replica again removes
-    /// its old rows before it installs the topology that says so.
+    /// Begins to remove all rows of a partition. Call it only while this node is not a replica in its installed
+    /// topology, since a write that arrives meanwhile may be removed as well. A node that becomes a replica again
+    /// removes its old rows before it installs the topology that says so.
     ///
-    /// If this node may have coordinated writes of the partition, it continues as another storage instance, so that no
-    /// later dot covers a removed write (S2). A dot stands for all earlier writes of its instance to the key, so other
-    /// replicas would take them for replaced.
+    /// If this node may have coordinated writes of the partition, it switches to a new storage instance (S2). A dot
+    /// stands for all earlier writes of its instance to the key. So after another dot of the old instance, the other
+    /// replicas would treat the removed writes as replaced.
     pub fn remove(&self, partition: PartitionId) -> PartitionRemoval {
         PartitionRemoval {
             core: self.core.clone(),
@@ -141,10 +141,11 @@ impl PartitionRemoval {
 
     fn remove_row(&self, key: &Key) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
-        // Locks the key and reads its row. `before` is then the small rows by which the store finds an object: its name
-        // for listings, its expiry times, and whether it is dead or has an intent.
+        // Locks the key and reads its row.
         let (access, state) = self.core.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
 
+        // `replaced` is what the Merkle tree must drop. `before` is the object's entries in the store's own indexes,
+        // such as those for listings and expiry, which are removed too. A `Head` is a row read without its values.
         let (replaced, before) = match state {
             StoredState::Nothing => return Ok(()),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), Some(IndexEntries::of(&object))),
@@ -152,10 +153,11 @@ impl PartitionRemoval {
             StoredState::Unreadable => (ReplacedRow::Unreadable, None),
         };
 
-        // This must happen before the key is unlocked. Otherwise the key's next dot could cover the removed ones (S2).
+        // Switch to a new storage instance if needed, before the key is unlocked. Otherwise the key's next dot could
+        // cover the removed ones (S2).
         self.core.dots.forget_instance(serving, &[self.partition]);
 
-        // An empty envelope removes the row. Watches are not told of upkeep.
+        // An empty `object` removes the row. `Cause::Upkeep` keeps the removal from being reported to watches.
         let removal = QueuedRow {
             replaced,
             object: Bytes::new(),

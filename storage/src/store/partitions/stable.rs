@@ -1,5 +1,5 @@
-//! This node's copy of each partition's stable context: the writes that every replica has seen. A write also counts as
-//! seen if it was replaced before it reached a replica. For this node's disk, that means:
+//! Holds this node's copy of each partition's stable context: the writes that every replica has seen. A write also
+//! counts as seen if it was replaced before it reached a replica. For this node's disk, that means:
 //!
 //! - **S7** Take a key of which this node is a replica. For every acknowledged write of that key that the partition's
 //!   stable context covers, either the write is here, or what replaced it is here, or it is dead (deleted or expired).
@@ -14,8 +14,8 @@
 //!
 //! S7 does not hold while this node may lack rows, because it has lost some or is still copying the partition. A
 //! missing row would look deleted, and the merge would drop the very copy that brings it back. So the context is
-//! *suspended* for that time: it is not in force, but only *expected* to hold once the partition has been copied or
-//! refilled.
+//! *suspended* for that time: merges do not use it. It is kept as the *expected* context, which comes back *into force*
+//! once the partition has been copied or refilled.
 //!
 //! This file has the state in memory. [`operations`] has the calls by which the node reads, extends and stores it.
 //!
@@ -78,8 +78,9 @@ pub(in crate::store) struct KeyContexts {
     pub(in crate::store) expected: Option<Arc<StableContext>>,
 }
 
-/// A point in time, for [`Stability::join`](crate::store::Stability::join). That call refuses to extend a context that
-/// has been suspended or forgotten since then.
+/// A point in time, expressed as the number of resets so far. [`Stability::join`](crate::store::Stability::join)
+/// refuses to extend a context that has been suspended or forgotten since then, because the node may have lost rows
+/// meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StableMoment(u64);
 
@@ -92,9 +93,9 @@ pub(in crate::store) struct StableContexts {
     slots: Box<[AtomicU8]>,
     /// Whether the context has grown since the partition was last searched for rows to reap.
     is_reaping_due: Box<[AtomicBool]>,
-    /// Whether this node has merged a row of which it was not a replica.
+    /// Whether this node has merged a row of a key of which it was not a replica. Anti-entropy then sheds such rows.
     has_foreign_merge: Box<[AtomicBool]>,
-    /// How often any context was suspended or forgotten.
+    /// The number of *resets* so far: how often any context was suspended or forgotten.
     resets: AtomicU64,
     /// The N of each bucket. While it is empty, no N is known, and this node counts as a replica of every bucket in the
     /// partitions in which it has a slot.
@@ -208,8 +209,8 @@ impl StableContexts {
         StableMoment(self.resets.load(Ordering::SeqCst))
     }
 
-    /// Puts contexts into force, except in partitions that were reset after the moment `since`. Returns whether there
-    /// was no such exception.
+    /// Puts contexts into force, except in partitions that were reset after the moment `since`. Returns true if no
+    /// partition was skipped.
     fn put_into_force(&self, new: Vec<(PartitionId, StableContext)>, since: StableMoment) -> bool {
         let mut are_all_in_force = true;
 

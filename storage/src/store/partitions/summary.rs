@@ -1,12 +1,11 @@
-//! The *summary* that the engine stores next to the key of a large value, so that many reads can skip the value itself.
+//! Encodes the *summary* that the engine stores next to the key of a large row, so that many reads can skip the row
+//! itself.
 //!
 //! The engine calls [`summarize`] or [`summarize_with_head`] for the large values that it writes to tables. Its scans
 //! can then return the summary instead of the value. There are two formats (docs/internals/formats.md):
 //!
 //! - The short one has only a [`Summary`], which is what the scan that builds the Merkle trees needs.
 //! - The longer one has the row's [`Head`], which also serves listings. A [`Summary`] can be derived from it.
-//!
-//! The glossary's summary, an object without its values (`Object::summary`), is only one part of a head.
 
 use bytes::Bytes;
 
@@ -25,7 +24,8 @@ pub(in crate::store) struct Head {
     pub(in crate::store) digest: u64,
     /// The length of the whole envelope.
     pub(in crate::store) bytes: usize,
-    /// The result of [`Object::summary`].
+    /// The object without its values. It comes from [`Object::summary`], which uses the word in a narrower sense than
+    /// this file.
     pub(in crate::store) object: Object,
 }
 
@@ -72,7 +72,7 @@ pub(in crate::store) struct Summary {
     pub(in crate::store) counters: Counters,
 }
 
-/// What a row contains. It decides whether the row belongs in the store's list of dead rows or in its list of intents.
+/// What a row contains. A scan uses it to fill the store's index of rows to reap and its index of intents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum Content {
     /// Neither a value nor an intent, as after a delete.

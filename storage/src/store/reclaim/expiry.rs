@@ -6,12 +6,12 @@
 //! agree that the time has come. If a replica has dropped a value too early all the same, the others send it again.
 //!
 //! An expired document stays whole until the replicas [agree](super::reap) that it has expired, because one of them may
-//! have renewed it. Meanwhile it is *unlisted*: it loses its name and its entries in secondary indexes, so that
-//! listings and queries do not read it. Its entry in the expiry index stays, and gets the document's size as its value.
-//! The pass adds up these sizes for the node's status.
+//! have renewed it. Meanwhile it is *unlisted*: it loses its *name* (the row by which listings find a key) and its
+//! entries in secondary indexes, so that listings and queries do not read it. Its entry in the expiry index stays, and
+//! gets the document's size as its value. The pass adds up these sizes for the node's status.
 //!
-//! A *name* is the row by which listings find a key. The pass also reaps a row at once, if all its versions are deleted
-//! or expired (it is *dead*) and every replica has seen them.
+//! The pass also reaps a row at once, if all its versions are deleted or expired (it is *dead*) and every replica has
+//! seen them.
 //!
 //! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
 //! and `postpone` is called if a page fails.
@@ -43,8 +43,8 @@ use crate::versions::Object;
 const KEPT_FOR_US: u64 = 60_000_000;
 /// The pause between two passes.
 const PAUSE_SECONDS: u64 = 10;
-/// The expired documents are recounted at this average rate. They pile up while a member is down, and this limit keeps
-/// the work per second the same in a long outage as in a short one.
+/// The unlisted documents are recounted at this average rate: with 60,000 of them, once a minute. They pile up while a
+/// member is down, and this limit keeps the work per second the same in a long outage as in a short one.
 const COUNTED_PER_SECOND: u64 = 1_000;
 
 /// Goes through the expiry index, up to the present. A pass usually continues where the last one ended. A *recount*
@@ -93,7 +93,7 @@ impl Job for Expiry {
         self.next_pass = store.clock.seconds() + PAUSE_SECONDS;
         store.check_space(AllowedWrites::Deletes)?;
 
-        // The clock may have been put right since the pass began.
+        // The clock may have been set back since the pass began.
         let until_us = times.end.min(store.dropped_until_us());
         let from = expiry_row(times.start, &[]);
         let to = expiry_row(until_us, &[]);
@@ -106,9 +106,9 @@ impl Job for Expiry {
                 continue;
             };
 
-            // An unlisted document is counted from its entry alone. But an entry can outlive its row, if the row was
-            // damaged. So once the replicas have agreed on the expiry, the row is looked up again.
-            // The entry's value is empty unless the document is unlisted.
+            // An entry with a size belongs to an unlisted document, which is counted without reading its row. But the
+            // entry outlives a row that was damaged, so once the replicas have agreed on the expiry, the row is looked
+            // up again.
             let unlisted_bytes = match noted_size.first_chunk() {
                 Some(size) if !store.is_expiry_agreed(&key, entry) => Some(u64::from_le_bytes(*size)),
                 _ => store.drop_values(&key, entry, until_us)?,
@@ -195,9 +195,11 @@ impl StoreCore {
         let entries_before = IndexEntries::of(&object);
         let has_dropped = object.drop_expired(until_us);
 
-        // If this pass is behind, the replicas have already agreed that the row can go. Reaping it now saves a second
-        // read and write, so the pass catches up with clients that write at full speed.
+        // If this pass is behind, the replicas may have already agreed that the row can go. Reaping it now saves a
+        // second read and write, so the pass catches up with clients that write at full speed.
         let is_dead_in_generation = object.is_dead(until_us) && !access.gate.has_ended(&object);
+        // It stays if it predates a change of the bucket's mode (`has_ended`), or if the change feed still needs it
+        // (`keeps_settled_row`).
         if is_dead_in_generation && self.may_reap(&access, key, &object) && !self.keeps_settled_row(key, &object) {
             reached("rows reaped at their expiry");
             self.remove_reaped(access, key, OldRow { replaced, entries: entries_before }, &object)?;
@@ -208,7 +210,8 @@ impl StoreCore {
             // The reaping pass removes or shrinks the document, once no replica can have a later TTL for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
 
-            // A release before cluster version 8 (`has_exact_writes`) would not give a renewed document its name again.
+            // Unlisting needs cluster version 8 (`has_exact_writes`), because earlier releases would not give a renewed
+            // document its name again.
             let is_only_expiry_time = object.expiries_us().eq(time_of_expiry(entry));
             if self.features.has_exact_writes() && is_only_expiry_time {
                 self.unlist(&access, key, &object, entry, row_bytes)?;
@@ -254,8 +257,8 @@ impl StoreCore {
             Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(expiry_entry), value: size },
         ]);
 
-        // An earlier release would not give a renewed document its index entries again. They stay until the cluster
-        // version rules that release out.
+        // Entries in secondary indexes are removed only once the cluster version rules out the releases that would not
+        // restore them for a renewed document (`are_lean`).
         if let Some(indexing) = &access.indexing
             && self.indexes.are_lean()
         {

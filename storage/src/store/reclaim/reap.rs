@@ -1,8 +1,8 @@
 //! A background pass that reaps *dead* rows: those whose versions are all deleted or have expired.
 //!
 //! A dead row may go once the partition's [`StableContext`](crate::store::StableContext) shows that every replica has
-//! seen all its versions (S7). No replica then waits for another. If a slower replica still offers the row, or a value
-//! that the row had replaced, the stable context shows that this version is obsolete, and it is refused.
+//! seen all its versions (S7). Each replica then removes the row by itself. If a slower replica still offers the row,
+//! or a value that the row had replaced, the stable context shows that this version is obsolete, and it is refused.
 //!
 //! In a bucket with a change feed, a dead row stays for as long as the feed retains its last change. Meanwhile an
 //! expired document shrinks to a tombstone.
@@ -44,7 +44,7 @@ pub(in crate::store) const AFTER_ALL_TOKENS: [u8; 9] = [u8::MAX; 9];
 pub(super) struct OldRow {
     /// What the row contributes to its Merkle tree.
     pub(super) replaced: ReplacedRow,
-    /// Its name, expiry times and other index entries.
+    /// Its entries in the store's own indexes, such as its *name*, by which listings find the key.
     pub(super) entries: IndexEntries,
 }
 
@@ -66,7 +66,7 @@ impl Job for Reaping {
         let (from, to) = bounds(first_token, last_token, None);
         let to = dead_row(to.as_deref().unwrap_or(&AFTER_ALL_TOKENS));
         let entries = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
-        // All replicas agree that this time has passed.
+        // All replicas agree that this time has passed. A change feed's retention is measured against it.
         let agreed_us = store.serving()?.stable.get(*partition).expired_us;
 
         let mut due = Vec::new();
@@ -147,13 +147,14 @@ impl StoreCore {
 
     /// Whether nothing needs the row any more, except perhaps the change feed.
     pub(super) fn may_reap(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> bool {
-        // A snapshot of the registers, taken for a backup, may have a value of this one, and a backup finds the key
-        // only through this row.
+        // A backup's snapshot may still have a value for this register. The backup finds its keys by scanning the
+        // present rows, so it would miss that value without this row.
         if object.register().is_some() && self.registers.has_snapshots() {
             return false;
         }
 
-        // A conversion of the bucket has yet to copy the row's receipts, and no client can retry meanwhile.
+        // The bucket is being converted to another mode, which has yet to copy the row's receipts. Clients cannot retry
+        // during the conversion, so the receipts must last until after it.
         if matches!(access.gate.rule.conversion, Some(ConversionStep::Draining | ConversionStep::Copying)) {
             return false;
         }
@@ -163,7 +164,8 @@ impl StoreCore {
         is_dead_everywhere && !object.awaits_retry(self.clock.now_us())
     }
 
-    /// Removes a row that [may be reaped](Self::may_reap), after noting how recent its receipts are.
+    /// Removes a row that [may be reaped](Self::may_reap). It first notes how recent the row's receipts are, so that a
+    /// late retry is refused instead of being written again.
     pub(super) fn remove_reaped(
         self: &Arc<Self>,
         access: KeyAccess<'_>,

@@ -11,9 +11,9 @@
 //! In memory, the keys are hashed into groups, with one time for each group. The disk has only the latest time for each
 //! kind of [`Removal`], and after a restart that time counts for all keys.
 //!
-//! A change of a bucket's mode *ends* its generation, and removes rows whose requests may still be retried. Those
-//! requests are also remembered one by one, in memory. A request's *window* is the time after its first attempt in
-//! which a retry is recognised.
+//! A request's *window* is the time after its first attempt in which a retry is recognised. Reaping waits until the
+//! windows are over. But a change of a bucket's mode *ends* its generation, and removes the rows at once. Requests
+//! whose window is still open are then also remembered one by one, in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -87,8 +87,8 @@ struct Removals {
     ended_requests: HashSet<EndedRequest>,
 }
 
-/// Identifies a request to a key. It leaves out the bits of the write id that depend on the content, because the same
-/// PUT has another content type once its bucket holds documents.
+/// Identifies a request to a key. A write id combines hashes of the `Idempotency-Key` and of the content. Only the
+/// first is kept, because the same PUT has another content type once its bucket holds documents.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct EndedRequest {
     token: u64,
@@ -136,7 +136,8 @@ impl RemovedReceipts {
         self.state.lock().reaped.raise_all(now_us);
     }
 
-    /// The time before which receipts of the key may have gone for this reason, in µs since 1970. 0 if none has.
+    /// The time, in µs since 1970, before which the key's receipts may have been lost through this kind of removal. 0
+    /// if none was.
     pub(in crate::store) fn until_us(&self, key: &Key, removal: Removal) -> u64 {
         let state = self.state.lock();
         match removal {

@@ -1,5 +1,5 @@
-//! A background pass that removes the rows of a bucket's ended generations, once after each change of the bucket's
-//! mode.
+//! A background pass that removes the rows that a bucket had before its mode changed. Each such change *ends* the
+//! bucket's generation, and is followed by one sweep.
 //!
 //! Any write first removes its key's row if that is of an ended generation ([`StoreCore::admit`]). The sweep does just
 //! this step for every key in the names index, which lists the keys with a value. Rows without a value have no name,
@@ -27,7 +27,8 @@ use crate::store::{IoMode, RowPart, StoreCore, StoreError};
 /// the generation that the bucket had when it was swept.
 const SWEPT: &[u8] = b"swept/";
 
-/// Goes through the names of one bucket. Clones share the buckets that may have rows of ended generations.
+/// Goes through the names of one bucket at a time. `due` has the buckets that wait for a sweep, and is shared by all
+/// clones.
 #[derive(Clone, Default)]
 pub(in crate::store) struct Sweep {
     due: Arc<Mutex<BTreeSet<String>>>,
@@ -50,7 +51,7 @@ impl Sweep {
 impl Job for Sweep {
     type Subject = SweptBucket;
     const PAUSE_SECONDS_MAX: u64 = 1;
-    // A write that is still queued may be of the ended generation.
+    // The pass first waits for the queued writes, because they may be of the ended generation.
     const AWAITS_EARLIER_WRITES: bool = true;
 
     fn take_due(&mut self, store: &StoreCore) -> Option<SweptBucket> {

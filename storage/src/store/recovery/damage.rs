@@ -2,19 +2,17 @@
 //! of rows in one keyspace. The store first records what may be lost, and then *gives up* the range, which lets the
 //! engine drop what it cannot read. The consequences depend on the keyspace:
 //!
-//! - `Objects`: this node's reads of the affected partitions do not count towards a quorum until they have been
-//!   refilled.
-//! - `Names`: nothing is lost. `name_index.rs` writes the names again from the objects, and then gives up the range.
+//! - `Objects`: the affected partitions are *distrusted*: this node's reads of them do not count towards a quorum until
+//!   they have been refilled.
+//! - `Names`, the rows by which listings find keys: nothing is lost. `name_index.rs` writes the names again from the
+//!   objects, and then gives up the range.
 //! - `Hints`: a damaged hint can never be delivered. Anti-entropy brings its writes to the target.
-//! - `Meta`: the last reports about other nodes' disks, and the promises to the leaders of registers, are written
-//!   again. If the row of the last sync barrier is lost, the next start rebuilds its Merkle trees. The other records
-//!   are not essential.
+//! - `Meta`, the store's own records: the last reports about other nodes' disks, and the promises to the leaders of
+//!   registers, are written again from memory. The other records are not essential. At worst, the next start rebuilds
+//!   its Merkle trees.
 //!
 //! Damage to objects or names can leave a secondary index incomplete. Such a range is given up only once the indexes
 //! are marked for a new build.
-//!
-//! `Names` holds the rows by which listings find keys, and `Meta` the store's own records. To *distrust* a partition is
-//! to stop its reads from counting until it is refilled.
 
 use rondo_ring::{PartitionCount, PartitionId, Token};
 
@@ -22,8 +20,8 @@ use crate::engine::{Damage, Keyspace};
 use crate::store::{DirectoryError, ServingState, StoreCore};
 
 impl StoreCore {
-    /// Runs once a second. It also runs before the first read after a start, because a damaged commit log may have lost
-    /// rows, and a read of them would not fail.
+    /// Handles all damage that the engine reports. Runs once a second, and also before the first read after a start,
+    /// because a damaged commit log may have lost rows, and a read of them would not fail.
     pub(in crate::store) fn handle_damage(&self, serving: &ServingState) -> Result<(), DirectoryError> {
         let damaged_ranges = self.engine.damage();
 
@@ -53,8 +51,8 @@ impl StoreCore {
         );
         self.record_loss(serving, lost)?;
 
-        // `record_loss` may have changed the storage instance. Passing through all key locks waits for the writes that
-        // still use the previous one, or build on an old row.
+        // Take and release every key lock. That waits for the writes that build on a lost row, or still use the storage
+        // instance that `record_loss` may have replaced.
         self.writes.stripes.pass();
 
         for &partition in lost {
@@ -73,8 +71,9 @@ impl StoreCore {
 
         match damage.keyspace {
             Keyspace::Hints => {
-                // The damaged hints may contain writes that this node coordinated as a fallback. Its next dot must
-                // not cover them.
+                // The damaged hints may contain writes that this node coordinated as a fallback. A dot stands for all
+                // earlier writes of its storage instance to the key, so the next one must not cover them, or they would
+                // count as replaced.
                 self.writes.stripes.forget_hints(self.dots.last_counter());
                 // The totals of the hints are now uncertain, until they are counted again.
                 self.hints.lose();
@@ -93,8 +92,9 @@ impl StoreCore {
         self.engine.give_up(damage);
     }
 
-    /// Records durably that rows of these partitions are lost. Their reads no longer count towards a quorum, and no
-    /// later dot covers the lost writes.
+    /// Records durably that rows of these partitions are lost. Their reads no longer count towards a quorum. If this
+    /// node may have coordinated lost writes, it switches to a new storage instance, so that its later dots do not make
+    /// those writes count as replaced.
     pub(in crate::store) fn record_loss(
         &self,
         serving: &ServingState,

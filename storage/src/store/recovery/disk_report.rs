@@ -1,6 +1,7 @@
-//! The disk report, which is part of every message between nodes. It says how far the sender's disk has come, and what
-//! the sender remembers of the receiver's disk. From these reports a node can learn that it has started on an old copy
-//! of its disk. This file has the format, and `peer_disks.rs` produces and evaluates the reports.
+//! The disk report, which is part of every message between nodes. It says up to which write the sender's disk is
+//! durable, and what the sender remembers of the receiver's disk. From these reports a node can learn that it has
+//! started on an old copy of its disk. This file has the format, and `peer_disks.rs` produces and evaluates the
+//! reports.
 //!
 //! Progress consists of two numbers. A `NodeStart` identifies one run of a node, by a counter and a storage instance. The
 //! engine gives each write a *sequence number*. If a peer remembers write 70 as durable, and the disk ends at write 60,
@@ -12,23 +13,25 @@ use crate::versions::ActorId;
 /// How far a node's disk is, as the node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskProgress {
-    /// The start since which the node serves.
+    /// The node's current run.
     pub start: NodeStart,
     /// The highest sequence number of the engine that is on disk.
     pub durable: u64,
     /// The number of this report. It increases with each report.
     pub turn: u64,
-    /// Writes that were sent with a report whose `turn` is below this number are on the node's disk, and `durable`
-    /// covers them. A coordinator sends a write before it has synced it, so the receiver remembers the write until
-    /// `over` has passed that report.
+    /// Confirms the writes that were sent with a report whose `turn` is below this number: they are on the node's disk,
+    /// and `durable` covers them.
+    ///
+    /// A coordinator sends a write before it has synced it. If the write came with report 7, the receiver remembers it
+    /// until `over` is at least 8.
     pub over: u64,
 }
 
 /// A disk report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
-    /// The progress of the sender's disk. It replaces what the receiver remembers of that disk, so it is sent only
-    /// after the receiver has told the sender all that it remembers.
+    /// The progress of the sender's disk. It overwrites what the receiver remembers of that disk, which is the evidence
+    /// of an old copy. So after a start it is `None` until the sender has fetched that evidence.
     pub sender: Option<DiskProgress>,
     /// What the sender remembers of the receiver's disk.
     pub receiver: Option<ReportedDisk>,

@@ -4,8 +4,8 @@
 //!
 //! Until all names are written, the engine keeps reporting the damage, and listings that need the range fail.
 //!
-//! To *give up* the range is to let the engine drop what it cannot read. The pass is a `Job`: `take_due` chooses the
-//! subject of a pass, `page` is called until its cursor reads no more rows, and `postpone` is called if a page fails.
+//! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
+//! and `postpone` is called if a page fails.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ impl Job for NameIndexRepair {
     const PAUSE_SECONDS_MAX: u64 = backoff::SECONDS_MAX;
 
     fn take_due(&mut self, store: &StoreCore) -> Option<Damage> {
-        // The entries of secondary indexes share this keyspace. A range with such entries waits until the indexes are
-        // marked for a new build.
+        // The entries of secondary indexes share this keyspace. For a range with such entries, `can_lose` is false
+        // until the indexes are marked for a new build.
         let mut damaged_ranges = store.engine.damage().into_iter();
         damaged_ranges.find(|damage| damage.keyspace == Keyspace::Names && store.indexes.can_lose(damage))
     }

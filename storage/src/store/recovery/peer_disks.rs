@@ -1,9 +1,10 @@
 //! Remembers how far the disks of other nodes have come. A node that starts on an old copy of its disk cannot tell so
 //! by itself, and depends on this memory of its peers (`docs/decisions/0004-storage-instances.md`).
 //!
-//! Every message between nodes carries a [`DiskReport`]. For each peer, this node keeps the last reported start and
-//! durable sequence number. It also keeps the *unconfirmed* writes: those that the peer has sent here, but has not yet
-//! reported as being on its own disk.
+//! Every message between nodes carries a [`DiskReport`]. For each peer, this node keeps the last reported *start* (one
+//! run of a node) and the *sequence number* of the last write that the peer's engine has made durable. A disk is
+//! *stale*, an old copy, if a peer remembers a start or a write that it lacks. It also keeps the *unconfirmed* writes:
+//! those that the peer has sent here, but has not yet reported as being on its own disk.
 //!
 //! When a node starts:
 //!
@@ -13,9 +14,6 @@
 //!    report replaces what the peer remembers.
 //!
 //! A peer that was absent during the start may reveal the old copy later ([`DiskRecords::on_report`]).
-//!
-//! A *start* is one run of a node, and the *sequence number* counts the writes of its engine. A disk is *stale* if a
-//! peer remembers a start or a write that it lacks. A *token* here is the hash of a key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +36,7 @@ pub(in crate::store) const ROW: &[u8] = b"store/seen";
 /// The maximum number of unconfirmed writes that are remembered for one peer. It exceeds what the peer's write queue
 /// and one batch between nodes can hold.
 const UNCONFIRMED_MAX: usize = 1 << 16;
-/// The maximum number of rows read per token. There is nearly always one.
+/// The maximum number of rows read per token (the hash of a key). There is nearly always one.
 const ROWS_OF_TOKEN_MAX: usize = 64;
 
 /// What a node remembers of another node's disk. The other node asks for it when it starts.
@@ -92,7 +90,7 @@ impl PeerDisk {
             }
         }
 
-        // The report confirms the writes that were sent before the report with the number `over`.
+        // `over` says that the peer has synced all writes that it sent with a report numbered below `over`.
         while self.unconfirmed.front().is_some_and(|write| write.turn < progress.over) {
             self.unconfirmed.pop_front();
         }
@@ -137,13 +135,14 @@ impl KnownDisks {
             return None;
         }
 
+        // Records the verdict for the current start.
         self.own_starts.serve(verdict, instance);
         Some(verdict)
     }
 }
 
-/// Everything that this node remembers of other nodes' disks. It is saved about once a second, unless the node
-/// only copies partitions.
+/// Everything that this node remembers of other nodes' disks. It is saved about once a second, except while the node's
+/// only writes are copies of partitions.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PeerDisks {
     state: Mutex<KnownDisks>,
@@ -207,7 +206,8 @@ impl DiskRecords<'_> {
         let state = self.disks.state.lock();
         let Some(peer) = state.peers.get(&node) else { return DiskReport::default() };
 
-        // This node's progress would replace what the peer remembers, so it is held back until the peer has told that.
+        // This node's progress would replace what the peer remembers, so it is held back until this node has fetched
+        // that.
         let sender = match state.own_starts.last() {
             Some(start) if peer.has_reported_all => Some(self.core.writes.sync_progress.progress(start)),
             _ => None,

@@ -4,7 +4,7 @@
 //!
 //! A damaged engine may have the only copy of a write, if the copies of the other replicas are damaged too. A node
 //! therefore reports in its sync status ([`PartitionSyncStatus`]) whether it still has such an engine to read. Until it
-//! has read that engine, no other node treats it as a complete source.
+//! has read that engine, no other node's refill counts it as having sent all that it has.
 //!
 //! `Lifecycle` gives access to the data directory, which lists the quarantined engines that are still unread. To
 //! *forget* one is to record that it has been read, or is no longer needed.
@@ -31,7 +31,8 @@ const PAGE_ROWS: usize = 256;
 /// Opens the engine in a directory.
 pub(in crate::store) type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;
 
-/// The sync status of a partition on a node. A node that has lost its own data asks for it.
+/// Whether a node has all its writes of a partition. A node that refills the partition asks each of its sources for
+/// this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PartitionSyncStatus {
     /// The node has every write that it ever acknowledged.
@@ -75,7 +76,7 @@ enum PassProgress {
 }
 
 impl Recovery<'_> {
-    /// The sync status of a partition on this node. A node that lost its own data asks for it.
+    /// The sync status of a partition on this node.
     pub fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
         let Some(serving) = self.core.serving.get() else { return PartitionSyncStatus::Recovering };
 
@@ -222,8 +223,8 @@ impl QuarantinePass {
         };
 
         match merged {
-            // The envelope is damaged, or the store takes the object for replaced. If it was not replaced, another
-            // replica still has it, and sends it.
+            // The envelope is damaged, or the object is so old that every replica has seen it (`Late`). It has then
+            // either been replaced, or another replica still has it and sends it.
             Err(StoreError::Envelope(_) | StoreError::Late) => Ok(()),
             other => other,
         }

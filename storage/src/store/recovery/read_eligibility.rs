@@ -90,10 +90,11 @@ pub(in crate::store) struct ReadEligibility {
     /// Untrusted partitions that have been refilled for the buckets with up to this N. This is not stored, so a restart
     /// repeats these refills.
     partly_trusted: RwLock<BTreeMap<PartitionId, u8>>,
-    /// The partitions that have lost more data while they were untrusted. A running refill may already have passed the
-    /// lost rows, so the next refill that ends only removes the partition from this set.
+    /// The partitions that have lost more data while they were untrusted. A running refill may already have copied the
+    /// rows that were then lost. So when it ends, it only removes the partition from this set, and another refill is
+    /// needed.
     ///
-    /// This lock also serialises the changes that are stored.
+    /// This lock also serialises the changes of `untrusted` that are written to disk.
     lost_again: Mutex<BTreeSet<PartitionId>>,
 }
 

@@ -1,16 +1,15 @@
 //! Tracks the *troubled* keys, which the node reports to operators because they need a client's write: their siblings
 //! are very large, or their row could not be decoded.
 //!
-//! Each troubled key has a *mark* in [`Keyspace::Meta`]. The mark of a large row holds the row's digest, and is written
-//! together with the row. A row that was stored under a higher size limit gets its mark after it is next read.
+//! Each troubled key has a *mark*: a small row in [`Keyspace::Meta`], which holds the store's bookkeeping. The mark of
+//! a large row holds the row's digest, and is written together with the row. A row that was stored under a higher size
+//! limit gets its mark after it is next read.
 //!
 //! A row that cannot be decoded would hold up every move and backup of its partition. So it is *set aside*: its bytes
 //! move to [`Keyspace::Meta`], and the key gets an empty mark. The partition is refilled as after any other damage.
 //!
 //! Reads only note such rows in memory. A background *review* every few seconds does the writing. It also removes the
-//! marks of rows that have changed, and publishes the keys that remain.
-//!
-//! `Keyspace::Meta` is the part of the engine that holds the store's bookkeeping, apart from the objects.
+//! marks of rows that have changed, and updates the list of keys that operators see.
 //!
 //! This file also remembers *bulky* keys, whose rows take long to read or parse even on a good disk. They need no
 //! client's write. They are noted so that a slow request for one of them is not taken as a sign of a sick disk.
@@ -38,7 +37,8 @@ const MARK: &[u8] = b"troubled/";
 const MARKS_END: &[u8] = b"troubled0";
 /// The prefix under which the bytes of an undecodable row are kept. The row key of the object follows.
 const ASIDE: &[u8] = b"aside/";
-/// At most this many keys are reported or set aside. If more rows cannot be decoded, the program may be at fault.
+/// At most this many keys are reported or set aside. If more rows cannot be decoded, the cause may be a bug and not the
+/// disk, so they are left in place.
 const KEYS_MAX: usize = 64;
 /// A row above this size is *bulky*: even a good disk takes a while for it.
 const BULKY_BYTES: usize = 8 << 20;
@@ -140,7 +140,7 @@ impl Recovery<'_> {
         self.core.siblings.large_key_bytes()
     }
 
-    /// The first keys that need a client's write, as of a few seconds ago. Never waits for the disk.
+    /// Up to 64 keys that need a client's write, as of a few seconds ago. Never waits for the disk.
     pub fn troubled_keys(&self) -> Vec<(Key, KeyTrouble)> {
         self.core.recovery.troubled.marked.lock().clone()
     }
@@ -175,7 +175,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Goes through the first marks, removes the outdated ones, and returns the keys of the others.
+    /// Goes through up to `KEYS_MAX` marks, removes the outdated ones, and returns the keys of the others.
     fn review_marks(&self) -> Result<Vec<(Key, KeyTrouble)>, StoreError> {
         let mut marked = Vec::new();
         for (mark, digest) in self.core.engine.scan(Keyspace::Meta, MARK, Some(MARKS_END), KEYS_MAX)? {
@@ -235,8 +235,8 @@ impl Recovery<'_> {
             return Ok(true);
         }
 
-        // A key without a digest has no row, because it was set aside. It is of interest while this node is its
-        // replica.
+        // A key without a digest has no row, because the row was set aside. It stays troubled while this node is a
+        // replica of the key (`owns`).
         let digest = stored_digest(&*self.core.engine, key)?;
         let partition = serving.trees.partitions().partition_of(key.token());
         let is_troubled = match digest {

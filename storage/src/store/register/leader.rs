@@ -8,8 +8,7 @@
 //! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`MajorityRead`].
 //!
 //! A version is *decided* once a majority of the replicas has it. A *counter* is the number in a version's dot: the
-//! round, followed by a sequence number. A *group* here is the keys that share a leader, which are those of one
-//! partition in buckets with the same N.
+//! round, followed by a sequence number.
 
 use std::sync::Arc;
 
@@ -74,6 +73,7 @@ impl Registers<'_> {
             // A client may not write while the bucket is being converted, and a conversion may write only then.
             access.gate.check_author(&change.metadata)?;
         }
+        // `room` is the free disk space that this kind of write needs.
         access.room.set(proposal.room());
         // A write that would parse much JSON is refused here if it may not wait, and is repeated on a disk thread.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(proposal.change()), mode)?;
@@ -83,10 +83,11 @@ impl Registers<'_> {
             return Err(StoreError::Distrusted);
         }
         let group = serving.rounds.group(key.token(), proposal.n);
+        // Fails unless this node leads the key's group: the keys of one partition in buckets with the same N.
         let round = serving.rounds.led_round(group, planned, access.session.generation)?;
 
-        // Each N has its own rounds. After a conversion to another N, fencing numbers could go back, so the bucket
-        // names the lowest round that may write it.
+        // Each N counts its rounds separately. After a conversion to another N, a lower round would make fencing
+        // numbers go back. So the bucket has a `first_round`, the lowest that may write it.
         let allows_lower_rounds = mutant("converts to lower rounds");
         if round < access.gate.rule.first_round && !allows_lower_rounds {
             return Err(StoreError::Outvoted(access.gate.rule.first_round));
@@ -94,7 +95,8 @@ impl Registers<'_> {
 
         let local = LocalCopy::of(state, access.gate.generation())?;
 
-        // A write has failed since the key was locked. It may have been the latest version of this key.
+        // The engine's generation rises with each failed write. If one has failed since the key was locked, it may have
+        // been the latest version of this key.
         if core.engine.generation() != access.session.generation {
             return Err(StoreError::NotLeader(round));
         }
@@ -186,8 +188,10 @@ impl StoreCore {
         Ok(LeaderResponse { outcome, object: Some(object), is_decided: false, kept: None, round })
     }
 
-    /// Returns the dot for the version after `current`. It is above the stable context, and above `current` even if
-    /// replicas with old disks have given this round to another leader as well (L7).
+    /// Returns the dot for the version after `current`.
+    ///
+    /// It is above the stable context, or replicas would drop the version as reaped. It is also above `current`, even
+    /// if replicas with old disks have given this round to another leader as well (L7).
     fn next_dot(&self, proposal: &LeaderRequest, round: Round, current: &Object) -> Result<Dot, StoreError> {
         let key = &proposal.key;
         let serving = self.serving()?;
@@ -256,7 +260,7 @@ fn latest_version(
     let latest = latest.into_register();
 
     // The version can be from a later round if the partition has moved to new replicas, and they elected this leader
-    // without knowing how far the rounds had come.
+    // without knowing the highest round of the old ones.
     if let Some(version) = latest.register()
         && Round::of(version.dot) > round
     {

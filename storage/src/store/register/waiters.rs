@@ -8,7 +8,8 @@
 //! 2. T1 ends, and T2 locks the key before Ann polls again. Her next poll finds T2's intent: she has been *overtaken*.
 //! 3. T2 ends, and T3 arrives. It is told that the key is still locked, until Ann has come back.
 //!
-//! A transaction that was aborted has waited for its keys once already, so it goes before all that were not.
+//! A transaction that is retried after an abort has waited for its keys once already, so it goes ahead of all other
+//! waiters.
 //!
 //! This only delays requests, so the waiters are kept in memory, and a new leader begins without any.
 
@@ -27,8 +28,8 @@ use crate::versions::row::register::{Operation, RegisterOutcome, RegisterVerdict
 
 /// The most keys whose waiters are remembered.
 const KEYS_MAX: usize = 1_000;
-/// The most waiters for each key. A single write locks nothing, so one that finds no room in the queue can still pass
-/// while the key is kept free for another request.
+/// The most waiters for each key. A write outside a transaction needs no place in the queue: it locks nothing, so it
+/// may go ahead even while the key is kept free for a waiter.
 const WAITERS_MAX: usize = 16;
 /// A request that has not polled for this long is taken to have ended.
 const ABSENCE_MAX: Duration = Duration::from_millis(250);
@@ -48,8 +49,8 @@ struct Requester {
 /// A request that was turned away.
 struct Waiter {
     request: Requester,
-    /// The latest intent that has blocked it. A `IntentSerial` identifies an intent of a key, and later intents have higher
-    /// ones.
+    /// The latest intent that has blocked it. An `IntentSerial` identifies an intent of a key, and later intents have
+    /// higher ones.
     blocked_by: IntentSerial,
     /// Whether another transaction has got the key while it waited. Only then is the key kept free for it, because a
     /// key that is kept free stands idle until the waiter polls.
@@ -58,11 +59,11 @@ struct Waiter {
 }
 
 impl Waiters {
-    /// Returns the verdict, or `Locked` if the request is a transaction that has to let another request go first. Call
-    /// it with the key locked. `now` returns the time on the steady clock.
+    /// Returns `verdict` unchanged, or `Locked` if the request is a transaction that has to let another request go
+    /// first. Call it under the store's mutex for the key. `now` returns the time on a monotonic clock.
     ///
     /// The verdict is the leader's decision on the request: to write a new version (`Write`), or to leave the register
-    /// as it is (`Keep`). The steady clock is one that never jumps.
+    /// as it is (`Keep`).
     pub(super) fn arbitrate<'a>(
         &self,
         proposal: &LeaderRequest,
@@ -90,7 +91,8 @@ impl Waiters {
             reached("keys kept for a waiter");
             note_waiter(&mut queue, request, serial, now);
 
-            // The response names an intent that is gone, so an attempt to resolve it does nothing.
+            // The key is in fact free. The response names an intent that is gone, so if the transaction tries to clear
+            // that intent, nothing happens.
             return RegisterVerdict::locked(Lock { serial, role: Role::Undecided });
         }
 

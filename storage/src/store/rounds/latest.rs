@@ -1,11 +1,10 @@
 //! Remembers, for the most used registers, the latest version that a majority of the replicas is known to have.
 //!
-//! The node's own row does not show that, because it may be a version that no majority accepts. A leader with a lease
-//! serves a read alone only if its row is the version that is noted here (`leases.rs`). The cache is in memory, and may
-//! forget any key.
+//! The node's own row does not show that, because it may be a version that no majority accepts. A leader with a
+//! *lease*, a time in which no other leader can be elected, serves a read alone only if its row is the version that is
+//! noted here (`leases.rs`). The cache is in memory, and may forget any key.
 //!
-//! A *round* is a leader's term. A version's *counter* is the number in its dot, and is higher for each later version.
-//! A *lease* is a time during which a majority elects no other leader.
+//! A version's *counter* is the number in its dot, and is higher for each later version.
 
 use std::sync::OnceLock;
 

@@ -9,7 +9,8 @@
 //!   last condition is needed because a process can be suspended at any point, and resume when another node leads.
 //!
 //! The leader counts the time from before it asked for the lease, and a replica from when it granted it. The leader
-//! also uses a tenth less. So the leader's lease ends first, unless its clock is slower than a replica's by a tenth.
+//! also relies on only 180 of the 200 ms. So the leader's lease ends first, unless its clock is slower than a replica's
+//! by a tenth.
 //!
 //! A replica that has just started, or has replaced another one, does not know what was granted before. It waits for
 //! the length of a lease before it promises a new round.
@@ -40,7 +41,8 @@ const LEASE_OF_LEADER: Duration = Duration::from_millis(180);
 pub(super) struct GrantedLeases {
     /// When the last granted lease ends.
     until: Duration,
-    /// When any lease has ended that was granted before this replica started or took over.
+    /// The time by which all leases have ended that were granted before this process started, or by a replica that this
+    /// node has replaced.
     unknown_until: Duration,
     /// No lease is granted before this time, because a candidate is waiting for the last one to end.
     awaited_until: Duration,
@@ -104,8 +106,8 @@ impl Registers<'_> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
 
-        // The grant counts as a write in flight. A node that replaces this replica therefore begins its wait for
-        // unknown leases only after the grant.
+        // The grant counts as a write in flight, and a move of the partition waits for those. So a node that replaces
+        // this replica begins its wait of one `LEASE` after the grant, and outlasts this lease.
         let passes_fence = || self.core.accepts_write(token, planned);
         let _entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
 
@@ -157,7 +159,7 @@ impl Registers<'_> {
         let group = self.group(key.token(), n)?;
         let round = self.leased_round(group, planned)?;
 
-        // The other replicas may acknowledge a later version before it is published here.
+        // A queued write is not visible here yet, but the other replicas may already have acknowledged it.
         if self.core.writes.stripes.is_queued(key) {
             return None;
         }

@@ -52,15 +52,16 @@ impl Stability<'_> {
     /// Prepares for the copy of a partition from a replica that has seen all of `context`.
     ///
     /// Until [`accept_copies`](Self::accept_copies), [`merge`](crate::store::Store::merge) refuses objects that have no
-    /// write beyond that context. They may have been replaced, and this node cannot tell yet.
+    /// write beyond that context. Such an object may have been deleted and reaped at the source, and this node cannot
+    /// tell until the copy is complete.
     pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
         if let Some(serving) = self.core.serving.get() {
             serving.stable.partition(partition).write().add_expected(context);
         }
     }
 
-    /// Sets this node's replica slot in each partition, among the replicas that reads ask. `None` means that it is not
-    /// one of them. Call it whenever a topology is installed.
+    /// Sets this node's replica slot in each partition, among the replicas that serve reads. `None` means that it is
+    /// not one of them. Call it whenever a topology is installed.
     pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
         let Some(serving) = self.core.serving.get() else { return };
         for (partition, slot) in places {
@@ -77,8 +78,8 @@ impl Stability<'_> {
     /// The highest counter of each storage instance in the objects of a partition. `None` until the partition's Merkle
     /// tree is built.
     pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
-        // The stable context stands for the objects that were reaped. By including it, each agreement tells every
-        // replica all that any one of them knows.
+        // The Merkle tree has the counters of the stored objects, and the stable context those of the reaped ones.
+        // Including the context also passes it on to replicas that have a smaller one.
         let mut seen = self.context(partition).seen.clone();
         if mutant("forgets deletes when n grows") {
             seen = CausalContext::default();
@@ -95,7 +96,8 @@ impl Stability<'_> {
     /// [`earlier_writes`](crate::store::Store::earlier_writes) includes it.
     pub fn counters_used(&self) -> ([ActorId; 2], u64) {
         let session = self.core.dots.session(&*self.core.engine);
-        // Only the fallback's instance is needed, and that does not depend on the argument.
+        // `session` holds the present storage instance. The instance that `for_fallback` derives from it does not
+        // depend on the argument.
         ([session.actor, session.for_fallback(0).actor], self.core.dots.last_counter())
     }
 
@@ -129,8 +131,8 @@ impl Stability<'_> {
             done(written.and_then(|()| finish_join(&core, joined, since)));
         });
 
-        // The times up to which receipts were reaped go into the same batch. After a restart, a context without them
-        // would mean that any row may have been reaped.
+        // The same batch stores the times up to which receipts were reaped. A restart that found a context without
+        // these times would have to assume that any receipt is gone, and refuse retries of earlier requests.
         self.core.writes.removed_receipts.save(|times| {
             batch.extend(times);
             Ok(self.core.engine.submit(self.core.engine.generation(), batch, Durability::Fsync, on_written)?)
@@ -146,7 +148,7 @@ impl Stability<'_> {
 
         let mut expected = Vec::new();
         for &partition in partitions {
-            // A partition whose reads do not count yet may still lack rows.
+            // Skip a partition that is still waiting for a refill, because it may lack rows.
             let (first_token, _) = stable.count.tokens(partition);
             if !self.core.recovery.eligibility.covers(first_token) {
                 continue;
@@ -156,9 +158,9 @@ impl Stability<'_> {
             expected.push((partition, (*context).clone()));
         }
 
-        // The sources may have reaped rows, together with their receipts, that this store knows nothing about.
+        // With a stable context, the sources may have reaped rows and their receipts, without this store's knowledge.
         if stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
-            // From now on, a retry of an earlier request may find no receipt for any key, and must not count as new.
+            // So a retry of any request from before now may find no receipt, and must not be taken for a new write.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
 
@@ -203,8 +205,8 @@ impl Stability<'_> {
         Ok(())
     }
 
-    /// Forgets the stable context of a partition of which this node is no longer a replica. The stored context is gone
-    /// once the writes that are then in flight are done.
+    /// Forgets the stable context of a partition of which this node is no longer a replica. The removal of its row is
+    /// only queued: to be sure of it, wait for the writes in flight.
     pub(in crate::store) fn forget(&self, partition: PartitionId) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         let _in_order = serving.stable.replication.lock();
