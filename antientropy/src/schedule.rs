@@ -23,19 +23,21 @@ use crate::round::{PairState, RoundOutcome};
 const RUNNING_MAX: usize = 2;
 /// Maximum number of Merkle roots that a pair sends in a second. Each has 8 bytes.
 const ROOTS_PER_SECOND: u32 = 1_024;
-/// Half of the pause after a failed round. Each further failure of the pair doubles the pause.
+/// The base of the backoff after failed rounds. The pause is twice this after the first failure, and doubles with each
+/// further one.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// Maximum factor by which pauses get longer after rounds without success or progress.
 const BACKOFF_FACTOR_MAX: u32 = 64;
 
 /// A far pair compares once in this many intervals. The interval is the setting `anti_entropy.interval_ms`.
 const FAR_INTERVALS: u32 = 4;
-/// Rows count as arriving for this long after the last ones.
+/// This node counts as receiving missed rows for this long after the last ones have arrived.
 const ARRIVING_FOR: Duration = Duration::from_secs(3);
 /// The longest time for which a round is put off, either for rows that arrive in another way or for hints that make no
 /// progress.
 const PUT_OFF_MAX: Duration = Duration::from_secs(30);
-/// A round would send the same rows as the hints for a node. From this size on, that is worth waiting for.
+/// A round would send the same rows as the hints for a node. If the hints have at least this size, the round waits for
+/// their delivery.
 const MANY_HINT_BYTES: u64 = 256 << 10;
 /// How soon a pair that was put off is considered again.
 const PUT_OFF_STEP: Duration = Duration::from_secs(1);
@@ -97,9 +99,9 @@ struct HintProgress {
 pub struct Schedule {
     this: NodeId,
     options: AntiEntropyOptions,
-    /// Identifies the layout and the N of all buckets, which determine the keys that a pair shares. Rounds ignore the
-    /// differences that come only from unshared keys ([`PairState::explained`]), and must examine them again when it
-    /// changes.
+    /// A number that changes with the layout and with the N of any bucket, which determine the keys that a pair shares.
+    /// Rounds ignore the differences that come only from unshared keys ([`PairState::explained`]). When this number
+    /// changes, they must examine those differences again.
     configuration: u64,
     peers: BTreeMap<NodeId, Peer>,
     /// How and when rows that this node had missed last arrived.
@@ -175,6 +177,8 @@ impl Schedule {
             return false;
         }
 
+        // A far peer's round waits while missed rows arrive from hints or from a round with another node, but for at
+        // most `PUT_OFF_MAX`.
         let has_other_supply =
             self.supply.is_some_and(|(supply, at)| supply != CatchUpMethod::Round(id) && now < at + ARRIVING_FOR);
         let since = peer.put_off_since.unwrap_or(now);

@@ -15,7 +15,7 @@ use rondo_storage::engine::ScrubProgress;
 pub const STEP_BYTES: u64 = 1 << 20;
 /// The time from the start of the process to the first step. A node that has just started has more urgent work.
 const START_DELAY: Duration = Duration::from_secs(60);
-/// Maximum pause between two steps. The disk may fill up during a pause.
+/// Maximum pause between two steps. The amount of data to read may grow during a pause.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 /// Minimum pause between two steps, unless the pass was requested. This allows 50 MiB a second at most.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -77,8 +77,8 @@ impl Scrub {
         self.next_step_at = now;
     }
 
-    /// Notes that a step begins. A pass erases only what was deleted before its first step, so from then on it cannot
-    /// serve a new request.
+    /// Notes that a step begins. A pass erases only what was deleted before its first step, so a request that comes
+    /// after this needs another pass.
     pub fn on_begin(&mut self) {
         self.has_begun = true;
     }

@@ -1,27 +1,23 @@
 //! Finds out which writes every replica of a partition has seen, so that deleted and expired objects can be reaped.
 //!
 //! The result is the partition's [`StableContext`] (S7). The method follows "causal stability" (Wuu and Bernstein, PODC
-//! 1984; DottedDB, SRDS 2017). The first replica of a partition is its *leader*. The server regularly creates a
+//! 1984; DottedDB, SRDS 2017). Here, the first replica of a partition is its *leader*. The server regularly creates a
 //! [`Stability`], which makes one *attempt* for all partitions that this node leads:
 //!
-//! 1. The leader asks **every member** for its [`MemberReport`]: the storage instances that it writes under, the highest
-//!    counter that it has used, its clock, and the partitions in which it keeps a hint. Replicas add the counters that
-//!    they have seen. A member responds once all the writes that it had begun are done. If the replicas have seen
-//!    deleted registers, they then [seal](rondo_storage::store::Registers::seal) the highest counter of those
-//!    registers, so that no new version gets a counter up to it.
+//! 1. The leader asks **every member** for its *standing*, a [`MemberReport`]: the storage instances that it writes
+//!    under, the highest dot counter that it has used, its clock, and the partitions in which it keeps a hint. Replicas
+//!    add the counters that they have seen. A member responds once all the writes that it had begun are done. If the
+//!    replicas have seen deleted registers, they then [seal](rondo_storage::store::Registers::seal) the highest counter
+//!    of those registers, so that no new version gets a counter that the stable context covers.
 //! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is still
 //!    under way. The leader asks again, and continues if no member has begun a new instance or keeps a hint.
-//! 3. Every two replicas run a complete [`Round`](crate::Round) over the partition, once in each direction. Each
-//!    replica has then seen what any of them had seen.
-//! 4. The replicas add to their stable contexts what was seen **in step 1**. For an instance that still writes, they
-//!    add at most the counter that it had used by then.
+//! 3. Every two replicas run a *complete round* over the partition, once in each direction: an anti-entropy repair in
+//!    which one replica fetches all that the other has. Each replica has then seen what any of them had seen.
+//! 4. The replicas add (*join*) to their stable contexts what was seen **in step 1**. For an instance that still
+//!    writes, they add at most the counter that it had used by then.
 //!
 //! A member that does not respond, a hint, a slow repair or a move ends the attempt for the affected partitions. That
 //! does no harm, because the rows simply stay until the next attempt.
-//!
-//! "Leader" and "round" are not meant as for registers: a *complete round* is an anti-entropy repair in which one
-//! replica fetches all that another has. An instance is *retired* once no member writes under it, and objects then need
-//! not remember it. The versions of registers belong to no instance, but to the special actor `ActorId::REGISTER`.
 
 mod report;
 
@@ -71,7 +67,7 @@ pub enum StabilityAction {
 /// The result of an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StabilityOutcome {
-    /// The partitions whose replicas know now what all of them have seen.
+    /// The number of partitions whose replicas have all updated their stable contexts.
     pub settled: usize,
     /// The members that hold up some partitions, each with the first reason that was found.
     pub delays: BTreeMap<NodeId, ReapingDelay>,
@@ -125,9 +121,9 @@ pub struct Stability {
 
 impl Stability {
     /// Creates an attempt for the partitions of which this node is the first replica. Partitions that are moving or
-    /// have a lost replica are left out. Returns `None` if none remain, and during a resize. A resize is a change of a
-    /// bucket's N. `n_max` is the largest N of any bucket, and `replication` is a number that changes with the N of any
-    /// bucket.
+    /// have a lost replica are left out. Returns `None` if none remain, and while any bucket's N is being changed.
+    ///
+    /// `n_max` is the largest N of any bucket, and `replication` is a number that changes with the N of any bucket.
     pub fn new(view: &View, n_max: ReplicationFactor, replication: u64) -> Option<Self> {
         let topology = view.topology();
         if topology.is_resizing() {
@@ -264,6 +260,7 @@ impl Stability {
 
         let mut to_seal: BTreeMap<NodeId, Vec<(PartitionId, u64)>> = BTreeMap::new();
         for (&partition, replicas) in &self.replicas {
+            // The dots of all registers have the special actor `REGISTER`, and no storage instance.
             let counter = self.context_of(partition, replicas).seen.highest(ActorId::REGISTER);
             if counter == 0 {
                 continue;
@@ -390,6 +387,8 @@ impl Stability {
 
         for standing in replicas.iter().filter_map(|replica| self.standings.get(replica)) {
             for &(actor, seen) in standing.counters_seen_in(partition) {
+                // An instance that still writes counts only up to what it had reported as used. Those writes were done
+                // by then, whereas later ones may still be on their way.
                 let counter = match writing.get(&actor) {
                     Some(&used) => seen.min(used),
                     None => seen,
@@ -397,6 +396,7 @@ impl Stability {
                 // Cover all of the actor's counters up to this one.
                 stable.seen.insert_range(0, Dot { actor, counter });
 
+                // No member writes under a retired instance. It is listed as `gone`, so that objects can forget it.
                 let is_retired = actor != ActorId::REGISTER && !writing.contains_key(&actor);
                 if is_retired && !stable.gone.contains(&actor) {
                     stable.gone.push(actor);

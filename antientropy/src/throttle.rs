@@ -160,12 +160,14 @@ impl Throttle {
         let towards_p99 = ratio(p99, usual).powf(WEIGHT);
         let is_crawling = self.pause >= PAUSE_LONG;
 
-        // Outside a transfer, a window counts if the work has needed no pause, or has almost stopped.
+        // Outside a transfer, a window counts only if background work cannot explain its latency: the work has needed
+        // no pause, or has almost stopped.
         if !self.is_in_transfer() {
             return if self.pause.is_zero() || is_crawling { towards_p99 } else { 1.0 };
         }
 
-        // The transfer began while requests were unusually slow.
+        // During a transfer, a window counts if it is far below the usual p99. The usual p99 must then have been
+        // measured while requests were unusually slow.
         if p99 < usual / 2 {
             return towards_p99;
         }
@@ -198,7 +200,7 @@ fn p99(bounds: &[Duration], counts: &[u64]) -> Option<Duration> {
     let one_percent = total as f64 / 100.0;
     let slower_than = |class: usize| counts.iter().skip(class + 1).sum::<u64>() as f64;
 
-    // Find the class that contains p99. The first and the last class have only one bound, which must do as the result.
+    // Find the class that contains p99. The first and the last class have only one bound, so that bound is the result.
     let Some(class) = (0..bounds.len()).find(|class| slower_than(*class) <= one_percent) else {
         return bounds.last().copied();
     };

@@ -26,10 +26,10 @@
 //! - Sources and replicas keep no state.
 //! - An interrupted removal leaves some rows. They are found, compared and removed like any others.
 //!
-//! # Skipped sources
-//! A copy may *skip* unreachable sources in a region that comes later in the replica list, because buckets with a small
-//! N have no replicas there. The receiver then *distrusts* the partition: its reads do not count until a refill has
-//! fetched the rest.
+//! # Skipped sources A bucket is stored on the first N nodes of a partition's replica list. A copy may *skip*
+//! unreachable sources in a region that comes later in that list, so that buckets with a small N, which have no
+//! replicas there, need not wait. The receiver then *distrusts* the partition: its reads do not count until a refill
+//! has fetched the rest.
 
 mod copies;
 mod copying;
@@ -88,12 +88,12 @@ pub struct Transfers {
     receiving: BTreeMap<PartitionId, Receiving>,
     /// The number of partitions that this node will receive later.
     waiting: usize,
-    /// The partitions that this node no longer owns, and of which it still has rows.
+    /// The partitions that this node no longer owns, and of which it still has rows. These rows are leftovers too.
     leaving: BTreeMap<PartitionId, Leftover>,
-    /// Whether `leaving` is complete. It is not, for example, while Merkle trees are still being built after a start.
-    /// Here and in `find_leftovers`, a leftover is any partition in `leaving`.
+    /// Whether `leaving` lists all such partitions. It does not, for example, while Merkle trees are still being built
+    /// after a start.
     leftovers_are_known: bool,
-    /// Whether `leaving` should wait, because other nodes are copying from this one.
+    /// Whether the work on `leaving` should wait, because it would slow down other nodes' copies from this one.
     serves_first: bool,
     /// When `leaving` stops waiting for those copies.
     postponed_until: Option<Duration>,
@@ -188,7 +188,8 @@ impl Transfers {
     pub fn on_removed(&mut self, partition: PartitionId) {
         self.removing.remove(&partition);
 
-        // Ordinary shedding may have covered fewer rows than the next topology needs removed.
+        // Only a removal for the next topology counts towards its preparation. Ordinary shedding of the same partition
+        // may have removed fewer rows than that topology requires.
         let was_shedding = self.shedding.on_removed(partition);
         if !was_shedding {
             self.preparation.to_remove.remove(&partition);

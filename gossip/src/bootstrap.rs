@@ -115,7 +115,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Continues from the persisted `state`. `options` is `None` for a node that does not bootstrap a cluster.
+    /// Continues from the persisted `state`. `options` has the settings that all initial members must share, such as
+    /// their number. It is `None` for a node that only joins a cluster.
     pub fn new(this: NodeInfo, options: Option<BootstrapOptions>, seeds: Vec<String>, state: BootstrapState) -> Self {
         // Confirmations are not persisted, so a proposer that restarts sends its commit to every member again.
         let unconfirmed = match &state {

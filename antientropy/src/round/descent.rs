@@ -1,12 +1,14 @@
-//! The middle of a round: finds the Merkle leaves that differ between the two nodes, and confirms that they do.
+//! The middle of an anti-entropy round: finds the Merkle leaves that differ between the two nodes, and confirms that
+//! they do.
 //!
 //! The descent asks the other node for the digests a few levels below each tree node that differs, until it reaches the
-//! leaves. The *frontier* is the queue of the groups of tree nodes that are still to be asked for. A `DigestRequest` names some
-//! nodes at `depth` in one partition's tree, and asks for the digests `below` levels under them.
+//! leaves. It asks in *groups*: a `DigestRequest` names some tree nodes at `depth` in one partition's tree, and asks
+//! for the digests `below` levels under them. The *frontier* is the queue of groups that are still to be sent.
 //!
 //! A write that has reached only one of the two nodes so far also makes a leaf differ, but needs no repair (A4). So an
 //! ordinary round pauses, and compares the leaves again by their *difference*, the XOR of the two digests. A leaf with
-//! the same difference as before is repaired. A leaf with another difference is checked again after a further pause.
+//! the same difference as before is repaired. A leaf with another difference is *checked* like this again, after a
+//! further pause.
 //!
 //! The methods here fill these fields of `RepairRound`:
 //! - `leaves`: the leaves that differ, and await a check. They lie at the depth `height`.
@@ -34,7 +36,8 @@ const GROUP_NODES_MAX: usize = 64;
 const CHECKS_MAX: u32 = 3;
 
 impl RepairRound {
-    /// Begins the descent by asking for the roots themselves, in a round that has not compared them yet.
+    /// Begins the descent by asking for the roots themselves, in a round that has not compared them yet. `pair` has
+    /// this node's store and the other node's id.
     pub(super) fn descend_from_roots(&mut self, partitions: Vec<PartitionId>, pair: &ReplicaPair<'_>) -> Action {
         let root = |partition| DigestRequest { partition, depth: 0, below: 0, nodes: vec![0] };
         let frontier = partitions.into_iter().map(root).collect();
@@ -43,11 +46,12 @@ impl RepairRound {
 
     /// Asks for the next groups of the frontier, or ends the descent if there are none.
     pub(super) fn descend(&mut self, mut frontier: VecDeque<DigestRequest>, pair: &ReplicaPair<'_>) -> Action {
+        // Stop descending once enough leaves are collected, to bound the round's memory.
         if self.leaves.len() >= LEAVES_MAX {
             self.partial.extend(frontier.drain(..).map(|group| group.partition));
         }
 
-        // Take as many groups as fit in one question.
+        // Take as many groups as fit in one request.
         let asked = take_groups(&mut frontier);
         if asked.is_empty() {
             return self.wait_or_repair(pair);
@@ -112,7 +116,8 @@ impl RepairRound {
         compared
     }
 
-    /// Whether the group is a root, and an earlier round has traced its difference to keys that the nodes do not share.
+    /// Whether the group is a root, and an earlier round has traced exactly this difference to keys that only one of
+    /// the two nodes stores, as in a bucket with a small N. Such a difference needs no repair.
     fn is_explained(&self, group: &DigestRequest, differing: &[DifferingNode]) -> bool {
         let is_root = group.depth + group.below == 0;
         let [node] = differing else { return false };

@@ -1,11 +1,11 @@
-//! The parts of a Merkle tree in which two nodes differ, and the functions with which a round collects them.
+//! Helpers with which an anti-entropy round compares Merkle digests, and collects the leaves that differ.
 //!
-//! A round asks for digests in [`DigestRequest`]s, and compares them with its own. It notes the XOR of two unequal digests as
-//! their *difference*. In the end, it joins the leaves that differ into [`LeafSpan`]s, whose rows are then repaired.
+//! A round asks the other replica for digests, and compares them with its own. It notes the XOR of two unequal digests
+//! as their *difference*. In the end, it joins the leaves that differ into [`LeafSpan`]s, whose rows are then repaired.
 //!
-//! A group names some nodes of one tree level, and asks for the 2^`below` digests that lie `below` levels under each.
-//! For example, node 3 with `below` = 2 stands for the digests 12 to 15 of the lower level. A span is a run of adjacent
-//! leaves.
+//! A *group* is one [`DigestRequest`]. It names some nodes of one tree level, and asks for the 2^`below` digests that
+//! lie `below` levels under each. For example, node 3 with `below` = 2 stands for the digests 12 to 15 of the lower
+//! level. A span is a run of adjacent leaves.
 
 use std::collections::VecDeque;
 
@@ -36,7 +36,7 @@ impl DifferingNode {
     }
 }
 
-/// Takes as many groups from the front of the queue as one question can contain.
+/// Takes as many groups from the front of the queue as one request can contain.
 pub(super) fn take_groups(groups: &mut VecDeque<DigestRequest>) -> Vec<DigestRequest> {
     let mut taken = Vec::new();
     let mut digest_count = 0;

@@ -42,7 +42,7 @@ pub struct RoundOutcome {
     pub keys_repaired: u64,
     /// The number of partitions that both sides could compare.
     pub compared: usize,
-    /// The number of roots that were sent; 0 if comparing one hash was enough.
+    /// The number of Merkle roots that were sent. It is 0 if one hash over all roots has shown that they are equal.
     pub roots: usize,
     /// Whether the compared partitions are all that the two nodes share.
     pub complete: bool,

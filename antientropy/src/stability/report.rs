@@ -1,4 +1,4 @@
-//! A member's report for the agreement that precedes reaping.
+//! Computes the report that each member gives before deleted objects can be reaped.
 //!
 //! Before the replicas of a partition may reap deleted objects, its first replica asks every member which writes it has
 //! made, which it has seen, and whether any are still waiting to be delivered. The server computes that report, the
@@ -38,10 +38,10 @@ impl MemberReport {
 
 /// Computes this member's standing for some partitions.
 ///
-/// `counters` is what [`Stability::counters_used`](rondo_storage::store::Stability::counters_used) returned before the
-/// caller waited for all earlier writes. `slow_repairs` are the nodes with which this member has been exchanging one
-/// page for a long time. `pair` has this node's store and view. The two parts of `counters` become the fields
-/// `instances` and `used`.
+/// `pair` has this node's store and view. `counters` becomes the fields `instances` and `used`. The caller must get it
+/// from [`Stability::counters_used`](rondo_storage::store::Stability::counters_used), and then wait until all earlier
+/// writes are done. `slow_repairs` are the nodes with which this member has been exchanging one page of an anti-entropy
+/// repair for a long time.
 pub fn member_report(
     pair: &ReplicaPair<'_>,
     partitions: &[PartitionId],
@@ -50,8 +50,8 @@ pub fn member_report(
     slow_repairs: &[NodeId],
 ) -> MemberReport {
     let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
-    // The agreement runs an anti-entropy round between every two replicas, and each would send the same rows as the
-    // slow repair. So a partition is held up if the other node of such a repair is among its replicas.
+    // Before reaping, every two replicas run an anti-entropy round, which would send the same rows as the slow repair.
+    // So a partition is held up if the other node of such a repair is among its replicas.
     let is_in_slow_repair = |partition| slow_repairs.iter().any(|node| pair.is_in_table(*node, partition));
     let hinted =
         partitions.iter().copied().filter(|&partition| has_hint(partition) || is_in_slow_repair(partition)).collect();
@@ -67,7 +67,8 @@ pub fn member_report(
     MemberReport { configuration: pair.configuration(), instances, used, clock_us, hinted, seen }
 }
 
-/// The highest counter of each storage instance in a partition. `None` unless this node is a complete replica of it.
+/// The highest counter of each storage instance in a partition. `None` unless this node is a replica of the partition,
+/// and is missing no data there.
 fn counters_seen(pair: &ReplicaPair<'_>, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
     if !pair.owns(partition) {
         return None;

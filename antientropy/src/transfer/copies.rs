@@ -2,17 +2,14 @@
 //!
 //! The topology names the *sources* of each such partition, which are old replicas. This node runs one [`Exchange`]
 //! with each source in turn, for several partitions at a time. It reports complete copies to the voters, who then move
-//! those partitions to their next phase. A copy is identified by its partition and by `since`, the topology in which it
-//! began.
+//! those partitions to their next phase. A copy is identified by its partition and by `since`, the epoch of the
+//! topology in which it began.
 //!
 //! A copy may skip unreachable sources in a region that comes later in the replica list. This node then *distrusts* the
 //! partition, so that its reads do not count until a refill has fetched the rest (A8).
 //!
-//! A partition that moves is copied in the phase `Filling`, which follows `Old`. The topology's `handovers` then name
-//! each new replica (a *receiver*) with its sources; they are unrelated to the handover of a drained node. `Transfers`
-//! has a `Receiving` for each current copy in `receiving`, and counts the partitions that are still to come in
-//! `waiting`. `arrived` sums up what was copied, for operators. A source is *far* if its round trip is long, which
-//! gives it an entry in `distances`.
+//! `Transfers` has a `Receiving` for each current copy in `receiving`, and counts the partitions that are still to come
+//! in `waiting`. A source is *far* if its round trip is long, which gives it an entry in `distances`.
 
 use std::time::Duration;
 
@@ -27,7 +24,7 @@ use super::{TransferAction, Transfers, partitions};
 
 /// Maximum number of partitions that a node copies at a time.
 const COPYING_MAX: usize = 8;
-/// The limit for far sources, where each question takes a long round trip. Their pages are a quarter as large.
+/// The higher limit for far sources, where each request takes a long round trip. Their pages are a quarter as large.
 const FAR_COPYING_MAX: usize = 32;
 
 impl Transfers {
@@ -44,6 +41,7 @@ impl Transfers {
             }
         }
 
+        // An earlier copy that does not continue is added to `arrived`, the totals for operators.
         for (partition, earlier) in earlier_copies {
             match self.receiving.get_mut(&partition) {
                 Some(receiving) if receiving.continues(&earlier) => *receiving = earlier,
@@ -60,14 +58,17 @@ impl Transfers {
     /// The copy of a partition, if this node has to receive the partition now.
     fn plan_copy(&self, topology: &Topology, partition: PartitionId) -> Option<Receiving> {
         let placement = topology.placement(partition, topology.n());
+        // A partition is copied in the phase `Filling` of its move. Before the move it is in `Old`.
         if placement.phase != Phase::Filling {
             return None;
         }
 
+        // `handovers` lists each new replica (`receiver`) with its sources.
         let mut handover = topology.handovers(partition).into_iter().find(|handover| handover.receiver == self.this)?;
         // The nearest source comes first. Near nodes have no entry in `distances`, and `None` sorts first.
         handover.sources.sort_by_key(|source| self.distances.get(source));
 
+        // The sources that the copy may skip if they are unreachable.
         let later_sources = topology.later_sources(partition, &handover);
         Some(Receiving::new(placement.since, handover.sources.to_vec(), later_sources))
     }
@@ -89,7 +90,7 @@ impl Transfers {
             && topology.handovers(partition).iter().any(|handover| handover.receiver == self.this)
     }
 
-    /// Begins to distrust the partitions whose copies have skipped sources.
+    /// Returns the action that distrusts the partitions whose copies have skipped sources.
     pub(super) fn next_distrust(&mut self) -> Option<TransferAction> {
         let mut copies = Vec::new();
         for (&partition, receiving) in &mut self.receiving {
@@ -114,7 +115,7 @@ impl Transfers {
 
     /// Begins an exchange for the first partition that is waiting for one, if the limit allows it.
     pub(super) fn next_copy(&mut self) -> Option<TransferAction> {
-        // Near and far copies share one budget, in which a near copy counts as several far ones.
+        // Near and far copies share one budget of 32, in which a far copy counts as 1 and a near copy as 4.
         let weight = |partition| if self.has_far_source(partition) { 1 } else { FAR_COPYING_MAX / COPYING_MAX };
         let budget_used: usize = self.running().map(|(partition, _)| weight(*partition)).sum();
         if budget_used >= FAR_COPYING_MAX {
@@ -154,6 +155,7 @@ impl Transfers {
             return true;
         }
 
+        // Wait for every near copy of a lower partition, unless it is stuck (`obstacle`).
         let has_to_wait = self.running().any(|(&other, receiving)| {
             other < partition && !self.has_far_source(other) && receiving.obstacle.is_none()
         });
@@ -161,7 +163,8 @@ impl Transfers {
     }
 
     /// Whether the copy of this partition that began in the topology `since` is still valid. If not, rows that have
-    /// waited for their turn must not be merged, because they may have been deleted meanwhile (A7).
+    /// waited for their turn must not be merged, because their keys may have been deleted meanwhile, and would come
+    /// back (A7).
     pub fn receives(&self, partition: PartitionId, since: Epoch) -> bool {
         self.receiving.get(&partition).is_some_and(|receiving| receiving.since == since)
     }
@@ -195,7 +198,8 @@ impl Transfers {
             receiving.exchange = None;
             receiving.share = 0.0;
         } else {
-            // A copy fails only if the partition has moved on, so a failed exchange stays recorded and is not repeated.
+            // An exchange retries by itself, and fails only if the topology has dropped this copy. So a failed exchange
+            // stays recorded and is not repeated.
             receiving.exchange = Some(exchange.status);
         }
     }

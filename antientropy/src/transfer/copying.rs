@@ -4,17 +4,17 @@
 //! source for the following, in this order:
 //! 1. Its **promises**: the consensus rounds that it has promised to the leaders of registers. The receiver takes the
 //!    source's place in their majorities, so it must keep the same promises.
-//! 2. Its **stable context**, so that versions which were replaced long ago do not come back while the rows arrive.
+//! 2. Its **stable context**: the writes that every replica has seen. With it, the receiver can refuse late copies of
+//!    versions that were replaced long ago, even before it has the rows that replaced them.
 //! 3. Its **Merkle leaves**, to find the ranges of rows that differ. This is avoided where possible if the source is
-//!    far.
+//!    *far*, which means that its round trip is long.
 //! 4. The **rows** in those ranges, page by page.
 //!
 //! Finally, the receiver syncs everything to disk. Only then is the copy from this source complete (A8).
 //!
-//! The server carries out the returned `Action`. `Move` sends a question and merges a page of rows at the same time,
-//! and `Event::Moved` reports both results. `Sync` puts the merged rows on disk. An `TransferObstacle` says why a step has
-//! failed. The `ReplicaPair` has this node's store and view, and the source as its `peer`. A source is *far* if its round trip
-//! is long.
+//! The server carries out the returned `Action`. `Move` sends a request and merges a page of rows at the same time, and
+//! `Event::Moved` reports both results. `Sync` puts the merged rows on disk. The `ReplicaPair` has this node's store
+//! and view, and the source as its `peer`.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -93,7 +93,8 @@ impl Copying {
                 }
                 Ok(self.next_action(pair))
             }
-            // Any answer is dropped and requested again later, so that at most two pages are in memory.
+            // The merge has failed, so this page is kept. The next page is dropped and requested again later, so that
+            // at most two pages are in memory.
             Event::Moved { merged: false, .. } => {
                 self.has_merge_failed = !self.rows.is_empty();
                 Err(TransferObstacle::Disk)
@@ -142,8 +143,8 @@ impl Copying {
         let partition = self.partition;
         let since = self.since;
 
-        // The promises must come first. A source that is being refilled answers this question with `Recovering`,
-        // whereas it would answer the next one with an empty context.
+        // The promises must come first. A source that is being refilled answers that request with `Recovering`, so the
+        // copy waits. If it were asked for its stable context first, it would send an empty one.
         if !self.has_promises {
             return Some(AntiEntropyRequest::Rounds { partition, since });
         }
@@ -154,7 +155,8 @@ impl Copying {
             });
         }
 
-        // This question names no topology, but the answer about the promises has shown that it is installed (A8).
+        // The source must have installed the topology `since` (A8). This request cannot ask for that, but the answer
+        // about the promises has already shown it.
         if self.compares_roots {
             return Some(AntiEntropyRequest::Digests(vec![self.root()]));
         }
@@ -230,14 +232,14 @@ impl Copying {
         Ok(())
     }
 
-    /// Tries to save a far source from sending its leaves. A node without rows simply asks for all of them. A node with
-    /// rows has usually got them from an earlier source, so the roots are likely to be equal.
+    /// Tries to save a far source from sending its leaves. A receiver without rows simply asks for all rows. A receiver
+    /// with rows has usually got them from an earlier source, so the roots are likely to be equal.
     fn avoid_leaves(&mut self, pair: &ReplicaPair<'_>) {
         let has_rows = pair.store.merkle().root(self.partition).is_some_and(|root| root != 0);
         self.compares_roots = has_rows;
 
         if !has_rows {
-            // Without the source's leaves to compare, the pass covers the whole partition.
+            // Without the source's leaves to compare, the scan covers the whole partition.
             self.remaining = Some(PartitionScan::new(pair.store, self.partition, None));
         }
     }

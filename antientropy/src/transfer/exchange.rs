@@ -52,9 +52,9 @@ pub enum Event {
 pub enum Action {
     /// Ask the other node, and at the same time merge rows here. [`Event::Moved`] follows when both have ended.
     Move {
-        /// The question. It waits for its turn if the throttle of either node demands a pause.
+        /// The request. The driver delays it if either node is throttling background work.
         request: Option<AntiEntropyRequest>,
-        /// Row keys and envelopes, to be merged with interval durability
+        /// Row keys and envelopes, to be merged without waiting for an fsync
         /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)). They are certain to be on disk only after
         /// `Sync`.
         rows: Vec<(Bytes, Bytes)>,
@@ -102,8 +102,8 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Copies what this node lacks from a source that has installed the topology `since`. `is_last`: no other source
-    /// follows.
+    /// Copies what this node lacks from a source that has installed the topology `since`. `is_last` is true if this is
+    /// the partition's last source.
     pub(super) fn copy(partition: PartitionId, source: NodeId, since: Epoch, is_last: bool) -> Self {
         Self::new(partition, source, since, Purpose::Copy(Copying::new(partition, since, is_last)))
     }
@@ -139,7 +139,8 @@ impl Exchange {
     /// Takes an event and returns the next action. Reads from the disk. `pair` must have the current view, so that the
     /// exchange ends when the partition has moved on.
     pub fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Action {
-        // The end of a pause only begins a retry. The obstacle remains until the result of the retry is known.
+        // Any result clears the last obstacle. `Continue` only begins a retry, so operators still see the obstacle
+        // until the retry's result is known.
         if event != Event::Continue {
             self.obstacle = None;
         }
@@ -198,7 +199,7 @@ impl Exchange {
         if placement.since != self.since {
             return false;
         }
-        // A `IncomingReplica` names a new replica and its sources. It is unrelated to the handover of a drained node.
+        // `handovers` lists each new replica of the partition (`receiver`) with its sources.
         let is_from_peer =
             |handover: IncomingReplica| handover.receiver == this && handover.sources.contains(&self.peer);
         pair.view.topology().handovers(self.partition).into_iter().any(is_from_peer)

@@ -1,13 +1,14 @@
-//! Hands a partition's rows to one replica, on a node that is no longer a replica itself.
+//! Sends a partition's rows to one replica, from a node that has stopped being a replica and wants to remove them.
 //!
 //! The node may remove its rows only after a replica has acknowledged all those that the replica lacked (A9). An
 //! `Exchange` drives this state machine to achieve that:
 //! 1. It asks the replica for its Merkle leaves, to find the ranges of rows that differ.
-//! 2. It *offers* a page of the rows in those ranges as summaries, and the replica says which of them it lacks.
+//! 2. It *offers* a page of the rows in those ranges as summaries (objects without their values), and the replica says
+//!    which of them it lacks.
 //! 3. It sends those rows, and continues with the next page once the replica has stored them.
 //!
-//! Each `Action::Move` sends one question, and `Event::Moved` brings its answer. An `TransferObstacle` says why the attempt has
-//! failed. The `ReplicaPair` has this node's store and view, and the replica as its `peer`.
+//! Each `Action::Move` sends one question, and `Event::Moved` brings its answer. The `ReplicaPair` has this node's
+//! store and view, and the replica as its `peer`.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -49,6 +50,7 @@ impl LeavingComparison {
     }
 
     pub(super) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
+        // The only other event is the start of the exchange.
         let Event::Moved { answer, .. } = event else { return self.begin_comparison(pair) };
         let stage = std::mem::replace(&mut self.stage, LeavingStage::Comparing);
 
@@ -85,7 +87,8 @@ impl LeavingComparison {
             && !remaining.is_over()
         {
             let (spans, after) = remaining.next_page();
-            // Read one page of ordinary size. A span is a run of adjacent leaves.
+            // Read one page of ordinary size. `spans` are the ranges of leaves that differ, and `after` is the last row
+            // done.
             let read = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
 
             // Damaged rows are skipped. They are of no use to the replica, and nothing repairs them here.

@@ -5,9 +5,9 @@
 //! the rows to one replica, and sends those that it lacks.
 //!
 //! Usually one replica is enough, because the replicas have copied the partition. The exception is a node that the
-//! cluster has *forgotten*: it joined only in a branch of the topology that was later discarded (G26). No replica has
-//! copied from such a node, and a register that only one replica has counts as never decided. So all replicas must get
-//! its rows.
+//! cluster has *forgotten*, because the decision that admitted it was later discarded (G26). No replica has copied from
+//! such a node. If it gave its rows to only one replica, a register among them would be on no majority, and would count
+//! as never decided. So all replicas must get its rows.
 
 use std::time::Duration;
 
@@ -59,7 +59,8 @@ impl Leftover {
         }
     }
 
-    /// Takes the current replicas. They keep their order, because the first one owns the keys of every bucket.
+    /// Updates the list of replicas. The first replica is preferred: a bucket is stored on the first N replicas, so
+    /// only the first is sure to store every bucket.
     pub(super) fn follow(&mut self, view: &View, placement: &Placement<'_>) {
         let topology = view.topology();
         let is_down = |replica: &NodeId| view.liveness(*replica) == Liveness::Down;
@@ -69,7 +70,8 @@ impl Leftover {
         self.replicas = placement.read_set().to_vec();
 
         if self.needs_all {
-            // Both sets of replicas in a move need the rows. Those that are down are served last, unless they are lost.
+            // During a move, both the old and the new replicas need the rows. Lost members are left out, and those that
+            // are down come last.
             self.replicas.extend(placement.other_replicas());
             self.replicas.retain(|replica| topology.member(*replica).is_some_and(|member| member.role != Role::Lost));
             self.replicas.sort_by_key(is_down);

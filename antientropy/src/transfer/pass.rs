@@ -1,8 +1,8 @@
 //! Goes through the rows of a partition page by page, leaving out the Merkle leaves that are equal on both nodes.
 //!
-//! Each leaf covers a range of tokens, and a [`LeafSpan`] is a run of adjacent leaves. A [`PartitionScan`] is a cursor over the
-//! spans that differ, and [`read`] reads one page at that cursor. A node that copies a partition keeps the cursor while
-//! its source reads the pages. A node that leaves a partition does both itself.
+//! Each leaf covers a range of ring tokens, and a [`LeafSpan`] is a run of adjacent leaves. A [`PartitionScan`] is a
+//! cursor over the spans that differ, and [`read`] reads one page at that cursor. A node that copies a partition keeps
+//! the cursor while its source reads the pages. A node that leaves a partition does both itself.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ pub(super) struct PartitionScan {
     spans: VecDeque<LeafSpan>,
     /// The last row that is done in the first span.
     after: Option<Bytes>,
-    /// The number of leaves in the spans at the beginning.
+    /// The number of leaves in the spans at the start, from which the progress is computed.
     leaves: u64,
 }
 
@@ -55,8 +55,10 @@ impl PartitionScan {
         (self.spans.iter().take(SPANS_MAX).copied().collect(), self.after.clone())
     }
 
-    /// Moves the cursor past a page. Returns false, and changes nothing, if the page does not fit this pass. The page
-    /// says how many `spans` it has finished, and `after` which row the next span continues.
+    /// Moves the cursor past a page. Returns false, and changes nothing, if the page does not fit this pass.
+    ///
+    /// `page.spans` is the number of spans that the page has finished. `page.after` is the last row that it has read of
+    /// the following span.
     pub(super) fn advance(&mut self, page: &RowPage) -> bool {
         let finished_spans = page.spans as usize;
         let has_progressed = finished_spans > 0 || page.after > self.after;

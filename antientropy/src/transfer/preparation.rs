@@ -1,19 +1,17 @@
 //! Removes a node's old rows of a partition before the node begins to receive that partition again (A7).
 //!
 //! These *leftovers* date from an earlier time as a replica. They have missed deletes, so they could bring deleted
-//! values back. They must be gone before the node installs the topology that makes it a receiver, because a later
-//! removal could lose a write:
+//! values back. They must be gone before the node *installs* (puts into force) the topology that makes it a receiver,
+//! because a later removal could lose a write:
 //!
 //! 1. The receiver installs the topology, and acknowledges a write.
 //! 2. It removes its rows of the partition, including that write.
-//! 3. Its copy passes the write's key before the write has reached the source, so the copy does not restore it.
+//! 3. It copies the write's key from an old replica that the write has not reached yet, so the write is not restored.
 //!
 //! The server therefore asks [`Transfers::may_install`] before it installs any topology.
 //!
 //! To *prepare* for a topology is to remove the leftovers for it. `Transfers` keeps the last epoch for which that is
-//! done in `prepared`, the partitions whose removal is running in `removing`, and those that it no longer owns and
-//! means to remove in `leaving`. A bucket is stored on the first N nodes of a partition's replica list, so a replica
-//! can also receive just some further buckets, for example in a *resize*, which changes a bucket's N.
+//! done in `prepared`, and the partitions whose removal is running in `removing`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,13 +37,16 @@ pub(super) enum RemovalScope {
     /// All of them, because this node is not a replica of the partition yet.
     WholePartition,
     /// The rows of these buckets. This node is already a replica for the other buckets.
+    ///
+    /// A bucket is stored on the first N nodes of a partition's replica list. So a replica can gain further buckets,
+    /// for example when their N rises.
     Buckets(ForeignBuckets),
 }
 
 impl Transfers {
     /// Returns whether this node may install a topology, durably and in memory (A7). If not, [`next`](Self::next)
     /// returns what has to be removed first, and the driver asks again afterwards. `n_min` is the smallest N of the
-    /// buckets that were never resized.
+    /// buckets whose N has never changed.
     pub fn may_install(&mut self, topology: &Topology, n_min: ReplicationFactor) -> bool {
         if self.preparation.epoch != Some(topology.epoch()) {
             self.prepare(topology, n_min);
@@ -85,6 +86,8 @@ impl Transfers {
             }
         }
 
+        // `leaving` has the partitions that this node has stopped owning and means to remove. Those that it will own
+        // again must not be removed that way.
         self.leaving.retain(|partition, _| !will_own.contains(partition));
         self.n_min = Some(n_min);
         self.preparation = Preparation { epoch: Some(topology.epoch()), partitions: will_own, to_remove };
@@ -98,7 +101,7 @@ impl Transfers {
         n_min: ReplicationFactor,
     ) -> Option<RemovalScope> {
         // `since` is the epoch in which the current phase of the partition's move began. If this node has already
-        // prepared for that epoch, it may have acknowledged writes in the meantime.
+        // prepared for that epoch, it may have acknowledged writes in the meantime, so nothing may be removed.
         if topology.placement(partition, topology.n()).since <= self.prepared {
             return None;
         }

@@ -15,7 +15,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Why a partition makes no progress at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferObstacle {
-    /// The other node does not answer, or cannot.
+    /// The other node does not respond, or its response is of no use.
     NoAnswer,
     /// The other node has not installed the topology in which the partition's present phase began.
     NotInstalled,
@@ -30,7 +30,8 @@ pub enum TransferObstacle {
 pub struct PartitionProgress {
     /// The partition.
     pub partition: PartitionId,
-    /// The node that it is copied from, or that has to merge what it lacks. `None`: no node is asked at the moment.
+    /// The node from which the partition is copied, or to which its rows are sent before they are removed. `None` if no
+    /// other node is involved at the moment.
     pub peer: Option<NodeId>,
     /// The number of bytes that have arrived here.
     pub bytes: u64,

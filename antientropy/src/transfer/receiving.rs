@@ -4,10 +4,10 @@
 //! or the number of replicas changes, there are several, and `Transfers` runs one exchange with each in turn. An
 //! *exchange* copies what this node lacks from one source.
 //!
-//! *Later sources* are in a region that comes after this node's region in the replica list, so buckets with a small N
-//! do not need them. If one is unreachable, the copy skips them, and the partition is distrusted until a refill has
-//! asked them. Only the buckets with replicas in that region then have to wait (T11). *Distrusted* means that this
-//! node's reads of the partition do not count.
+//! A bucket is stored on the first N nodes of a partition's replica list. *Later sources* are in a region that comes
+//! after this node's region in that list, so buckets with a small N do not need them. If one is unreachable, the copy
+//! skips them all, so that only the buckets with replicas in that region have to wait (T11). The partition is then
+//! *distrusted*: this node's reads of it do not count until a refill has fetched the rest.
 
 use rondo_ring::topology::LaterSources;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
@@ -15,7 +15,7 @@ use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 use super::exchange::ExchangeStatus;
 use super::progress::{PartitionProgress, TransferObstacle};
 
-/// The "greatest trusted N" of a partition whose reads count for all buckets.
+/// The value of `n_trusted` (see `is_complete`) for a partition in which this node's reads count for all buckets.
 pub(super) const FULLY_TRUSTED: u8 = u8::MAX;
 
 /// A partition that this node copies.
@@ -113,14 +113,15 @@ impl Receiving {
         self.sources.get(self.sources_done).copied()
     }
 
-    /// Whether a copy that was planned for an earlier topology can continue as this one.
+    /// Whether the copy `earlier`, planned for a previous topology, is still valid and can take the place of this new
+    /// one.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         if self.since != earlier.since {
             return false;
         }
 
-        // If the source is declared lost before the copy has finished, the other replicas become the sources, and the
-        // copy begins again.
+        // The sources can change: if a source is declared lost before the copy has finished, the other replicas become
+        // the sources, and the copy begins again.
         let has_same_sources = self.sources.len() == earlier.sources.len()
             && self.sources.iter().all(|source| earlier.sources.contains(source));
         let has_finished = earlier.source().is_none();

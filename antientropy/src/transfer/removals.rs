@@ -30,7 +30,8 @@ impl Transfers {
         let topology = view.topology();
         let mut known = std::mem::take(&mut self.leaving);
 
-        // A bucket with more replicas than the topology's table lists has keys on nodes that the table does not name.
+        // The layout lists a fixed number of replicas for each partition. If some bucket's N is higher, that bucket has
+        // keys on nodes that the layout does not list. This node then cannot tell which partitions it does not own.
         let table_names_all_replicas = n_max <= topology.n().min(topology.current().n());
         self.leftovers_are_known = table_names_all_replicas;
         if !table_names_all_replicas {
@@ -49,6 +50,7 @@ impl Transfers {
                 continue;
             };
             let has_rows = root != 0;
+            // Skip a partition that is already being removed, or that this node will own in the next topology.
             let is_handled = self.removing.contains(&partition) || self.preparation.partitions.contains(&partition);
 
             if has_rows && !is_handled {
@@ -60,7 +62,7 @@ impl Transfers {
     }
 
     /// Whether leaving should wait while other nodes copy from this one. A removal reads all rows again and causes
-    /// merges of tables, which slows those copies down.
+    /// compactions, which slows those copies down.
     pub(super) fn should_postpone_leaving(&self, store: &Store, topology: &Topology) -> bool {
         if self.leaving.is_empty() {
             return false;

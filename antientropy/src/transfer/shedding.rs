@@ -21,8 +21,8 @@ use rondo_storage::store::Store;
 
 use super::{PartitionProgress, partitions};
 
-/// Rows that arrive for a foreign bucket stay at least this long. This node may not know yet that the bucket's N has
-/// risen.
+/// Rows that arrive for a foreign bucket stay at least this long. The bucket's N may have risen without this node
+/// knowing yet, and the rows would then belong here.
 const ARRIVED_STAY: Duration = Duration::from_secs(10);
 
 /// What is left to shed.
@@ -37,7 +37,7 @@ pub(super) struct Shedding {
     /// The same for the previous period. These partitions become due when the current period ends.
     arrived_last_period: BTreeSet<PartitionId>,
     period_ends: Duration,
-    /// The partitions that are due, because one of the three reasons applies.
+    /// The partitions that are due, because one of the three reasons in the module's header applies.
     due: ShedQueue,
     /// The partitions that have not been shed since this process started.
     unchecked: ShedQueue,
@@ -101,6 +101,7 @@ impl Shedding {
         for partition in partitions(topology) {
             let position = topology.place_of(partition, this);
             let position_before = self.positions.insert(partition, position).flatten();
+            // A later position in the replica list means that this node owns fewer buckets.
             let has_moved_down = matches!((position_before, position), (Some(before), Some(now)) if now > before);
             if has_moved_down || is_new_resize {
                 self.due.waiting.insert(partition);

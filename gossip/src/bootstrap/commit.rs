@@ -4,8 +4,7 @@
 //! repeats its commit until every member has confirmed it, and the members that are still waiting ask for the outcome.
 //!
 //! A node's state is `Free`, `Accepted` while it is bound to a proposal, or `Formed` once it is a member. The last two
-//! hold the `BootstrapRecord`, which describes the cluster: its id, its proposer and its initial members. `request_to`
-//! addresses one particular member, and `request_at` whichever node listens at an address.
+//! hold the `BootstrapRecord`, which describes the cluster: its id, its proposer and its initial members.
 
 use rondo_ring::NodeId;
 
@@ -27,7 +26,8 @@ impl Bootstrap {
             }
         }
 
-        // A member that has restarted may have another address than the one in the record.
+        // A member that has restarted may have another address than the one in the record. So the commit also goes to
+        // any node that listens at a seed's address, or at another address that this node has heard of.
         for address in self.known_addresses() {
             requests.push(request_at(address, message.clone()));
         }
@@ -49,7 +49,8 @@ impl Bootstrap {
         let mut requests: Vec<_> =
             addresses.into_iter().map(|address| request_at(address, Message::AskOutcome(record.cluster))).collect();
 
-        // The responses to introductions reveal the new addresses of members that have moved.
+        // An introduction is the message with which nodes without a cluster find each other. The responses reveal the
+        // new addresses of members that have moved.
         requests.extend(self.introductions());
         requests
     }

@@ -50,7 +50,8 @@ impl Bootstrap {
             self.existing_cluster = introduction.formed;
         }
 
-        // Both tables are bounded (G6). A full table still updates the nodes that it has.
+        // `indirect_candidates` has the nodes that this node has only heard of, and `candidates` those that have
+        // introduced themselves. Both tables are bounded (G6). A full table still updates the nodes that it has.
         for CandidateAddress { node, peer_addr, .. } in introduction.known {
             let fits = self.indirect_candidates.len() < CANDIDATES_MAX || self.indirect_candidates.contains_key(&node);
             if fits && node != self.this.id {

@@ -57,7 +57,8 @@ impl Bootstrap {
         }
     }
 
-    /// Becomes a member. The caller reads the [admission](Self::admission), and persists it together with the state.
+    /// Becomes a member, if the admission is for the requested cluster and includes this node. The caller reads the
+    /// [admission](Self::admission), and persists it together with the state.
     pub(super) fn on_admitted(&mut self, admission: Admission) {
         let Some(join_request) = &self.join_request else { return };
         if join_request.cluster != admission.bootstrap_record.cluster || self.state != BootstrapState::Free {

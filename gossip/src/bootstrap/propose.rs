@@ -46,8 +46,8 @@ impl Bootstrap {
             return;
         }
 
-        // Every proposal includes the first seed that can be a member, so that nodes with the same seeds cannot commit
-        // two proposals. An error means that the node must wait for a seed.
+        // Every proposal includes the first seed that can be a member. That seed accepts only one proposal, so nodes
+        // with the same seeds cannot commit two. An error means that the node must wait for a seed.
         let required_seed = match self.required_seed(options.expect, now) {
             Ok(seed) => seed,
             Err(awaited) => {
@@ -74,7 +74,7 @@ impl Bootstrap {
     }
 
     fn propose(&mut self, record: BootstrapRecord, now: Duration) {
-        // Members need unique names. `obstacle` tells the operator about duplicates.
+        // Members need unique names. `Bootstrap::waiting_for` reports duplicates to the operator.
         let names: BTreeSet<_> = record.members.iter().map(|member| &member.name).collect();
         if names.len() < record.members.len() {
             return;
@@ -145,6 +145,7 @@ impl Bootstrap {
 
         let others = other_members(record, self.this.id);
         if others.is_subset(&proposal.accepted) {
+            // The commit is sent to these members until each has confirmed it.
             self.unconfirmed = others;
             self.state = BootstrapState::Formed(record.clone());
         }

@@ -27,7 +27,7 @@ impl Bootstrap {
         }
     }
 
-    /// Proposes no cluster before this time, so that an [invitation](Self::invitation) can arrive.
+    /// Makes the node propose no cluster before this time, so that an [invitation](Self::invitation) can arrive.
     #[must_use]
     pub fn listening_until(self, time: Duration) -> Self {
         Self { next_proposal: time, ..self }
@@ -52,8 +52,9 @@ impl Bootstrap {
 
         for seed in &self.seeds {
             let Some(node) = self.node_at(seed) else {
-                // A node that bootstraps alone has no second member to confirm that there is no cluster yet. So it
-                // waits without a time limit for the seeds that are listed before itself.
+                // This seed has not responded. A node that bootstraps alone has no second member to confirm that there
+                // is no cluster yet. So it waits without a time limit for the seeds that come before its own address in
+                // the list.
                 let waits_indefinitely = is_alone && required.is_none();
                 if now < SEED_WAIT_MAX || waits_indefinitely {
                     return Err(format!("a response from the seed {seed}, which may already belong to a cluster"));

@@ -2,8 +2,8 @@
 //!
 //! The catalogue is a map from names to values, with its own chain of [`Decisions`]. That chain is separate from the
 //! topology's, so an edit neither moves partitions nor waits for them. Each decided value is an [`Edition`]. To keep
-//! decisions small, an edition contains only the recent changes, and the other entries are in a [`FullEdition`] that many
-//! editions share. A node always has the base of the edition that it knows (G22).
+//! decisions small, an edition contains only the recent changes, and the other entries are in its *base*, a
+//! [`FullEdition`] that many editions share. A node always has the base of the edition that it knows (G22).
 //!
 //! - `edits` proposes the edits of this node's clients. Any member can do so.
 //! - `fetch` downloads a base, for a node that has missed many editions.
@@ -15,9 +15,9 @@
 //! [`Catalogue::base`] durable, and puts their entries, the [`Table`], into force. A request to the node itself takes
 //! the same path.
 //!
-//! The *known* edition is the latest that this node has learnt, and its *epoch* is its version number. Its *position*
-//! is its place in the chain. A voter *abstains* while its disk may be an old copy that lacks some of its votes. A
-//! *recovery* continues the chain after a majority of the voters is lost for good.
+//! The *known* edition is the latest that this node has learnt. An edition's *epoch* is its version number. Its
+//! *position* in the chain is the epoch together with the last *recovery*, which continues the chain after a majority
+//! of the voters is lost for good.
 
 mod edition;
 mod edits;
@@ -93,7 +93,8 @@ pub struct Catalogue {
     random: Random,
 }
 
-/// A request from which a voter has abstained.
+/// A request from which a voter has *abstained*: it could not vote yet, for example because its disk may be an old copy
+/// that lacks some of its votes.
 struct Retry {
     request: CatalogueRequest,
     due_at: Duration,
@@ -102,8 +103,8 @@ struct Retry {
 impl Catalogue {
     /// Continues from the persisted `state` and `base`. The node does not vote before [`Catalogue::confirm_disk`].
     ///
-    /// `prevails` matters when the members' registries are merged (G24): an entry for which it is true wins even over
-    /// later versions for which it is false.
+    /// `prevails` is for the upgrade that imports the members' gossiped registries (G24). If they disagree on an entry,
+    /// a version for which it is true wins even over later versions for which it is false.
     pub fn new(
         this: NodeId,
         state: AcceptorState<Edition>,
@@ -165,13 +166,15 @@ impl Catalogue {
         self.informants.len() >= topology.members().len() / 2
     }
 
-    /// Whether this node has asked another member for its edition, and now has that edition or a later one.
+    /// Whether some other member has responded to a request for its edition, and this node has that edition or a later
+    /// one.
     pub fn has_learnt(&self) -> bool {
         let mut others = self.informants.iter().filter(|node| **node != self.this);
         others.any(|node| self.reported_epochs.get(node).is_some_and(|epoch| *epoch <= self.known().epoch()))
     }
 
-    /// Whether a majority of the voters has reported editions to this process that are no later than this node's.
+    /// Whether this node is at least as far as a majority of the voters, by the editions that they have reported to
+    /// this process.
     pub fn has_caught_up(&self, topology: &Topology) -> bool {
         let mut not_ahead = BTreeSet::from([self.this]);
         for (&node, &epoch) in &self.reported_epochs {
@@ -197,8 +200,8 @@ impl Catalogue {
         }
     }
 
-    /// Responds to a request. Clients must no longer be able to change `registry`, because its entries may be imported
-    /// into the catalogue.
+    /// Responds to a request. `registry` is this node's gossiped predecessor of the catalogue. The caller must have
+    /// closed it to clients' changes, because a change after its import into the catalogue would be lost.
     pub fn handle(
         &mut self,
         from: NodeId,
@@ -295,7 +298,7 @@ impl Catalogue {
             Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
             // Two editions at one position mean that voters with old disks have decided a second time (G25).
             Known(edition) if edition.position() == self.known().position() && edition != *self.known() => {
-                // Only a further decision reunites the two.
+                // `upkeep` then proposes a further edition, which both sides will learn.
                 self.upkeep.forked_at = Some(edition.position());
             }
             response => {
@@ -311,7 +314,8 @@ impl Catalogue {
         let before = self.known().clone();
         let result = call(&mut self.decisions);
 
-        // The new base consists of the previous edition's entries. Any other base would have been fetched first.
+        // If the learnt edition has a new base, that base is a snapshot of the previous edition. An edition with any
+        // other base is learnt only after `fetch` has installed that base.
         if !self.known().rests_on(&self.base) {
             self.base = Arc::new(before.table(&self.base).to_base());
         }

@@ -1,4 +1,4 @@
-//! A chain of values that the voters decide one after another. A cluster has one chain for its
+//! Runs Paxos among the voters, to decide a chain of values one after another. A cluster has one chain for its
 //! [`Topology`](rondo_ring::Topology), and one for its catalogue.
 //!
 //! Each decided value names its voters, and a majority of them decides the next value (G12). Each decision is one
@@ -275,9 +275,10 @@ impl<T: Decided> Decisions<T> {
         let Some(proposer) = &mut self.proposer else { return Ok(()) };
         let decided = proposer.reply(from, request, vote, now);
 
-        // The votes may show that the known value had no successor when the proposal began. The next value is then
-        // decided after this node's start, so no forgotten vote can concern that value's successor. The node may
-        // therefore vote again once it learns the value (G14).
+        // This lets a node that may have forgotten votes vote again (G14). The votes may show that the known value had
+        // no successor when this proposal began, which was after the node's start. So the successor is decided after
+        // the start, and the forgotten votes cannot be about any later decision. The node may vote once it learns that
+        // successor.
         if let Some(position) = proposer.without_successor() {
             self.acceptor.note_without_successor(position);
         }

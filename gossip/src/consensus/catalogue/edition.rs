@@ -1,14 +1,13 @@
 //! The data of the catalogue: a map from names to values, which the voters decide one [`Edition`] at a time.
 //!
 //! An edition contains only the recent changes, so that a decision costs the same with few entries and with many. The
-//! other entries are in a [`FullEdition`], a snapshot of an earlier edition that many editions share. When the recent changes
-//! have grown too large, the next edition takes its predecessor as a new base.
+//! other entries are in its *base*: a [`FullEdition`], which is a snapshot of an earlier edition that many editions
+//! share. When the recent changes have grown too large, the next edition takes its predecessor as a new base.
 //!
 //! A [`Table`] reads an edition together with its base, and a [`DraftEdition`] builds the next edition.
 //!
-//! An edition's *epoch* is its version number, and its `Position` is its place in the chain of decisions. A *recovery*
-//! continues that chain after a majority of the voters is lost for good. Before a cluster has a catalogue, each member
-//! keeps the same data in a gossiped *registry*. `Entries` is the common way to read all of these.
+//! An edition's *epoch* is its version number. Its `Position` in the chain of decisions is the epoch together with the
+//! last *recovery*, which continues that chain after a majority of the voters is lost for good.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -68,7 +67,7 @@ pub struct Edition {
     pub(super) topology: Epoch,
     /// See [`Edition::is_complete`].
     pub(super) is_complete: bool,
-    /// The earlier edition whose entries are the base.
+    /// The position of the earlier edition whose entries are the base.
     pub(super) base: Position,
     /// The changes since the base. `None` removes an entry.
     recent: BTreeMap<String, Option<String>>,
@@ -117,7 +116,10 @@ impl Edition {
         }
     }
 
-    /// Whether the catalogue has imported the registries of all members (G24). Until then the registries stay in force.
+    /// Whether the catalogue has imported the registries of all members (G24).
+    ///
+    /// Before a cluster has a catalogue, each member keeps the same data in a gossiped *registry*. The registries stay
+    /// in force until the import is complete.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
@@ -144,7 +146,7 @@ impl Edition {
         }
     }
 
-    /// Whether the proposer of this edition knew a later topology.
+    /// Whether the proposer of this edition knew a later topology than `topology`.
     pub fn is_ahead_of(&self, topology: &Topology) -> bool {
         self.topology > topology.epoch()
     }
@@ -172,6 +174,7 @@ impl Edition {
             return ProposalFate::Chosen;
         }
 
+        // The id is not listed. That proves a loss only if the list still reaches back to the successor of `after`.
         let remembers_successor = self.epoch.version() <= after.version() + PROPOSALS_KEPT as u64;
         if remembers_successor { ProposalFate::NotChosen } else { ProposalFate::Unknown }
     }

@@ -1,4 +1,5 @@
-//! The edits that this node's clients make to the catalogue. An edit passes through three stages:
+//! Proposes the edits that this node's clients make to the catalogue, and reports their results. An edit passes through
+//! three stages:
 //!
 //! 1. It *waits* until this node can make a proposal.
 //! 2. It is *proposed*, together with the other waiting edits, as the next edition of the catalogue. If another node's
@@ -8,9 +9,8 @@
 //!
 //! An edit is applied at most once, and is acknowledged only after a majority of the voters has it (G21).
 //!
-//! `decisions` runs Paxos for the catalogue. A *ballot* is a Paxos proposal number: a round and the proposing node. The
-//! *known* edition is the latest that this node has learnt. A member has an edition *in force* once it has stored it
-//! and uses its entries. `ClusterSituation` is this node's current view of the members.
+//! The field `decisions` runs Paxos, and `known()` is the latest edition that this node has learnt. A member has an
+//! edition *in force* once it has stored it and uses its entries.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -83,7 +83,8 @@ pub(super) struct PendingEdits {
     spreading: Vec<DecidedEdits>,
     /// When to send the edition again to the members that have not confirmed it.
     next_spread: Duration,
-    /// The ballot that this node has last promised as a voter.
+    /// The ballot that this node has last promised as a voter. A ballot is a Paxos proposal number: a round and the
+    /// proposing node.
     promised: Ballot,
     /// When that promise was first noticed.
     promised_at: Duration,
@@ -97,7 +98,8 @@ struct Proposal {
     after: Epoch,
     /// Oldest first, and not empty.
     edits: Vec<PendingEdit>,
-    /// Whether a voter was asked to accept the proposal. From then on, another proposer can complete it.
+    /// Whether a voter was asked to accept the proposal. From then on, another proposer can complete it, so it may be
+    /// chosen even if this node gives up.
     is_offered: bool,
 }
 
@@ -135,7 +137,8 @@ impl PendingEdits {
     pub(super) fn note_sent(&mut self, request: &decisions::DecisionRequest<Edition>) {
         let Some(proposal) = &mut self.proposal else { return };
 
-        // The request may instead carry another node's edition, which Paxos has made this node adopt.
+        // Paxos can make this node offer another node's edition instead of its own. `fate_of` returns `Chosen` only if
+        // the edition in the request carries this proposal's id.
         if let decisions::DecisionRequest::Accept { value, .. } = request
             && value.fate_of(proposal.id, proposal.after) == ProposalFate::Chosen
         {
@@ -173,7 +176,7 @@ impl PendingEdits {
 }
 
 impl DecidedEdits {
-    /// Whether the clients should get their results now.
+    /// Whether the clients should get their results now. `situation` is this node's current view of the members.
     fn have_waited_enough(&self, this: NodeId, situation: &ClusterSituation<'_>, now: Duration) -> bool {
         let waited = now - self.decided_at;
         if waited >= SPREADING_MAX {
@@ -238,9 +241,9 @@ impl Catalogue {
         finish_all(self.edits.waiting.drain(..timed_out), &Err(error));
     }
 
-    /// Whether edits can be proposed. They cannot until the catalogue has imported the members' registries, nor while
-    /// it needs a recovery. A recovery continues the chain of decisions after a majority of the voters is lost for
-    /// good.
+    /// Whether edits can be proposed. They cannot until the catalogue has imported the members' gossiped registries
+    /// after an upgrade, nor while it needs a recovery. A recovery continues the chain of decisions after a majority of
+    /// the voters is lost for good.
     fn takes_edits(&self, situation: &ClusterSituation<'_>) -> bool {
         self.known().is_complete() && !self.needs_recovery(situation)
     }
@@ -267,14 +270,16 @@ impl Catalogue {
 
     /// Proposes as many waiting edits as fit into one edition.
     ///
-    /// An edit that writes nothing is proposed too, because the entries that it has read may be outdated.
+    /// An edit that writes nothing is proposed too. The entries that it has read may be outdated, and only a decision
+    /// shows that they were the latest.
     pub(super) fn propose_edits(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         if self.is_turn_of_others(now) || self.edits.are_proposed() || !self.takes_edits(situation) {
             return;
         }
         let Some(oldest) = self.edits.waiting.front() else { return };
 
-        // The round rises by one for each millisecond of waiting, so the node whose clients have waited longest wins.
+        // The higher Paxos round wins. It rises by one for each millisecond of waiting, so the node whose clients have
+        // waited longest wins.
         let waited = now - oldest.arrived_at;
         self.decisions.skip_rounds(waited.as_millis() as u64);
 

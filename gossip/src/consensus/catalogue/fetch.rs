@@ -51,8 +51,9 @@ impl Catalogue {
             return false;
         }
 
-        // If voters with old disks have made the chain branch, a base with a familiar position can have other entries.
-        // So the base is fetched unless the edition is known to descend from this node's.
+        // Voters that were restored from old disks can decide a position a second time. The edition's base may then
+        // have the same position as this node's, but other entries. So the base is fetched unless the edition is known
+        // to descend from this node's.
         if !edition.follows(self.known()) {
             return true;
         }

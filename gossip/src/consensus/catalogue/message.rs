@@ -3,7 +3,7 @@
 //!
 //! Besides the Paxos messages that decide each [`Edition`], there are two downloads, which go page by page. One is for
 //! an edition's *base*, the snapshot to which the edition's recent changes apply. The other is for a member's gossiped
-//! *registry*, which the catalogue imports once after an upgrade.
+//! *registry*, which held the same data before the cluster had a catalogue, and is imported once after the upgrade.
 
 use serde::{Deserialize, Serialize};
 

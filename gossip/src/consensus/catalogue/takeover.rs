@@ -20,7 +20,8 @@ use crate::records::registry::{Entry, EntryVersion, Registry};
 
 /// The download and merge of all members' registries.
 pub(super) struct Takeover {
-    /// Selects the entries that win even over later versions. The server selects those of linearizable buckets.
+    /// Selects the entries that win even over later versions. The server selects those of linearizable buckets, so that
+    /// the import never makes such a bucket eventual.
     prevails: fn(&Entry) -> bool,
     /// The members that have sent at least one page.
     progress: BTreeMap<NodeId, DownloadProgress>,
@@ -97,8 +98,8 @@ impl Takeover {
 
     /// Orders the entries with one name. A prevailing entry wins, and otherwise the highest version.
     ///
-    /// A version counts however far ahead its clock was. So the revocation of a token always wins: the node that
-    /// revoked the token had its entry, and chose a higher version.
+    /// A version is accepted even if its writer's clock was far ahead. So the revocation of a token always wins: the
+    /// node that revoked the token had its entry, and chose a higher version.
     fn rank<'a>(&self, entry: &'a Entry) -> (bool, EntryVersion, Option<&'a str>) {
         let mut prevails = (self.prevails)(entry);
         if mutant("takes over the latest mode") {
@@ -107,8 +108,8 @@ impl Takeover {
         (prevails, entry.version, entry.value.as_deref())
     }
 
-    /// Writes as many of the merged entries that the draft lacks as fit. If all of them fit, the edition is marked
-    /// *complete*, which ends the import. Otherwise a later edition takes the rest.
+    /// Writes the merged entries that the draft lacks into it, as many as fit. If all of them fit, the edition is
+    /// marked *complete*, which ends the import. Otherwise a later edition takes the rest.
     pub(super) fn fill(&self, draft: &mut DraftEdition<'_>) {
         let differing = self.merged.values().filter(|entry| draft.value(&entry.name) != entry.value.as_deref());
         let mut writes: Writes = differing.map(|entry| (entry.name.clone(), entry.value.clone())).collect();

@@ -1,4 +1,4 @@
-//! The requests and proposals that the catalogue needs although no client has asked for them. They run on every tick.
+//! The catalogue's housekeeping: the requests and proposals that no client asks for. It runs on every tick.
 //!
 //! The catalogue is a chain of *editions*. Each edition names the voters that decide its successor by Paxos. `known()`
 //! is the latest edition that this node has, and `state()` holds its votes on the next. A `ClusterSituation` is the caller's
@@ -28,8 +28,9 @@ use crate::consensus::decisions::{Decided, Position, driver, is_majority};
 
 /// Interval at which a node repeats the requests in this module.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
-/// A voter that has accepted an edition waits this long for the decision. Then it makes a proposal itself, so that an
-/// unconfirmed edit does not take effect much later. A node that abstains does the same, so that it can vote (G14).
+/// How long a voter that has accepted an edition waits for the decision, before it makes a proposal itself. Otherwise
+/// the accepted edition could be chosen much later, long after its client has given up. A node that abstains also
+/// proposes after this time, because a decision lets it vote again (G14).
 const STALLED_MAX: Duration = Duration::from_secs(3);
 /// A voter whose disk lacks votes reports that after this time. Until then, the others may still decide without it.
 const LOST_VOTES_AFTER: Duration = Duration::from_secs(6);
@@ -42,7 +43,8 @@ pub(super) struct Upkeep {
     lost_votes: Option<LostVotes>,
     /// The catalogue's voters that are no longer members.
     gone: BTreeSet<NodeId>,
-    /// A position at which a member knows another edition than this node. Only a further decision reunites the two.
+    /// A position at which a member knows another edition than this node. Both sides agree again once a further edition
+    /// is decided.
     pub(super) forked_at: Option<Position>,
 }
 
@@ -225,7 +227,8 @@ impl Catalogue {
 
     /// Proposes a recovery, which continues from the latest edition that any member knows (G16).
     fn recover(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
-        // All members must be up to agree, so it costs nothing to leave recoveries to one node. Then no two compete.
+        // Only the first voter proposes recoveries, so that no two compete. That costs no availability, because a
+        // recovery needs all members to be up anyway.
         let members = situation.members();
         let is_first_voter = situation.topology.voters().first() == Some(&self.this);
         if !is_first_voter || !members.is_disjoint(&situation.down) {
