@@ -7,8 +7,8 @@
 //! 3. runs the route's handler, and turns a [`Problem`] or a panic into an error response;
 //! 4. adds the common response headers, and records the request in the logs and metrics.
 //!
-//! [`RareHeaders`] is an optimisation: one pass tells whether a request has any of the rarely used headers. For most
-//! requests it has none, and `rare.among(headers)` then returns an empty map, in which a lookup is cheaper.
+//! [`RareHeaders`] is an optimisation: one pass tells whether a request has any of the rarely used headers. Most
+//! requests have none, and `rare.among(headers)` then returns an empty map, in which a lookup is cheaper.
 
 use std::io;
 use std::net::SocketAddr;
@@ -131,8 +131,8 @@ impl Http {
         // Identify the request, and continue the client's trace if it has sent one.
         let parent = TraceParent::read(rare.among(request.headers()));
         let id = self.state.ids().request_id_for(rare.among(request.headers()), parent);
-        // The position identifies a span within its trace: this node's span if it records one, and otherwise the
-        // client's.
+        // `trace_position` names the span that further work belongs to: this node's if it records one, and otherwise
+        // the client's.
         let mut span = begin_span(operation, parent);
         let trace_position = span.as_deref().map(Span::place).or(parent.map(TraceParent::place));
         let mut timing = RequestTiming::new(trace_position, &id);
@@ -145,6 +145,7 @@ impl Http {
         let is_read = request.method().is_safe();
         let is_head = request.method() == Method::HEAD;
         let (mut parts, incoming) = request.into_parts();
+        // `unread` later receives the part of the body that the handler leaves unread.
         let (mut incoming, unread) = unread_body::wrap_body(&parts, rare, incoming);
 
         // These two are declared outside the block, because an error response gets them too.
@@ -192,7 +193,8 @@ impl Http {
         drop(incoming);
 
         let mut result = handled.unwrap_or_else(|panicked| Err(panicked.into()));
-        // An earlier attempt may have been applied, so an inconclusive error must not claim that nothing was written.
+        // If the client retries a transaction, an earlier attempt may have been applied. So an inconclusive error must
+        // not claim that nothing was written.
         if matches!(operation, Operation::Transaction) && IdempotencyKey::marks_retry(&parts.headers) {
             result = result.map_err(Problem::of_retry);
         }
@@ -202,7 +204,8 @@ impl Http {
             drop_body(&mut response);
         }
 
-        // In HTTP/1, the unread rest of a body stands in the way of the connection's next request.
+        // In HTTP/1, the unread rest of a body blocks the connection's next request. So it is read and discarded, or
+        // the connection is closed.
         if let Some(rest) = unread.and_then(UnreadBody::rest) {
             Box::pin(rest.finish_request(&mut response)).await;
         }
@@ -256,6 +259,7 @@ impl Http {
         check_expectation(rare.among(&parts.headers))?;
         // Refuses a POST that another site's page has made a browser send, such as that of a form.
         cross_origin::check_post(&state.shared.cors_origins, parts)?;
+        // Checks the access token, and that it permits this route.
         let client = access::check(state, parts, found)?;
 
         // A node that is not in a cluster yet has an empty catalogue, which no handler may see (Y5).
@@ -265,18 +269,18 @@ impl Http {
         }
 
         if rare.are_sent() {
-            // In order: a proxy has not altered the path; a write has no header that its handler would ignore; the
-            // cluster version is at least `Rondo-Min-Version`. Last, `Rondo-Restoring` is noted, which marks a restore
-            // from a backup.
+            // Refuses a path that a proxy has altered.
             proxies::check_path(parts)?;
+            // Refuses a header that the handler of a write would ignore.
             write_headers::check(parts, body)?;
+            // Refuses the request if the cluster version is below `Rondo-Min-Version`.
             min_version::check(state, &mut parts.headers)?;
+            // Notes `Rondo-Restoring`, which marks a restore from a backup.
             restoring::take(parts)?;
         }
 
         let route = found.route(parts.uri.path())?;
-        // The route's class says which limit the request counts towards while it holds the permit. Above it, this is a
-        // 429.
+        // The route's class selects a limit on concurrent requests. At that limit, `admit` returns a 429.
         let permit = state.admit(route.class, &client)?;
         Ok((route, permit))
     }

@@ -39,7 +39,8 @@ pub(crate) struct Call<'a> {
     /// The request id.
     pub(crate) id: &'a str,
     pub(crate) timing: &'a mut RequestTiming,
-    /// The permit for the route's admission class. A handler that streams its response moves it into the stream.
+    /// Counts the request towards the node's limit on concurrent requests of its class, until it is dropped. A handler
+    /// that streams its response moves it into the stream.
     pub(crate) permit: &'a mut Permit,
 }
 

@@ -119,7 +119,8 @@ async fn next_piece<B: Upload>(
             continue;
         }
 
-        // A wait outlasts its limit only if this node has paused, which does not count against the client.
+        // `until.elapsed()` is normally zero. It is positive only if this node itself was paused beyond the end of the
+        // wait. That time does not count against the client.
         if let Some(until) = wait_until {
             *deadline += until.elapsed();
         }

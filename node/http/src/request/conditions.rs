@@ -7,7 +7,7 @@
 //! | [`ABSENT_ETAG`], the ETag of a key without a value | the key must not exist | the key must exist |
 //! | a list of ETags | the key must have one of them | refused |
 //!
-//! `read_conditions` handles the `If-None-Match` of a read.
+//! `read_conditions.rs` handles the `If-None-Match` of a read.
 
 use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
@@ -184,7 +184,7 @@ fn is_only_absent_etag(values: &[&str]) -> bool {
     elements(values).map(unquoted).eq([Some(ABSENT_ETAG)])
 }
 
-/// Refuses a request that has any values for a header that it must not have.
+/// Refuses the request if it has the header `name`, which means that `values` is not empty.
 pub(crate) fn refuse(name: &HeaderName, values: &[&str], allowed: &str) -> Result<(), Problem> {
     if values.is_empty() { Ok(()) } else { Err(refused(name, values, allowed)) }
 }

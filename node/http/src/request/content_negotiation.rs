@@ -82,6 +82,7 @@ impl ResponseFormat {
             }
         }
 
+        // A list format that the client likes less than the raw value is used only if the key has several versions.
         match best_list {
             None => Self::Value(None),
             Some(format) if list_weight < value_weight => Self::Value(Some(format)),

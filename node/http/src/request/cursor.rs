@@ -8,8 +8,8 @@
 //! FLAGGED  flags  [watch id]  [time]   text  checksum
 //! ```
 //!
-//! The text is a key, a position in an index, or a *folder*. In a listing with a delimiter, a folder stands for all
-//! keys that are the same up to the first delimiter after the prefix.
+//! The text is a key, a position in an index, or a *folder*. A listing with a delimiter shows the keys that are the
+//! same up to that delimiter as one folder, such as `a/` for `a/1` and `a/2`.
 //!
 //! A `Selection` describes which keys a listing covers: its prefix, delimiter and order, and for an index query its
 //! `Search`. A *position* in an index is a text made of the indexed values and the key.
@@ -47,15 +47,16 @@ pub(crate) struct Cursor {
     pub(crate) after: String,
     /// The id from the first page, with which the client can start a watch once it has finished the listing.
     pub(crate) watch_id: Option<u64>,
-    /// In a query: the [time of the first page](Search::began_us).
+    /// In a query: the [time of the first page](Search::began_us). Later pages use the versions that were alive then,
+    /// so that a key does not appear again when one of its siblings expires.
     pub(crate) began_us: Option<u64>,
 }
 
 impl Cursor {
     /// Encodes the cursor for the client. Its checksum ties it to this bucket and selection.
     pub(crate) fn seal(&self, bucket: &str, selection: &Selection) -> String {
-        // If the listing continues after a whole folder, the folder's name is enough to say so.
-        // `last_in` is the last key that the folder can possibly have, so continuing after it skips the whole folder.
+        // A listing skips a whole folder by continuing after `last_in`, the last key that the folder can possibly have.
+        // The cursor then stores only the folder's name.
         let folder = selection.folder_of(&self.after).filter(|folder| selection.last_in(folder) == self.after);
 
         let mut flags = 0;

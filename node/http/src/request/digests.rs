@@ -1,7 +1,7 @@
 //! Checks the body of a write against the digests that the client has sent with it.
 //!
 //! The headers are `Content-Digest` and `Repr-Digest` (RFC 9530), `Digest` (RFC 3230) and `Content-MD5` (RFC 1864),
-//! which Terraform sends. A node decodes no content, so all of them are about the same bytes.
+//! which Terraform sends. A node never decompresses a body, so all of them are digests of the same bytes.
 //!
 //! The router [reads](Digests::read) the headers. The request's body then [adds](Digests::add) each piece as it
 //! arrives, and [compares](Digests::finish) the results at its end.

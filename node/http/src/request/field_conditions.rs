@@ -1,4 +1,4 @@
-//! The condition of a write that fields of the stored JSON have certain values, as in `?if_field=/status&eq=open`.
+//! Makes a write conditional on fields of the stored JSON, as in `?if_field=/status&eq=open`.
 //!
 //! Each pair of a JSON Pointer and an expected value is a [`FieldTest`]. A line of a batch has them in `if_fields`.
 //! [`of_query`] parses the tests, [`set`] attaches them to the request, and [`or`] makes them the write's condition.
@@ -59,7 +59,8 @@ fn field_test(query: &Query<'_>, pointer: &str, value: &str) -> Result<FieldTest
 fn untyped_test(pointer: &str, value: &str) -> Option<FieldTest> {
     let as_string = Value::from(value).to_string();
 
-    // Only a bare number, boolean or null has a second meaning. `FieldTest::new` fails if the value is none of these.
+    // A bare number, boolean or null matches both as that literal and as a string. For any other word, the first
+    // `FieldTest::new` fails because the word is not JSON, and only the string is tested.
     let may_be_literal = value.trim() == value && !value.starts_with(['"', '[', '{', '\u{feff}']);
     if may_be_literal && let Some(test) = FieldTest::new(pointer, &[value, as_string.as_str()]) {
         return Some(test);

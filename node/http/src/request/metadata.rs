@@ -28,7 +28,7 @@ pub(crate) fn metadata(headers: &HeaderMap, rare: &HeaderMap) -> Result<Metadata
 fn content_type(headers: &HeaderMap) -> Result<Bytes, Problem> {
     let sent = value_to_store(headers, &CONTENT_TYPE)?;
 
-    // `curl -d` sends the type of an HTML form by default, whatever the body is.
+    // The type of an HTML form is not stored, because `curl -d` sends it by default, whatever the body is.
     if is_form(&sent) {
         return Ok(Bytes::new());
     }

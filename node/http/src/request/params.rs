@@ -48,13 +48,12 @@ pub(crate) struct RequestOptions {
     /// The TTL of the value that the request stores.
     pub(crate) ttl: Option<Expiration>,
     /// Whether a read waits for its read repairs. See [`Self::for_follower`].
-    ///
-    /// It is set for a client that keeps a copy of a bucket with a change feed.
     pub(crate) is_settled: bool,
 }
 
 impl RequestOptions {
-    /// Raises R to a majority, so that no acknowledged write is missing if the bucket has a lower one.
+    /// Raises R to at least a majority, so that the result misses no acknowledged write even if the bucket's R is
+    /// lower.
     pub(crate) fn with_a_majority(self, bucket: &Bucket) -> Self {
         Self { r: self.r.at_least_quorum(bucket.n, bucket.w), preferred_r: None, ..self }
     }
@@ -80,8 +79,9 @@ impl RequestOptions {
 
     /// The options for the reads of a *follower*: a client that keeps a copy of the bucket up to date with a watch.
     ///
-    /// If the bucket has a change feed, no later event would correct a wrong result from a fallback, or a value that
-    /// vanishes with the only replica that has it. So the reads need a strict majority, and wait for their repairs.
+    /// With a change feed, the follower reads a key once for each change, and keeps the result. No later event would
+    /// correct a stale result from a fallback, or a value that is lost with the only replica that has it. So the reads
+    /// need a strict majority, and wait for their repairs.
     pub(crate) fn for_follower(self, bucket: &Bucket) -> Self {
         if bucket.keep_changes.is_none() {
             return self;
@@ -271,6 +271,7 @@ fn choose_level(sent: SentOption<'_>, bucket: &Bucket, usage: LevelUse) -> Resul
 
 fn parse_level(text: &str, bucket: &Bucket, usage: LevelUse) -> Result<ChosenLevel, String> {
     let requested = text.parse().map_err(|_| bucket.allowed_levels(usage))?;
+    // This checks the level against the bucket, and turns `strong` into an ordinary level.
     let level = bucket.level(requested, usage)?;
     Ok(ChosenLevel { level, is_strong: requested == RequestedLevel::Strong })
 }

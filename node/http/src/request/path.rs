@@ -53,7 +53,7 @@ pub(crate) fn bucket(raw: &str) -> Result<String, Problem> {
 
 /// Refuses a grouped bucket while members of an earlier release may run, because they would treat its keys as damaged.
 pub(crate) fn check_upgraded(state: &HttpState, bucket: &str) -> Result<(), Problem> {
-    // The name of a bucket tells whether it is grouped.
+    // The suffix of a bucket's name tells whether it is grouped.
     if KeyGroup::applies_to(bucket) && state.view()?.cluster_version() < ClusterVersion::GROUPS {
         let version = ClusterVersion::GROUPS;
         let detail = format!("a grouped bucket needs cluster version {version}; finish the upgrade first");
@@ -102,12 +102,13 @@ pub(crate) struct ArrivedUri(pub(crate) Uri);
 
 /// Removes the trailing slash from a read of a path such as `/v1/buckets/` or `/v1/kv/fruit/`, before it is routed.
 ///
-/// Returns a mistake if the slash follows a bucket in `/v1/kv/`. The request then lists the bucket, but the client may
-/// have meant to read a key whose name comes from a variable that is not set.
+/// Returns a `Mistake`, which becomes a warning to the client, if the slash follows a bucket in `/v1/kv/`. The request
+/// then lists the bucket, but the client may have meant to read a key whose name comes from a variable that is not set.
 pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) -> Option<Mistake> {
     let path = request.uri().path().strip_suffix('/')?;
 
-    // A write keeps its slash, because there it mostly stands before a variable that is not set.
+    // A write keeps its slash. It is most likely `/v1/kv/fruit/$KEY` with an unset variable, which must not become a
+    // request on the whole bucket.
     if !request.method().is_safe() {
         return None;
     }

@@ -7,8 +7,8 @@
 //! - A bucket that has reached its quota accepts it.
 //! - The response to a read says when the key was last written or deleted ([`last_write`]).
 //! - The condition of a write also holds against concurrent writes that have no condition
-//!   ([`Service::serialize_writes`](rondo_server::Service::serialize_writes)). If it misses such a write during a
-//!   failover, that write wins over the restored version
+//!   ([`Service::serialize_writes`](rondo_server::Service::serialize_writes)). If the condition misses such a write
+//!   during a failover, that write still wins over the restored version
 //!   ([`Metadata::is_restored`](rondo_storage::versions::Metadata::is_restored)).
 
 use http::request::Parts;
@@ -28,7 +28,7 @@ pub(crate) const WRITTEN: HeaderName = HeaderName::from_static("rondo-written");
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restoring;
 
-/// Takes the header out of a request, and notes it for [`Client::of`].
+/// Removes the header from a request, and adds the extension `Restoring` instead, which [`Client::of`] reads.
 pub(crate) fn take(parts: &mut Parts) -> Result<(), Problem> {
     let Some(value) = parts.headers.remove("rondo-restoring") else { return Ok(()) };
     if value.is_empty() {
@@ -56,8 +56,8 @@ pub(crate) fn last_write(object: &Object) -> HeaderValue {
     }
 }
 
-/// Refuses a request on the keys of a lost bucket, unless it restores them. A bucket that is being converted between
-/// eventual and linearizable refuses every request, even a restore.
+/// Refuses a request on the keys of a lost bucket, unless it restores them. A bucket that is being converted to another
+/// mode or N refuses every request, even a restore.
 pub(crate) fn check(state: &HttpState, bucket: &str, client: &Client) -> Result<(), Problem> {
     if state.service().is_converting(bucket) {
         let detail =

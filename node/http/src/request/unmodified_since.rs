@@ -48,8 +48,9 @@ pub(crate) async fn condition(
     let is_modified = object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since_s);
     let current_etag = object.etag(state.service().wall_us(), request.bucket.conflict);
 
-    // The write is not refused here, but gets a condition that never holds. It may be the retry of a write that has
-    // succeeded, and only the replica can recognise that, by its `Idempotency-Key`.
+    // If the key was modified, the write is not refused here, but gets a condition that never holds (an empty list of
+    // ETags). It may be the retry of a write that has succeeded, and only the replica can recognise that, by its
+    // `Idempotency-Key`.
     if is_modified {
         return Ok(Some(Condition::AnyOf([].into())));
     }

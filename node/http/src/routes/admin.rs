@@ -1,9 +1,9 @@
 //! The routes with which operators change the cluster.
 //!
 //! This file handles membership changes: `POST /v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone` and
-//! `regions`. They share one handler, [`change`], and differ only in their bodies, which are in [`changes`] and
-//! [`regions`]. The other administrative routes, such as those for backups, buckets and access tokens, have a submodule
-//! each.
+//! `regions`. They share one handler, [`change`], and differ only in the type of their body (`ChangeBody`). Those types
+//! are in [`changes`] and [`regions`]. The other administrative routes, such as those for backups, buckets and access
+//! tokens, have a submodule each.
 //!
 //! The cluster carries out a change in the background, so the response to an accepted request is a 202 that links to
 //! the progress. With `?plan=true` nothing changes, and the response says which data would move.
@@ -57,6 +57,7 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
     let view = state.view()?;
     let topology = view.topology();
 
+    // Validate the body, and look up the member that it names.
     let (member, change) = body.change(&Members(&view))?;
     // A change of the regions must not leave a bucket with fewer replicas than its R or W.
     regions::check_buckets(state.service(), &change, topology.replicas_max())?;

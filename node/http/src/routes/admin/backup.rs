@@ -7,17 +7,13 @@
 //! - [`definitions`] returns what a backup contains apart from the rows.
 //! - [`snapshot`] and [`marks`] help it not to copy half of a transaction.
 //! - [`survey`] brings the replicas of some partitions up to date, and [`page`] returns the rows, a page at a time.
-//! - [`note`] records that the backup is complete, and [`last`] returns that record.
+//! - [`note`] records that the backup is complete, and [`last`] returns that record. `report` records a problem that
+//!   `rondo backup` has found at the backup's location.
 //!
 //! Pages, surveys, snapshots and marks are not JSON. They use the binary encoding of [`rondo_api::backup`].
 //!
-//! A *page* is the part of a partition's rows that fits into one response. A *survey* is the step that prepares
-//! partitions to be copied. A member's *mark* changes whenever it stores a transaction's write, so equal marks before
-//! and after show that no transaction ran meanwhile.
-//!
 //! A page or a survey can take long. `waiting::respond` then sends heartbeats until the result is ready, so that the
-//! client does not time out. Finally, `report` lets `rondo backup` tell the cluster of something that it has found at
-//! the backup's location.
+//! client does not time out.
 
 mod waiting;
 
@@ -43,10 +39,11 @@ use crate::routes::kv::siblings::rfc3339;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
-/// Maximum size of a request for a page or a survey. The former names rows of an earlier backup, with at most 20
-/// bytes for each.
+/// Maximum size of a request for a page or a survey. A request for a page lists rows of an earlier backup, with at most
+/// 20 bytes for each.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of a request for marks or a snapshot. The former names members, with at most 19 bytes for each.
+/// Maximum size of a request for marks or a snapshot. A request for marks lists members, with at most 19 bytes for
+/// each.
 const MARKS_BYTES_MAX: usize = 64 << 10;
 /// The form of the body that reports a complete backup, for the response to an invalid one.
 const ALLOWED: &str = r#"{"name":text,"target":text,"started":time,"keys":number,"bytes":number}"#;
@@ -150,7 +147,8 @@ pub(crate) async fn survey(Call { state, parts, incoming, id, .. }: Call<'_>) ->
 }
 
 /// `POST /v1/admin/backup/transactions`: collects the members' *marks*. A member's mark changes whenever it stores a
-/// transaction's write, so a backup can tell whether any ran meanwhile. The request can also hold back new ones.
+/// transaction's write, so equal marks before and after a backup show that no transaction ran meanwhile. The request
+/// can also make new transactions wait.
 pub(crate) async fn marks(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let request = decode::<MarksRequest>(&read_body(state, &parts.headers, incoming, MARKS_BYTES_MAX).await?);
@@ -202,7 +200,8 @@ async fn read_body(
     body::collect_small(incoming, limits).await
 }
 
-/// Requires the content type of backups. A browser does not let another site's page send this type without permission.
+/// Requires the content type of backups. This prevents cross-site requests, because a browser does not let another
+/// site's page send this type without permission.
 fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
     let sent = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     if sent == PAGE_TYPE.as_bytes() {

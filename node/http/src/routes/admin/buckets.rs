@@ -58,6 +58,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
             continue;
         }
 
+        // `quorums.n` is the bucket's N as currently in force.
         let quorums = service.buckets().quorums(&view, name);
         let regions = regions_by_n.entry(quorums.n).or_insert_with(|| quorums.regions(&view));
         let &BucketUsage { keys, bytes, tombstones, siblings, .. } = bucket_usage;
@@ -149,7 +150,7 @@ fn properties_response(changed: &ChangedBucket) -> Response<Full<Bytes>> {
 }
 
 /// Adds a header that names the indexes that the change has dropped, if any. They cannot be in the body, because
-/// programs send the body back as properties.
+/// clients may send that body back in a PUT, where every field must be a property.
 pub(super) fn with_dropped_indexes(
     mut response: Response<Full<Bytes>>,
     changed: &ChangedBucket,

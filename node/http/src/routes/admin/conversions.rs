@@ -1,11 +1,11 @@
 //! `/v1/buckets/{bucket}/conversion`: plans, starts, shows and cancels the conversion of a bucket.
 //!
-//! A conversion changes properties that an ordinary update cannot change while the bucket has data: its `mode`, its
-//! `conflict` rule, or the N of a linearizable bucket. The cluster rewrites the keys in the background, and the bucket
-//! is closed to clients meanwhile.
+//! A conversion changes a bucket's *kind*, which an ordinary update cannot change while the bucket has data: its
+//! `mode`, its `conflict` rule, or the N of a linearizable bucket. The cluster rewrites the keys in the background, and
+//! the bucket is closed to clients meanwhile.
 //!
-//! A bucket's *kind* means these properties. The keys are first copied to an internal staging bucket. The bucket then
-//! takes its new kind, and the keys are written back.
+//! The keys are first copied to an internal staging bucket. The bucket then takes its new kind, and the keys are
+//! written back.
 
 use std::sync::Arc;
 

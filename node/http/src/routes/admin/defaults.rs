@@ -82,6 +82,7 @@ async fn change_defaults(
     let service = state.service();
     let view = state.view()?;
 
+    // Validate the fields, and compute the new defaults without storing them.
     let defaults = service.plan_defaults(&command.body).map_err(|error| failed(&error))?;
     let changes_places = places != *view.topology().places();
     if changes_places {
@@ -105,8 +106,8 @@ async fn change_defaults(
         return Ok(json(&plan));
     }
 
-    // The resize must begin before the replica slots change. Otherwise three copies that are in three regions would
-    // first gather in one region.
+    // The resize must begin before the replica slots change, because a bucket uses the first N slots. If
+    // `eu=1 us=1 ap=1` became `eu=3 us=3 ap=3` while N is still 3, all three copies would first move to `eu`.
     let n = service.set_defaults(command.body).await.map_err(|error| failed(&error))?.bucket().n;
     if tokio::time::timeout(BEGIN_MAX, wait_until_resize_begins(service, n)).await.is_err() {
         let detail = "the defaults have changed, but the voters have not started resizing the buckets: `rondo \
@@ -161,8 +162,9 @@ fn check_places(view: &View, places: &ReplicaSlots) -> Result<(), Problem> {
     topology.check_reach(places, &down).map_err(|error| change_problem(&error.into(), topology))
 }
 
-/// Waits until the topology shows the resize to `n`, or shows other moves, which the resize follows without a pause.
-/// A client that gets the response and then waits until nothing moves has therefore waited for the resize too.
+/// Waits until the topology shows the resize to `n`, or shows other moves, after which the resize begins at once.
+///
+/// A client may wait after the response until no partition moves. This ensures that it then waits for the resize too.
 async fn wait_until_resize_begins(service: &Service, n: ReplicationFactor) {
     let has_begun = |view: &View| {
         // `DEFAULTS` stands for the buckets that follow the default N, and `after` is their N once the resize is

@@ -118,8 +118,8 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
         others_ready,
         if_stopped: outlook.partitions,
         wait_reason,
-        // The other outcome is `Unchecked`: the member runs a release that cannot tell whether its writes are stored
-        // elsewhere.
+        // A finished handover can also be `Copies::Unchecked`: the member runs a release that cannot tell whether its
+        // writes are stored elsewhere.
         handed_over: handover == Some(Copies::HandedOver),
     });
     *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };

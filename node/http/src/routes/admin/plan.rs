@@ -41,13 +41,13 @@ pub(super) fn describe_plan(
 }
 
 fn describe_member(name: String, node: &NodePlan, plan: &MovePlan) -> PlannedMember {
-    // The forecast for the member's disk. Its *room* is the bytes that copies may still add, and the *missing* bytes
-    // are the room that it lacks for this move. The counts in `node` are partitions; `owns` is their number after the
-    // move.
+    // The forecast for the member's disk. `room_bytes` is how much it can still take, and `missing_bytes` is how much
+    // room it lacks for this move.
     let growth = plan.growth.get(&node.node).copied().unwrap_or_default();
     PlannedMember {
         id: node.node.to_string(),
         name,
+        // These three count partitions. `owns` is their number after the move.
         receives: node.receives,
         gives: node.gives,
         owns: node.owns,

@@ -51,6 +51,7 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     let is_confirmed = body.confirm && !is_plan;
 
     let service = state.service();
+    // The members' health reports, from before the recovery.
     let findings = service.overview().findings(&view).await;
 
     let recovery = if is_confirmed {
@@ -61,6 +62,7 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     };
     let recovery = recovery.map_err(|error| recovery_problem(&error, view.topology()))?;
 
+    // The buckets, grouped by their N and W.
     let writes = Writes::of(&service.observer(), &view);
     let losses = losses(&recovery, &lost, view.topology(), &writes, &findings, |name| service.bucket(name));
     if !is_confirmed {

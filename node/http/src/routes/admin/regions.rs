@@ -74,7 +74,7 @@ pub(super) fn check_buckets(service: &Service, change: &Change, replicas_now: us
     let Change::Regions(places) = change else { return Ok(()) };
     let replicas_after = places.total();
 
-    // A count that cannot be met even now is not the fault of this change.
+    // Only a numeric R or W can become impossible. A count that cannot be met even now is not the fault of this change.
     let becomes_impossible = |level| match level {
         ConsistencyLevel::Count(count) => (replicas_after + 1..=replicas_now).contains(&count.into()),
         _ => false,

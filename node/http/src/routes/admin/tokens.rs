@@ -170,6 +170,7 @@ pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     let mut response = json(&described(name.clone(), &grant));
 
     // If the secret is already in use, the request succeeds only if the existing token is the same in every respect.
+    // `saved()` is a token in the form in which a backup stores it.
     if let Some(existing) = access.tokens().iter().find(|existing| existing.saved().hash == saved.hash) {
         if existing.name != name || existing.grant != grant {
             return Err(different_token_exists(&existing.name));

@@ -4,8 +4,8 @@
 //! response has one result for each line, in the same order and format. A batch is not a transaction: every line is
 //! handled like a request of its own, and can fail alone.
 //!
-//! This file reads the request and begins the response. Transactions share its functions for reading a body. Continue
-//! with `run`, which schedules the lines, and `line`, which runs one.
+//! This file reads the request and begins the response. Transactions share its functions for reading a body.
+//! `batch/run.rs` schedules the lines, and `batch/line.rs` runs each of them.
 
 mod expired;
 mod line;
@@ -65,7 +65,8 @@ struct BatchRequest {
     trace: Option<Arc<Trace>>,
     client: Client,
     /// True until the first line is admitted. The request itself has counted towards the rate limit of its access
-    /// token, so that line does not count again. Otherwise requests could use up a low limit, and no line would pass.
+    /// token, so that line does not count again. Otherwise, with a low limit, the requests alone could use it up, and
+    /// no line would ever pass.
     has_paid_line: AtomicBool,
     /// The permit with which the router admitted the request.
     _admitted: Permit,
@@ -93,8 +94,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
 
 /// Looks for a line that deserves a warning, on another thread if the batch is large.
 ///
-/// Such a line is valid but probably not meant, such as one with an empty condition. The search comes first because the
-/// warning is a header, and the headers are sent before any line runs.
+/// Such a line is valid but probably a mistake, for example because its condition is empty. The search comes first
+/// because the warning is a header, and the headers are sent before any line runs.
 async fn find_mistake(state: Arc<HttpState>, batch: Arc<BatchRequest>) -> Option<Mistake> {
     let bytes = batch.lines.iter().map(Bytes::len).sum();
     aside(bytes, move || first_mistake(&*state, &batch.client, &batch.lines)).await

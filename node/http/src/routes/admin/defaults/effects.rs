@@ -116,7 +116,7 @@ impl Effects<'_> {
             warnings.push(warning.to_owned());
         }
 
-        // A level that depends on the sites has no count.
+        // `count` is `None` for levels that depend on the sites, such as `local-quorum`.
         if let Some(read_count) = r.count(n)
             && let Some(write_count) = w.count(n)
             && read_count + write_count <= n.get()

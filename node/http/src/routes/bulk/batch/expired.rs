@@ -1,7 +1,7 @@
 //! Handles a put line of a batch whose `expires` time has already passed.
 //!
 //! Such a put is never stored. It may be a line of a restore, and storing an expired value would remove the live value
-//! of its key. So the put succeeds only where storing it would make no difference, which is in a key without a value.
+//! of its key. So the put succeeds only if storing it would make no difference, which means that the key has no value.
 //! A retry of a put that was stored before it expired succeeds too.
 
 use http::HeaderMap;
@@ -67,12 +67,12 @@ impl ExpiredPuts {
         let probe = Write::of_body(state, request, put, Some(never)).await?;
         let refusal = match write::answer(state, probe, timing).await {
             Ok(reply) => return Ok(reply),
-            // return Err(Need:: => If no majority could be reached, the error says that it is the expired put that
-            // needs one.
             Err(problem) if problem.kind() == Kind::ConditionFailed => problem,
+            // If no majority could be reached, the error says that it is the expired put that needs one.
             Err(problem) => return Err(MajorityReason::ExpiredPut.explain(state, request, problem)),
         };
 
+        // The refusal carries the key's ETag if it has a value.
         let key_has_value = refusal.header_text(&ETAG).is_some();
         if !key_has_value && accepts_absent_key {
             return Ok(Reply::default());

@@ -64,8 +64,8 @@ pub(super) fn metric(line: &ParsedLine) -> metrics::Operation {
 
 /// Runs a line and renders its result, whether it succeeds or fails.
 ///
-/// The caller has reserved memory for `siblings`. If a read finds larger ones, their size is returned as the error, and
-/// the caller must run the line again with more memory.
+/// `siblings` is the size of the key's siblings for which the caller has reserved memory. If a read finds larger ones,
+/// their size is returned as the error, and the caller must run the line again with more memory.
 pub(super) async fn run(
     state: &HttpState,
     batch: &BatchRequest,
@@ -122,8 +122,8 @@ async fn carry_out(
     check_access(state, &line, batch)?;
     let BatchRequest { client, expired_puts, absent_etag, .. } = batch;
 
-    // A line beyond the batch's usual number already counts in the node's spare room, instead of among the requests.
-    // No line counts among the uploads, because the batch as a whole does.
+    // An extra line already counts in the node's spare room, instead of among the requests. No line counts among the
+    // uploads, because the batch as a whole does.
     let has_spare_room = matches!(weight, LineWeight::Extra(_));
     let class = if has_spare_room { Class::Free } else { Class::Request };
     let _admitted = state.admit(class, client)?;

@@ -1,4 +1,4 @@
-//! What a line of a batch reserves in the node's [memory budget](crate::admission::budget).
+//! Reserves memory for one line (operation) of a batch in the node's [memory budget](crate::admission::budget).
 //!
 //! While a line runs, it holds memory for the stored value that it loads. Afterwards it holds memory for its result,
 //! until that is sent. The line's own text is not counted here, but among the uploads.
@@ -92,7 +92,7 @@ impl LineMemory {
     /// Whether the result of a read, which has this many bytes, may stay in memory until earlier results are sent.
     /// Enlarges the reservation if that is necessary.
     pub(super) fn may_keep(&self, bytes: usize) -> bool {
-        // Base64 and escapes make a result somewhat larger than its value.
+        // Twice the value's size is still as expected, because Base64 and escapes make a result larger than its value.
         let expected_bytes_max = MemoryBudget::SMALL_BYTES.max(2 * self.size.expected());
         // A result of up to `SMALL_BYTES` always stays, because a reservation of that size never has to wait.
         if bytes <= expected_bytes_max {

@@ -27,8 +27,8 @@ pub(super) enum LineIdempotency {
     /// The batch has no `Idempotency-Key`, or the line names no key.
     None,
     Key(IdempotencyKey),
-    /// An earlier line on the same key has shown that another batch used the same `Idempotency-Key`. This line is
-    /// refused too, because it may have been part of that batch, at another position.
+    /// An earlier line on the same key was refused, because a different batch has used the same `Idempotency-Key`. This
+    /// line is refused too: that batch may have had the same line at another index, and it would then run twice.
     Reused,
 }
 
@@ -36,6 +36,7 @@ pub(super) enum LineIdempotency {
 #[derive(Debug, Default)]
 struct KeyHistory {
     line_count: u16,
+    /// Whether a line was refused because a different batch has used the same `Idempotency-Key`.
     has_met_other_batch: bool,
 }
 
@@ -71,7 +72,8 @@ impl LineKeys {
             return LineIdempotency::Reused;
         }
 
-        // The rank is the number of earlier lines on this key. A placeholder names no key, so it makes that unknown.
+        // The rank is the number of earlier lines on this key. It is unknown after a placeholder, which does not say
+        // which key its original line wrote.
         let rank = if self.has_placeholders { None } else { Some(history.line_count) };
         history.line_count += 1;
 
