@@ -52,8 +52,8 @@ pub struct SharedHttpState {
     /// Adds the CORS headers for web pages from `cors_origins`.
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
-    /// The names that a request may have in `Host`, which keeps foreign web pages out. Empty if clients need access
-    /// tokens, because such a page has no token.
+    /// The names that a request may have in `Host`. This stops a foreign web page that points its own DNS name at the
+    /// node (DNS rebinding). Empty if clients need access tokens, because such a page has no token.
     pub(crate) allowed_hosts: Vec<String>,
     /// Whether `/metrics` needs no access token.
     pub(crate) public_metrics: bool,
@@ -137,6 +137,7 @@ fn register_budget_gauge(metrics: &Metrics, budget: Arc<MemoryBudget>) {
 
 /// The state of one worker thread.
 pub(crate) struct HttpState {
+    /// The node behind the HTTP layer, which runs reads and writes and knows the cluster.
     service: Arc<Service>,
     pub(crate) shared: Arc<SharedHttpState>,
     /// The reads that wait for the coordinator. Each worker has its own backlog, so that reads share no lock.

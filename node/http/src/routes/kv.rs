@@ -1,4 +1,4 @@
-//! Requests on one key, whether they arrive on their own or as lines of a batch or a transaction.
+//! Handles requests on one key, whether they arrive on their own or as lines of a batch or a transaction.
 //!
 //! Every request is first checked by [`request`], which yields an [`ObjectRequest`](objects::ObjectRequest). Then:
 //!

@@ -180,10 +180,11 @@ fn complete_responses(route: &Route, mut operation: Value, errors: &Value) -> Va
         responses.push((status.into(), format!("${name}").into()));
     }
 
+    // Requests on keys, and the deletion of a bucket, can get a warning about a likely mistake.
     let can_warn = route.is_of_data() || matches!(route.handler, Handler::deleteBucket);
     if can_warn {
         for (_, response) in &mut responses {
-            // The other responses are only references.
+            // Skip the error responses, which are only `$Name` references.
             if response.is_mapping() {
                 response["headers"]["Rondo-Warning"] = "$Warning".into();
             }

@@ -54,9 +54,9 @@ impl Route {
 
     /// Whether the router refuses a request that has a body.
     ///
-    /// A client that sends a body to one of these routes means it to change or narrow the effect, but the handler would
-    /// ignore it. A read, or the DELETE of one named thing, does what the client meant even so. Those routes accept a
-    /// body, because programs may rely on that.
+    /// The handlers of these routes ignore a body, so they would not do what its sender meant. For example, a bulk
+    /// delete with a filter in its body would delete more keys than intended. Reads and the DELETE of one named thing
+    /// also ignore a body, but harmlessly. They accept one, because programs may rely on that.
     pub(crate) fn refuses_body(&self) -> bool {
         matches!(
             self.handler,
@@ -76,7 +76,7 @@ impl Route {
 }
 
 impl Handler {
-    /// Whether it reads or changes keys that the request does not name.
+    /// Whether the handler reads or changes keys that the request does not name.
     pub(crate) fn covers_a_range(self) -> bool {
         matches!(self, Self::listKeys | Self::deleteObjects | Self::watchBucket)
     }
@@ -201,8 +201,8 @@ impl RouteMatch {
             return route.need;
         }
 
-        // An unsupported method needs the same as the path's last route. If the path has routes that change something,
-        // the last route is one of them.
+        // For an unsupported method, use the path's last route. The table lists reads first, so if the path can be
+        // changed, a client needs the right to change it in order to get the 405.
         if let Some(last_route) = self.path.and_then(|path| path.routes.last()) {
             return last_route.need;
         }

@@ -19,9 +19,8 @@
 //! - Scope: `Nothing` needs no access token, and `Token` any one. `Bucket` needs these scopes on the bucket in the
 //!   path, `Cluster` the scope `admin` on all buckets, and `Backups` the right to copy all data. `Metrics` needs any
 //!   token, or none with the setting `public_metrics`.
-//! - Audit: `Change` is an administrative change, and `Token` that of an access token. `Read` is an administrator's
-//!   look at the stored copies of a key, `Page` one of the many requests of a backup, and `Range` a delete of many
-//!   keys.
+//! - Audit: `Change` is an administrative change, and `Token` a change to an access token. `Read` is an administrator's
+//!   read of the stored copies of a key, `Page` one of the many requests of a backup, and `Range` a bulk delete.
 //! - Class: `Request` is a request on objects, and `Listing` one that holds pages of keys. `Free` is always admitted,
 //!   so that health probes and operators get answers in an overload.
 

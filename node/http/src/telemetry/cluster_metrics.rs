@@ -40,6 +40,7 @@ impl ClusterMetrics {
     /// Takes the snapshot.
     pub(crate) fn of(state: &HttpState) -> Self {
         let service = state.service();
+        // `own_findings` are the problems that this node has found by itself.
         let status = cluster::cluster_status(state, service.overview().own_findings(), &Client::ANYONE);
 
         let mut snapshot = Self {

@@ -172,6 +172,7 @@ pub(crate) struct HttpCounters {
     connections_sent_away_total: AtomicU64,
     /// Busy connections that were closed to make room for a client that has far fewer.
     connections_displaced_total: AtomicU64,
+    /// Requests that were refused for their head: the request line and the headers.
     heads_refused_total: AtomicU64,
 }
 

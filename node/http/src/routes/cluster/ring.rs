@@ -22,6 +22,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let placement = view.placement(key.token(), replication);
 
     // While a partition moves or its N changes, it has two sets of replicas. The response has the set that reads ask.
+    // `read_n` is the N of that set.
     let (read_n, _) = placement.n.in_phase(placement.phase);
 
     Ok(json(&KeyPlacement {

@@ -153,6 +153,7 @@ fn progress_by_member(
 /// Counts the partitions that cannot finish moving, because their receiver or one of their sources is down.
 fn blocked_by_down_members(topology: &Topology, is_down: &dyn Fn(NodeId) -> bool) -> BlockedPartitions {
     let mut blocked = BlockedPartitions::new();
+    // `next` is the layout that the partitions are moving to. There is none while nothing moves.
     let Some(next) = topology.next() else { return blocked };
 
     for partition in (0..next.partitions().get()).map(PartitionId) {
@@ -218,7 +219,8 @@ fn count_moves(topology: &Topology) -> BTreeMap<NodeId, MemberProgress> {
         let new = next.replicas(partition);
         let has_moved = has_moved(topology, partition);
 
-        // When a bucket's N grows, a node can need data although it is in both lists of replicas.
+        // A resize changes a bucket's N. If N grows, a node that already stores the partition for other buckets can
+        // need this bucket's data, so comparing `old` with `new` would miss it.
         let receivers: Vec<NodeId> = if topology.is_resize_pending(partition) {
             topology.handovers(partition).iter().map(|handover| handover.receiver).collect()
         } else {

@@ -2,7 +2,7 @@
 //!
 //! All of them take the same steps:
 //!
-//! 1. Check the request, which yields `request` (the key, its bucket and the options) and the condition, if there is one.
+//! 1. Check the request, which yields `request` (the key, its bucket and the options) and any condition.
 //! 2. Reserve memory and read the body. Afterwards the access token is checked again, because it may have been revoked
 //!    during a long upload, and the timeout restarts, because the upload does not count towards it.
 //! 3. Turn an `If-Unmodified-Since` header into a condition, which takes a read of the key.
@@ -117,8 +117,8 @@ fn key_by_time(call: &Call<'_>) -> String {
     format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number())
 }
 
-/// Keeps a POST with a derived key from replacing an existing value. That could otherwise happen if a client uses an
-/// `Idempotency-Key` again after the key has forgotten its first use.
+/// Keeps a POST with a derived key from replacing an existing value. That could otherwise happen if a client reuses an
+/// `Idempotency-Key` after the replicas have discarded the receipt of its first use.
 fn create_only(checked: &mut CheckedRequest) {
     let CheckedRequest { request, condition, .. } = checked;
     let RequestOptions { w, quorum, .. } = request.options;
@@ -161,7 +161,7 @@ fn store(checked: CheckedRequest, call: Call<'_>) -> Result<impl Future<Output =
 
     Ok(async move {
         // A write stores again every sibling that it does not replace, so it needs memory if the key has large ones.
-        // Wait for that before reading the body. Writes that waited with their bodies would use up the upload limit.
+        // Reserve it before reading the body: otherwise the bodies of waiting writes would use up the upload limit.
         let _memory = state.reserve_rewrite(&request).await?;
 
         let value = body::collect(incoming, body_limits(state, &request), &mut upload_permit).await;
@@ -189,6 +189,7 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
 
     // The permit is declared here, so that the body counts towards the upload limit until the request ends.
     let mut upload_permit;
+    // Only linearizable buckets and buckets of documents can apply a patch.
     let body = if request.can_edit() {
         upload_permit = state.admit(Class::Upload, &request.client)?;
         let body = body::collect(incoming, body_limits(state, &request), &mut upload_permit).await?;
@@ -234,7 +235,7 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
         let noted = Box::pin(note_retry(state, &mut request, context, timing)).await;
-        // If the check has failed for lack of a majority, the error says that `repeats` is what needs one.
+        // `note_retry` reads a majority, whatever W is. If it fails for lack of one, the error blames `repeats`.
         noted.map_err(|problem| MajorityReason::Retry.explain(state, &request, problem))?;
     }
 
@@ -307,6 +308,7 @@ async fn patch_operation(parts: &Parts, body: Bytes) -> Result<Operation, Proble
 
     // A merge patch may begin with a byte order mark, so the check must look behind one.
     let json = Json::new(&body.slice_ref(rondo_text::without_byte_order_mark(&body)));
+    // `aside` runs the check on another thread if the body is large.
     let looks_like_json_patch = aside(body.len(), move || json.looks_like_json_patch()).await;
     if !looks_like_json_patch {
         return Ok(Operation::Patch(body));
@@ -343,8 +345,8 @@ async fn refuse_body(state: &HttpState, request: &ObjectRequest, incoming: &mut 
 /// Handles the parameter `repeats`, which marks an increment as a retry. Its value is the context that the client had
 /// before its first attempt.
 ///
-/// If the key may have forgotten that attempt, the retry could count twice, and must be refused. This function checks
-/// that for a document. For a register, the leader checks it.
+/// If the key's record of that attempt may have been discarded, the retry could count twice, and must be refused. This
+/// function checks that for a document. For a register, the leader checks it.
 async fn note_retry(
     state: &HttpState,
     request: &mut ObjectRequest,

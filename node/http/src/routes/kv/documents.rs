@@ -3,11 +3,11 @@
 //! A GET with `field` returns one field of the value. A GET with `conflicts` also returns a document's *conflicts*:
 //! where concurrent writes have set a field to different values, the document shows one and keeps the others.
 //!
-//! A document's context token also records the *seen fields*, which tell a later write which fields its client has
-//! seen. All this takes time in proportion to the JSON, so `aside` moves the work to another thread if the value is
-//! large.
+//! A document's *context token*, the string in `Rondo-Context`, also records the *seen fields*, which tell a later
+//! write which fields its client has seen.
 //!
-//! An increment of a field that has failed because the field is inside an array also gets its explanation here.
+//! Finding fields and conflicts takes time in proportion to the JSON, so `aside` moves the work to another thread if
+//! the value is large.
 
 use bytes::Bytes;
 use http::header::HeaderName;
@@ -76,7 +76,8 @@ pub(super) async fn explain_not_a_number(
     problem: Problem,
     timing: &mut RequestTiming,
 ) -> Problem {
-    // The pointer can only lead into an array if one of its names is an index, or `-` for the array's end.
+    // `field` is the request's JSON Pointer, split into names. It can only lead into an array if one of the names is an
+    // index, or `-` for the array's end.
     let field = &request.document.field;
     let Some(first_index) = field.iter().position(|name| name == "-" || name.parse::<usize>().is_ok()) else {
         return problem;
@@ -117,7 +118,8 @@ fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
 
 /// Returns `"/pointer":[value,…]`.
 fn conflict_member(pointer: &str, values: &[Vec<u8>]) -> Vec<u8> {
-    // The values are JSON already. So write the member with an empty array, and insert them before its closing bracket.
+    // The values are JSON already, and must not be encoded again. So `push` writes `"/pointer":[]`, and they are
+    // inserted before the closing bracket.
     let mut member = Vec::new();
     push(&mut member, pointer, &[(); 0]);
 
@@ -133,6 +135,7 @@ pub(super) async fn conflicts_and_token(
     object: Box<Object>,
 ) -> (usize, String) {
     let version = seen_fields_version(state);
+    // `seen` is the causal context that the client has after this read.
     let seen = request.seen(&object).into_owned();
     let bytes = object.document_bytes();
 

@@ -6,13 +6,12 @@
 //! 2. Bob has created the key meanwhile, so the retry gets a 412.
 //! 3. Bob deletes the key. The frozen node resumes, and applies Ann's first attempt.
 //!
-//! With `If-Match` in a linearizable bucket, step 3 cannot happen, because a replaced ETag never returns. If the retry
-//! has an `Idempotency-Age`, no earlier attempt was applied in the past either, or the response would have been a
-//! replay or `outcome-forgotten`. Such a rejection is *final*, and gets the header `Idempotency-Final`.
+//! A rejection is *final*, and gets the header `Idempotency-Final`, if both of these hold:
 //!
-//! `Idempotency-Age` is the time since the first attempt, and marks a request as a retry. With it, a key either
-//! recognises an earlier attempt and *replays* its result, or reports with `outcome-forgotten` that it can no longer
-//! tell.
+//! - No attempt can be applied later: the write has `If-Match` in a linearizable bucket, and the ETags that it expects
+//!   have been replaced. A replaced ETag never returns.
+//! - No attempt was applied earlier: the retry has `Idempotency-Age`, the time since its first attempt. Had an attempt
+//!   been applied, such a retry would get that attempt's result or the error `outcome-forgotten`, and not a 412.
 
 use http::HeaderValue;
 use rondo_coordinator::Failure;
@@ -32,10 +31,11 @@ pub(super) struct ExpectedETags(Box<[ETag]>);
 impl ExpectedETags {
     /// Returns `None` if a rejection of this write cannot be final.
     pub(super) fn of(state: &HttpState, write: &Write<'_>) -> Option<Self> {
+        // `AnyOf` is an `If-Match` with a list of ETags.
         let Some(Condition::AnyOf(etags)) = &write.change.condition else { return None };
 
-        // An empty list stands in for the condition of a put whose `expires` has passed. An earlier attempt had the
-        // real condition, which is not known here.
+        // A put whose `expires` time has passed must store nothing, so its condition is replaced by an empty list,
+        // which never holds. An earlier attempt had the real condition, which is not known here.
         if etags.is_empty() {
             return None;
         }
@@ -55,7 +55,8 @@ impl ExpectedETags {
     pub(super) fn are_replaced(&self, failure: &Failure) -> bool {
         match failure {
             Failure::ConditionFailed { etag: Some(current), .. } => !self.0.contains(current),
-            // A key without a value may only have expired, which a leader with a slower clock would not see yet.
+            // Finding no value is no proof: the expected version may just have expired, and a later leader with a
+            // slower clock could still find it live.
             _ => false,
         }
     }

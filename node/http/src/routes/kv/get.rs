@@ -5,12 +5,9 @@
 //!
 //! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first.
 //! This node remembers the keys on which it has met large siblings. Any other key is read without a reservation. If
-//! that read finds large siblings, it fails with [`ReadFailure::NeedsMemory`], and is repeated once the memory is reserved.
+//! that read finds large siblings, it fails with [`ReadFailure::NeedsMemory`], and is repeated with a reservation.
 //!
-//! Throughout, `request` is the checked request: the key, its bucket, the options and the client. Three kinds of read
-//! take a further step. A read in a retried batch is refused if it would see the batch's own later writes. A read of a
-//! field, or of a document's conflicts, gets only that JSON. An operator who is restoring a backup also gets the time
-//! of the last write.
+//! Throughout, `request` is the checked request: the key, its bucket, the options and the client.
 
 mod versions;
 
@@ -85,7 +82,7 @@ impl From<Problem> for ReadFailure {
     }
 }
 
-/// Answers a GET unless the key has large siblings.
+/// Answers a GET without reserving memory. Fails with `NeedsMemory` if the key has large siblings.
 async fn get_plain(
     state: &HttpState,
     request: &ObjectRequest,
@@ -171,7 +168,8 @@ pub(crate) async fn read(
         Err(failure) => return Err(failed(state, failure, request, RequestKind::Read).into()),
     };
 
-    // Record the size, from which admission estimates the memory of later reads.
+    // Without a reservation, the size goes into admission's estimate for ordinary reads. With one, it updates this
+    // node's record of the keys that have large siblings.
     let bytes = read.object.values_bytes();
     if siblings == ExpectedSiblings::default() {
         state.shared.in_flight.note_read(bytes, &request.client, now);
@@ -194,8 +192,8 @@ async fn reply(
 ) -> Result<Reply, Problem> {
     check_batch_order(request, &read).map_err(|failure| failed(state, failure, request, RequestKind::Read))?;
 
-    // A replica that was not read may have renewed an expired value, and the client's next write must not replace that.
-    // So unless a majority was read, expired versions are left out of the context that the client gets.
+    // A value that has expired here may have been renewed on a replica that was not read. The client has not seen that
+    // value, so its next write must not replace it. Unless a majority was read, its context omits expired versions.
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, request.context.as_ref());
 
@@ -204,6 +202,7 @@ async fn reply(
     let may_list = read.object.siblings.len() > 1 || matches!(format, ResponseFormat::List(_));
     let may_list_much = may_list && bytes > LARGE_JSON_BYTES;
 
+    // If the client asks for one JSON field, or for a document's conflicts, `narrow` puts that in place of the value.
     if !request.document.field.is_empty() || request.document.wants_conflicts {
         let pick = move |request: &ObjectRequest, read: &ReadAnswer| only_version(request, read, now_us).cloned();
 
@@ -224,7 +223,7 @@ async fn reply(
     };
     let mut reply = with_last_write(reply, request, &read.object)?;
 
-    // A document needs a different token, which also records the fields that the client has now seen.
+    // `reply.context` is the token in `Rondo-Context`. For a document, it must also record the fields that were read.
     if read.object.is_document() {
         let (conflicts, token) = Box::pin(documents::conflicts_and_token(state, request, read.object)).await;
         reply.conflicts = conflicts;
@@ -234,7 +233,7 @@ async fn reply(
     Ok(reply)
 }
 
-/// If an operator is restoring the bucket, adds the time of the key's last write, whether the key has a value or not.
+/// If the client is restoring the bucket from a backup, adds the time of the key's last write, even to a 404.
 fn with_last_write(reply: Result<Reply, Problem>, request: &ObjectRequest, object: &Object) -> Result<Reply, Problem> {
     if !request.client.restores(request.key.bucket()) {
         return reply;
@@ -274,7 +273,8 @@ pub(crate) async fn of_line(
 /// 3. The client would conclude that the key had no value.
 fn check_batch_order(request: &ObjectRequest, read: &ReadAnswer) -> Result<(), Failure> {
     // Only a line of a batch has a position. The key's receipts show which lines of that batch have written to it:
-    // none, only earlier ones, a later one, or those of a different batch with the same `Idempotency-Key`.
+    // none (`Unknown`), only earlier ones (`Before`), or a later one (`Beyond`). `OtherLines` means that a different
+    // batch has used the same `Idempotency-Key`.
     let Some(position) = request.idempotency_key.and_then(IdempotencyKey::place) else { return Ok(()) };
 
     match read.object.receipts().batch_progress(position) {
@@ -315,7 +315,7 @@ async fn fetch_within(
         // Boxed, so that the future of every other read stays small.
         Box::pin(registers::read(state, request, timing)).await
     } else if request.options.is_settled {
-        // A follower of the change feed gets its result only once R replicas have stored it.
+        // A read for a client of the change feed returns only once R replicas have stored its result.
         Box::pin(state.service().read_settled(read_request(state, request))).await
     } else {
         fetch_eventual(state, request, reserved, timing).await
@@ -348,8 +348,8 @@ fn fetch_eventual(
     })
 }
 
-/// The coordinator's request. It carries the N with which the bucket began, which the topology maps to the N in force.
-/// `level` adapts a numeric R while the bucket's N is changing.
+/// Builds the coordinator's request. `first_n` is the bucket's original N, from which the coordinator derives the
+/// current one. While N is changing, `level` may turn a numeric R into `quorum` or `all`, to suit both values of N.
 fn read_request(state: &HttpState, request: &ObjectRequest) -> ReadRequest {
     ReadRequest {
         key: request.key.clone(),

@@ -4,8 +4,8 @@
 //! succeeds, but the same write with a condition fails, because a condition needs four of the six replicas. The error
 //! counts replicas against W, so it does not show that cause (docs/start/consistency.md, "Local quorums").
 //!
-//! Handlers pass such errors through [`MajorityReason::explain`]. If the request would have succeeded without needing the
-//! majority, that function replaces the message with one that names the cause and an alternative.
+//! Handlers pass such errors through [`MajorityReason::explain`]. If the request would have succeeded without needing
+//! the majority, that function replaces the message with one that names the cause and an alternative.
 
 use rondo_coordinator::sites::site;
 use rondo_coordinator::{Conditions, ConsistencyLevel, QuorumKind};
@@ -23,7 +23,7 @@ pub(crate) enum MajorityReason {
     /// A put whose `expires` has passed, which checks that the key has no value.
     ExpiredPut,
     Renewal,
-    /// The retry of an increment with the parameter `repeats`.
+    /// The retry of an increment with the parameter `repeats`, which reads a majority to look for its first attempt.
     Retry,
     /// A batch line that reads the versions which it replaces.
     Replacement,
@@ -52,7 +52,7 @@ impl MajorityReason {
         }
     }
 
-    /// Rewrites the message of a problem if this need has caused it. Nothing else about the problem changes.
+    /// Rewrites the message of an error if the need for a majority has caused it. Nothing else about the error changes.
     pub(crate) fn explain(self, state: &HttpState, request: &ObjectRequest, problem: Problem) -> Problem {
         let lacks_replicas = matches!(problem.kind(), Kind::Unavailable | Kind::TimedOut);
 
@@ -130,14 +130,14 @@ impl Situation {
         })
     }
 
-    /// The message that replaces `plain`, or `None` if this need is not to blame for the failure.
+    /// The message that replaces the original message `plain`, or `None` if `need` is not to blame for the failure.
     fn detail(&self, need: MajorityReason, plain: &str) -> Option<String> {
-        // In this case, the request has not needed a majority of all replicas.
+        // The request needed only a majority of its own site.
         if self.w == ConsistencyLevel::LocalQuorum && need.can_stay_in_site(self.conditions) {
             return None;
         }
 
-        // The request would have failed without this need too.
+        // The request would have failed even if it had needed only W.
         if !self.meets_w_without_majority() {
             return None;
         }

@@ -63,8 +63,8 @@ pub(crate) struct ObjectRequest {
     /// The bucket's rate limits, if it has any.
     pub(crate) rate: Option<Arc<RateLimits>>,
     pub(crate) client: Client,
-    /// Whether this is a line that its batch runs beyond its usual concurrency. Such a line counts towards the
-    /// [spare room](crate::admission::spare_room) instead of the backlog of waiting requests.
+    /// Whether this is an extra line, which its batch runs beyond its usual concurrency. Admission counts such lines in
+    /// a separate memory pool, the [spare room](crate::admission::spare_room), and not as waiting requests.
     pub(crate) has_spare_room: bool,
     pub(crate) document: DocumentOptions,
     /// A warning for the client, if the request is valid but probably a mistake.
@@ -81,7 +81,7 @@ impl ObjectRequest {
         Ok(())
     }
 
-    /// What the client has seen once it has read this object.
+    /// The causal context that the client has once it has read this object.
     pub(crate) fn seen<'a>(&self, object: &'a Object) -> Cow<'a, CausalContext> {
         object.seen_after(self.context.as_ref())
     }
@@ -98,6 +98,7 @@ impl ObjectRequest {
     ) -> Result<Self, Problem> {
         let bucket_rate = state.service().buckets().rate_limits(key.bucket());
         for rate in rate_limits(client, bucket_rate.as_deref()) {
+            // `confirm` fails if the access token has been revoked meanwhile.
             while let Err(wait) = rate.admit(state.service().now()) {
                 client.confirm(state)?;
                 tokio::time::sleep(wait.min(CONFIRM_INTERVAL)).await;
@@ -186,8 +187,8 @@ fn rate_limits<'a>(client: &'a Client, bucket_rate: Option<&'a RateLimits>) -> i
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DocumentOptions {
     /// The bytes that the client's context token holds beside the causal context. For a document, they record the
-    /// [fields that the client has seen](rondo_storage::versions::Object::seen_fields). For any other value, they cite
-    /// the receipts of recent writes (V14).
+    /// [fields that the client has seen](rondo_storage::versions::Object::seen_fields). For any other value, they are
+    /// the receipts of recent writes, which this write stores so that retries of those are still recognised (V14).
     pub(crate) seen_fields: Bytes,
     /// Whether the request itself names a TTL, as opposed to getting the bucket's default.
     pub(crate) sets_ttl: bool,

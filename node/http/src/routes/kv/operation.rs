@@ -7,9 +7,8 @@
 //! A write either stores its value as it is, or carries an [`Edit`]: an instruction that the replica applies to the
 //! stored JSON. Patches are edits, and so is every write in a bucket of documents.
 //!
-//! A write with an `Idempotency-Key` also has a *name*, by which replicas recognise its retries. A put can carry
-//! further versions *beside* its own, with which a batch line stores all siblings of a key at once. `request` is the
-//! checked request, and `request.document` has its options for JSON values, such as the field and `keep_ttl`.
+//! `request` is the checked request. `request.document` has its options for JSON values, such as the field and
+//! `keep_ttl`, in any kind of bucket.
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
@@ -138,7 +137,7 @@ impl<'a> Write<'a> {
         action: Option<ParsedAction>,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
-        // A write has at most one condition: either on its fields or on its ETag.
+        // Use the request's conditions on JSON fields, or else `condition`, which is on the ETag. It cannot have both.
         let condition = field_conditions::or(request, condition)?;
         let Effect { kind, content, edit } = effect_of(state, request, operation, action)?;
 
@@ -185,8 +184,8 @@ impl<'a> Write<'a> {
         Some(key.of(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
     }
 
-    /// Makes this put replace all versions of the key, and store `versions` as siblings [beside](Change::further_versions) its
-    /// own.
+    /// Makes this put replace all versions of the key, and store `versions` as [siblings](Change::further_versions) of
+    /// its own. This is how one batch line stores several siblings at once.
     pub(crate) fn with_beside(mut self, versions: Box<[Change]>) -> Self {
         self.change.further_versions = Some(versions);
         self
@@ -242,6 +241,7 @@ fn effect_of(
         }
         Operation::JsonPatch(patch) => json_patch(state, request, patch, action()),
         Operation::Add(addition) => increment(state, request, &addition),
+        // `Refresh` is an edit that changes only the TTL.
         Operation::Renew if is_document => {
             let edit = partial_edit(state, request, Ok(Action::Refresh))?;
             Ok(Effect::of_patch(Bytes::new(), edit))
@@ -267,7 +267,8 @@ fn replace_document(json: Bytes, metadata: Metadata, action: ParsedAction) -> Re
     Ok(Effect { kind: WriteKind::Put, content, edit: Some(edit) })
 }
 
-/// A JSON Patch, which only a linearizable bucket supports.
+/// A JSON Patch, which only a linearizable bucket supports. `can_edit` is also true for a bucket of documents, so that
+/// kind is refused separately.
 fn json_patch(
     state: &HttpState,
     request: &ObjectRequest,
@@ -323,7 +324,8 @@ fn increment(state: &HttpState, request: &ObjectRequest, addition: &Addition) ->
     let content_type = if is_whole_value { "text/plain" } else { JSON };
     let content = Content::new(description.into(), of_type(content_type));
 
-    // A register can add to its whole value without an edit, so that case works at every cluster version.
+    // Only a register's increment of its whole value, without `keep_ttl`, needs no edit. That case therefore works at
+    // every cluster version.
     let needs_edit = !request.bucket.is_linearizable() || !is_whole_value || request.document.keeps_ttl;
     let edit = if needs_edit { Some(partial_edit(state, request, Ok(Action::Add(path, amount)))?) } else { None };
 

@@ -3,7 +3,7 @@
 //! Every write that could grow a bucket passes [`check`] before it goes to the coordinator. Two kinds of write to a
 //! full bucket need a read first:
 //!
-//! - A PUT that replaces a register's value with one that is no larger is allowed after all ([`excuse`]).
+//! - A PUT that replaces a linearizable key's value with one that is no larger is allowed after all ([`excuse`]).
 //! - A delete is always allowed. But if its key does not exist, its tombstone would be a new row, so the delete
 //!   succeeds without storing anything ([`may_add_tombstone`] and [`read_absence`]).
 
@@ -31,14 +31,15 @@ pub(crate) fn check(state: &HttpState, write: &Write<'_>) -> Result<(), Problem>
         return Ok(());
     }
 
-    // An operator's restore is exempt. The client that damaged the data may have filled the bucket too, and raising the
-    // quota would let that client continue.
+    // An operator's restore from a backup is exempt. A faulty client that damaged the data may have filled the bucket
+    // too, and if the operator had to raise the quota, that client could write again.
     if request.client.restores(bucket) {
         return Ok(());
     }
 
     let content_bytes = change.value_bytes() + metadata_bytes(&change.metadata);
-    // The footprint adds the overhead that each key counts towards the quota.
+    // The footprint adds the overhead that each key counts towards the quota. If `admit` refuses, it returns the bytes
+    // that the bucket already uses.
     let bytes = request.bucket.footprint().bytes(&request.key, content_bytes);
     let Err(used) = state.service().usage().quotas().admit(bucket, quota, bytes) else { return Ok(()) };
 
@@ -96,9 +97,9 @@ pub(super) async fn read_absence(
     request: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Option<ReadAnswer> {
-    // The read must reach all the versions that the delete would replace.
+    // The read must reach all the versions that the delete would replace. So its R is the delete's W, raised to a
+    // majority if W is less.
     let mut request = request.clone();
-    // So its R is the delete's W, raised to a majority if that is less.
     request.options.r = request.options.w.at_least_quorum(request.bucket.n, request.options.w);
 
     // The read gets half of the remaining time. If it fails, the delete is written, and needs the other half.
@@ -116,7 +117,7 @@ fn can_grow(kind: WriteKind, change: &Change) -> bool {
     let deletes_or_renews = matches!(kind, WriteKind::Delete | WriteKind::Renew);
     let renews_document = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
 
-    // A put whose `expires` has passed gets an empty list of ETags as its condition, which never holds.
+    // A put whose `expires` has passed gets an `If-Match` (`AnyOf`) without ETags, which never holds.
     let stores_nothing = matches!(&change.condition, Some(Condition::AnyOf(etags)) if etags.is_empty());
 
     !deletes_or_renews && !renews_document && !stores_nothing

@@ -4,8 +4,9 @@
 //! leader, and the result is given the same shape as in an eventual bucket, so the rest of a handler is the same.
 //!
 //! In these buckets, a write with a context is conditional: the register must still be as the client has seen it. So a
-//! context must also say whether there was a value. If there was none, it contains the special dot [`NO_VALUE`]. Once a
-//! deleted row has been reaped, nothing else tells the context of the delete from the context of the deleted value.
+//! context must also say whether there was a value. If there was none, it contains the special dot [`NO_VALUE`].
+//! Without that dot, once a deleted row has been reaped, the leader could not tell a client that has seen the delete
+//! (whose write may succeed) from one that has only seen the deleted value (whose write must fail).
 
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
@@ -42,9 +43,9 @@ pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
         return;
     };
 
-    // An ordinary context also covers all lower counters, but this one does not. A restore can take the register back
-    // to a lower counter, and later writes then use the same counters again, for versions that this client has never
-    // seen.
+    // An ordinary context also covers all lower counters, but this one must not. For example, a client reads counter 9,
+    // a restore from a backup takes the register back to 5, and a new write gets 6. A context that covered 1 to 9 would
+    // claim that the client has seen that write.
     //
     // Clients know a version by its *name*, the dot of the write that created it. Its `dot` is different if a later
     // leader has had to write it again, so the context has both.

@@ -28,14 +28,14 @@ const HEADERS_USUAL: usize = 12;
 pub(crate) struct Reply {
     pub(crate) payload: Payload,
     pub(crate) etag: Option<ETag>,
-    /// The context token.
+    /// The token for `Rondo-Context`, which the client sends with its next write.
     pub(crate) context: Option<String>,
     pub(crate) acks: Option<Acks>,
     /// The number of versions, if some are concurrent.
     pub(crate) siblings: Option<usize>,
-    /// The number of concurrent values that a document does not show.
+    /// The number of a document's conflicts: values of fields that concurrent writes have set, but that are not shown.
     pub(crate) conflicts: usize,
-    /// When the value expires after a patch, an increment or a renewal. 0 if it does not, and for other requests.
+    /// The value's expiry time after a patch, an increment or a renewal. 0 if it has no TTL, and for other requests.
     pub(crate) expires_us: u64,
     /// Whether a write returns the value because the client has sent `Prefer: return=representation`.
     pub(crate) is_representation: bool,
@@ -52,7 +52,7 @@ pub(crate) enum Payload {
     #[default]
     Nothing,
     Value(Sibling),
-    /// The client already has this version, or, with `None`, the list of all versions.
+    /// A 304: the client already has this version or, with `None`, the list of all versions.
     Unchanged(Option<Sibling>),
     /// All versions, encoded in this media type.
     List(HeaderValue, Bytes),

@@ -2,8 +2,7 @@
 //!
 //! A single HTTP request has its options in headers and parameters, whereas a line of a batch or a transaction has them
 //! in JSON. Both are first collected into a [`KeyRequest`], so that the same [check](KeyRequest::check) applies to
-//! them. The check fills in the bucket's defaults, and its result is a [`CheckedRequest`] request, which the handlers carry
-//! out.
+//! them. The check fills in the bucket's defaults, and returns a [`CheckedRequest`], which the handlers carry out.
 //!
 //! The check also looks for a likely *mistake*: a write that names a condition but leaves it empty. A bucket with the
 //! property `strict` refuses it, and any other adds a warning to the response.
@@ -139,8 +138,8 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
     /// Collects the options of a single HTTP request.
     fn of_call(call: &'a Call<'_>, verb: Verb, key: Key, query: &'a Query<'q>) -> Result<Self, Problem> {
         if verb != Verb::Put {
-            // `rare` has the request's headers, or is empty if the request has no rarely used header, which saves
-            // lookups.
+            // Only a put can have `Rondo-Meta-…` headers. `rare` is where rarely used headers are looked up: the
+            // request's header map, or an empty one if the request has none of them.
             refuse_metadata(call.rare)?;
         }
 
@@ -192,7 +191,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
 
     /// Refuses what the verb, the bucket, the cluster version or the access token does not allow.
     pub(crate) fn check(self, node: &impl NodeFacts, client: Client) -> Result<CheckedRequest, Problem> {
-        // The verb determines which conditions are allowed, and whether a TTL is.
+        // The verb determines which conditions are allowed, and whether a TTL is. `of_change` refuses `If-None-Match`.
         let (condition, read_conditions) = match self.verb {
             Verb::Get => (None, ReadConditions::read(&self.conditions)?),
             Verb::Delete => (self.conditions.of_change()?, ReadConditions::default()),
@@ -250,6 +249,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
 
     /// Detects a write that is probably unconditional by accident: it names a condition, but leaves it `null` or empty.
     pub(crate) fn mistake(&self, bucket: &Bucket) -> Option<Mistake> {
+        // In a linearizable bucket, a write with a context succeeds only if the key has not changed since.
         let context_is_condition = bucket.is_linearizable();
 
         let empty_condition = match self.null_condition {
@@ -299,7 +299,8 @@ fn parse_pointer(pointer: &str) -> Result<Vec<String>, Problem> {
     Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed))
 }
 
-/// Decodes a context token into the causal context and the [bytes that come with it](DocumentOptions::seen_fields).
+/// Decodes the token from `Rondo-Context` into the causal context and [its attachment](DocumentOptions::seen_fields):
+/// the fields that the client has seen of a document, or the receipts of recent writes to any other value.
 fn open_token(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
     tokens.open_with_seen_fields(key, token).map_err(|error| {
         let shown: String = token.chars().take(QUOTED_TOKEN_CHARS_MAX).collect();

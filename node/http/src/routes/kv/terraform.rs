@@ -16,8 +16,8 @@
 //! 4. Ann's upload writes the state.
 //!
 //! So that step 4 cannot undo step 3 (Y8), an upload replaces only the version that was there before it checked the
-//! lock. And because Bob has not read Ann's state (Y7), an upload checks the lock again after its write, and fails if
-//! it is gone.
+//! lock. If Bob uploads nothing, step 4 succeeds although he has not read Ann's state. So an upload also checks the
+//! lock after its write, and reports a failure if it has lost the lock (Y7).
 //!
 //! In this file, `state` is Terraform's state. The server's [`HttpState`] is called `http`.
 
@@ -182,8 +182,8 @@ impl<'a> StateRequest<'a> {
         let lock_key = Key::new(key.bucket(), &format!("{name}{LOCK_SUFFIX}")).map_err(path::refused)?;
         let client = Client::of(&parts.extensions);
 
-        // Wait for the bucket's rate limits only. The access token's limits have counted this request already, so it
-        // waits as an anonymous client.
+        // `of_many` waits for the rate limits of both the bucket and the client. The client's limits have counted this
+        // request already, so it passes an anonymous client, which has none.
         let admitting = ObjectRequest::of_many(http, &Client::ANYONE, state_key, options);
         let Ok(admitted) = tokio::time::timeout(RATE_LIMIT_WAIT_MAX, admitting).await else {
             return Err(admission::over_limit(Reason::BucketRate, "the bucket", RATE_LIMIT_WAIT_MAX));

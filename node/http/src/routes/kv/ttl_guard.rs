@@ -26,7 +26,8 @@ pub(crate) fn is_needed(state: &HttpState, request: &ObjectRequest, kind: WriteK
     // With `field` or `keep_ttl`, an increment is an edit of the stored value, and an edit keeps the TTL.
     let is_plain_increment = matches!(kind, WriteKind::Add(..)) && change.edit.is_none();
 
-    // If the bucket has a default TTL, the key gets that instead of none. A client that sends `ttl=none` means it.
+    // `change.ttl` includes the bucket's default TTL, if there is one. `sets_ttl` is true if the client has sent a TTL
+    // option, even `ttl=none`, which removes the TTL on purpose.
     let removes_ttl_silently = change.ttl.is_none() && !request.document.sets_ttl;
 
     is_plain_increment
@@ -43,7 +44,7 @@ pub(crate) fn excuse(failure: &Failure, bucket: &Bucket) -> Option<Warning> {
     }
 }
 
-/// Writes a register, with the guard if it needs one.
+/// Writes a linearizable key, with the guard if it needs one. Returns the result and any warning for the client.
 pub(super) async fn write(
     state: &HttpState,
     request: &ObjectRequest,

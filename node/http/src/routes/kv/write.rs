@@ -6,19 +6,10 @@
 //! 2. [`carry_out`] enforces the bucket's quota, passes a renewal to [`renewal`], and turns a failure into an error.
 //! 3. [`send`] admits the write and passes it to the coordinator.
 //!
-//! A context token holds more than a causal context. For a document, it records the *seen fields*: the fields that the
-//! client has seen. For any other value, the same bytes hold *citations*: the receipts of recent writes. A write with
-//! that token stores those receipts, so that the key still recognises a retry of a write that it has replaced (V14).
-//!
-//! Some writes take a further step:
-//!
-//! - A *restore* is a write with which an operator brings a key back from a backup. If it is conditional, it must not
-//!   replace a concurrent write of an application.
-//! - The rejection of a retry is marked as *final* if no other attempt of the write can take effect either.
-//! - An increment of a register carries a *TTL guard* if it might remove the key's TTL by accident. That leads to a
-//!   refusal or a warning.
-//! - A batch line in the *spare room* is one that its batch runs beyond its usual concurrency. It counts towards a pool
-//!   of its own instead of the *backlog*, the writes that wait for the coordinator.
+//! A *context token*, the string in `Rondo-Context`, holds a causal context and an attachment. For a document, the
+//! attachment is the *seen fields*: a record of the fields that the client has seen. For any other value, it is
+//! *citations*: the receipts of recent writes. A write with that token stores those receipts, so that its replica still
+//! recognises a retry of a write that it has replaced (V14).
 //!
 //! `request` is the checked request: the key, its bucket, the options and the client.
 
@@ -120,7 +111,8 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         Some(fields) => written.seen_fields(state, fields).await,
         None => Vec::new(),
     };
-    // For a document with counters, which are fields that increments add to, the seen fields get a note on them.
+    // Counters are fields that increments add to. The response to a write does not show their totals, so the token
+    // notes that its context covers increments whose totals it does not record.
     if written.answer.has_counters {
         document::note_counters(&mut seen_fields);
     }
@@ -168,9 +160,10 @@ pub(crate) async fn carry_out(
         Box::pin(quota::excuse(state, &write, refusal, timing)).await?;
     }
 
-    // When an operator restores a key, the condition must also hold against concurrent writes that have none. So all
-    // writes of the bucket first have to go through the replicas that evaluate conditions. If the condition still
-    // misses a write during a failover, the mark `is_restored` makes the restored version yield to it (V17).
+    // A conditional write that restores a key from a backup must not replace an application's concurrent write, even an
+    // unconditional one. So `serialize_writes` first routes all of the bucket's writes through the replicas that
+    // evaluate conditions. If the condition still misses a write during a failover, `is_restored` makes the restored
+    // version rank below that write (V17).
     let is_conditional = write.change.condition.is_some();
     if is_conditional && request.client.restores(request.key.bucket()) && !request.bucket.is_linearizable() {
         Box::pin(state.service().serialize_writes(request.key.bucket())).await;
@@ -182,7 +175,8 @@ pub(crate) async fn carry_out(
         }
     }
 
-    // These are the ETags in a retry's `If-Match`. If they have been replaced, no attempt can succeed any more.
+    // These are the ETags in a retry's `If-Match`. If they have been replaced, no attempt of the write can succeed any
+    // more, and the error tells the client that the rejection is final.
     let expected_etags = ExpectedETags::of(state, &write);
     let failure = match send(state, write, timing).await? {
         Ok(written) => return Ok(written),
@@ -212,7 +206,8 @@ async fn send(
     let name = write.name();
     let Write { request, kind, mut change, preferred } = write;
 
-    // A batch line in the spare room is already counted there, so it takes no place in the backlog.
+    // `has_spare_room` marks an extra line, which its batch runs beyond its usual concurrency. The batch has already
+    // reserved memory for it, so it is admitted without counting as a waiting write.
     let bytes = change.value_bytes();
     let work = RequestWork { bytes, now: state.service().now(), deadline: request.deadline };
     let permit = state.admit(if request.has_spare_room { Class::Free } else { Class::Write(work) }, &request.client)?;
@@ -233,6 +228,7 @@ async fn send(
     let (result, warning) = if request.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
 
+        // `ttl_guard` writes the register, and refuses or warns if an increment would remove its TTL by accident.
         // Boxed, so that the future of every other write stays small.
         Box::pin(ttl_guard::write(state, request, change, kind, timing)).await
     } else {
@@ -276,7 +272,8 @@ fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<Wri
         request.client.restores(request.key.bucket()) && cluster_supports(state, ClusterVersion::RESTORED_SIBLINGS);
 }
 
-/// Whether all replicas refuse a batch line in the spare room as busy, rather than hold a large value for it.
+/// Whether all replicas know the flag `is_extra`, with which they refuse a batch's extra line as busy rather than hold
+/// a large value in memory for it.
 pub(crate) fn has_frugal_reads(state: &HttpState) -> bool {
     cluster_supports(state, ClusterVersion::EXACT_BATCHES)
 }
@@ -299,8 +296,8 @@ pub(crate) fn keyed_attempt(state: &HttpState, request: &ObjectRequest) -> Optio
     Some(state.service().attempt(age, idempotency_key.series()))
 }
 
-/// The coordinator's request. It carries the N with which the bucket began, which the topology maps to the N in force.
-/// `level` adapts a numeric W while the bucket's N is changing.
+/// Builds the coordinator's request. `first_n` is the bucket's original N, from which the coordinator derives the
+/// current one. While N is changing, `level` may turn a numeric W into `quorum` or `all`, to suit both values of N.
 fn write_request(state: &HttpState, request: &ObjectRequest, change: Change, write_id: NonZeroU64) -> WriteRequest {
     tracing::trace!(target: "rondo::step", "write {:?}", request.key);
     WriteRequest {

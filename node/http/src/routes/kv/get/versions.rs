@@ -6,11 +6,13 @@
 //! | one | its value, unless the client asks for a list |
 //! | several | a 409 that lists them, unless the client accepts a list or names one of them |
 //!
-//! Every result has a context token for the client's next write. Beside the causal context, a token holds the fields
-//! that the client has seen if the value is a document, and otherwise *citations*: the receipts of recent writes (V14).
-//!
 //! A version is *live* if it is neither deleted nor expired. Its *name* is the dot by which clients know it, and an
-//! ETag is made from the names of one or more versions. `request` is the checked request.
+//! ETag is made from the names of one or more versions.
+//!
+//! Every result has a *token*, the string in `Rondo-Context`, which the client sends with its next write. The token
+//! encodes a causal context (`request.seen`: all that the client has seen after this read) and an attachment. For a
+//! document, the attachment records the fields that the client has seen. For any other value, it has *citations*: the
+//! receipts of recent writes, which the next write stores so that retries of those writes are still recognised (V14).
 
 use http::HeaderValue;
 use rondo_coordinator::ReadAnswer;
@@ -37,6 +39,7 @@ pub(crate) fn only_version<'a>(
     read: &'a ReadAnswer,
     now_us: u64,
 ) -> Result<&'a Sibling, Problem> {
+    // `shown` yields the live versions. With last writer wins, it yields at most the winner.
     let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, request.bucket.conflict).collect();
     let etag = ETag::of(live.iter().map(|sibling| sibling.name()));
 
@@ -158,7 +161,8 @@ fn token_for_all(request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Str
     token_for(request, read, &request.seen(&read.object), now_us)
 }
 
-/// The token for a context from this read. It holds the seen fields of an expired document, and otherwise citations.
+/// Encodes `context` as a token. The attachment is this read's citations or, for the 404 of an expired document, the
+/// expiry time that the client has seen.
 fn token_for(request: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
     let attachment = read.object.seen_fields_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
     request.tokens.seal_with_seen_fields(&request.key, context, &attachment)

@@ -3,9 +3,9 @@
 //! The handlers call [`failed`] whenever a read or a write of a key fails. The error of a write also states its
 //! *outcome*, which tells the client whether the write may have taken effect despite the error.
 //!
-//! `request` is the request that has failed. Some errors give the client a context for its next attempt, encoded as a
-//! *token* by `seal_with_seen_fields`. Beside the context, a token carries either citations or, for a document, a
-//! record of the fields that the client has seen.
+//! Some errors give the client a causal context for its next attempt. `seal_with_seen_fields` encodes it as a *token*,
+//! the string in `Rondo-Context`, together with an attachment that this file only passes on: either `citations` (the
+//! receipts of recent writes) or `seen_fields` (the fields of a document that the client has seen).
 
 use std::time::Duration;
 
@@ -86,7 +86,8 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, request: &ObjectReques
             (Problem::new(Kind::Refused(Reason::Queues), detail), Outcome::NotApplied)
         }
         Failure::Moved(_) => {
-            // Only a node that has forwarded a write gets this failure, and it then asks the current replicas.
+            // Clients should not see this: only a node that has forwarded a write gets this failure, and that node then
+            // tries the current replicas.
             let detail = "the key has moved to other nodes; the request was not started";
             (Problem::new(Kind::Unavailable, detail), Outcome::NotApplied)
         }
@@ -140,6 +141,7 @@ pub(crate) fn answered(acked: u8, required: u8) -> String {
 /// Names the key's replicas that are missing at the moment, if this node knows of any.
 pub(crate) fn missing_replicas(state: &HttpState, request: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let view = state.view().ok()?;
+    // The topology derives the bucket's current N from the N with which the bucket began.
     let n = view.replication(request.key.bucket(), request.bucket.first_n());
 
     let missing = absence::of_replicas(&view, request.key.token(), n, kind, |node| state.service().is_failing(node));

@@ -7,8 +7,8 @@
 //! During an upgrade from a release without such renewals, the value is written as a new version instead, which can
 //! conflict with a concurrent write. A document is not renewed here: its renewal is a patch that changes no field.
 //!
-//! A retry needs more care, because its first attempt may have changed what it reads: a short TTL may have ended the
-//! value. So before a renewal is refused, the key's receipts are searched for an earlier attempt that succeeded.
+//! A retry can be refused because of its own first attempt: if that set a short TTL, the value may have expired since.
+//! So before a renewal is refused, the key's receipts are searched for an earlier attempt that succeeded.
 //!
 //! A version's *name* is the dot by which clients know it. `request` is the checked request.
 
@@ -55,7 +55,8 @@ pub(super) async fn renew(
     while state.service().now() < request.deadline {
         let read = match get::fetch(state, &request, timing).await {
             Ok(read) => read,
-            // The other write is still in its coordinator's queue.
+            // The read must see the write that came in between (see the end of the loop), but that write is still in
+            // its coordinator's queue.
             Err(Failure::ContextNotReached) if has_met_other_write => {
                 tokio::time::sleep(READ_RETRY_PAUSE).await;
                 continue;
@@ -63,6 +64,7 @@ pub(super) async fn renew(
             Err(failure) => return Err(failed(state, failure, &request, RequestKind::Write)),
         };
 
+        // If this is a retry, the key may have the receipt of an earlier attempt, under the id that all attempts share.
         let earlier_receipt = idempotency_key.and_then(|key| read.object.receipts().of(key.of_renewal().id.get()));
         let version = match version_to_renew(&request, &read, client_condition, state.service().wall_us()) {
             Ok(version) => version,
@@ -75,7 +77,7 @@ pub(super) async fn renew(
         let change = write_back(&write.change, version, unchanged);
 
         let keeps_version_name = change.renews();
-        // A receipt `follows` a version that was written no later than the receipt's attempt.
+        // `follows` is true if the version was written no later than the receipt's attempt.
         let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.follows(version));
 
         match send(state, Write { request: &request, change, ..write }, timing).await? {
@@ -84,16 +86,17 @@ pub(super) async fn renew(
                 return Ok(CompletedWrite::of(WriteAnswer { expires_us: 0, ..answer }));
             }
             Ok(mut written) => {
-                // The client knows the version by the dot that is its name. A replica that recognises this renewal as a
-                // retry no longer has that name if the version has been replaced meanwhile.
+                // Report the version's name, from which the client's ETag is made. The answer may lack it: if the
+                // replica has recognised a retry, it may have replaced that version meanwhile.
                 if keeps_version_name {
                     written.answer.dot = version.name();
                 }
                 return Ok(written);
             }
             Err(Failure::ConditionFailed { etag, context, .. }) => {
-                // If the condition failed only because the clocks disagree on an expiry, the evaluator's clock counts.
-                // Otherwise the renewal would be attempted again and again until the clocks agree.
+                // The evaluator is the replica that checked the condition. If it disagrees with this node only on
+                // whether a version has expired, check again by its clock, and return any refusal (such as a 404).
+                // Otherwise the loop would repeat until the clocks agree.
                 if let Some(evaluator_us) = time_of_evaluator(&request, &read, etag.as_ref(), &context) {
                     version_to_renew(&request, &read, client_condition, evaluator_us)?;
                 }
@@ -133,7 +136,7 @@ fn version_to_renew<'a>(
 }
 
 /// The condition that the key still has only this version. `Renewing` also makes the replicas keep the version's name,
-/// but needs a cluster in which all of them know it.
+/// but needs release 0.2.0 on all nodes. Until then, the condition is an ordinary `If-Match` (`AnyOf`).
 fn unchanged_condition(state: &HttpState, version: &Sibling) -> Result<Condition, Problem> {
     match ETag::of([version.name()]) {
         Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Ok(Condition::Renewing(etag)),
