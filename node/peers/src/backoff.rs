@@ -1,4 +1,4 @@
-//! How long a traffic class pauses after it has failed to connect to a peer: exponential backoff with jitter.
+//! How long to pause after a failed attempt to connect to a peer: exponential backoff with jitter.
 
 use std::time::Duration;
 

@@ -15,13 +15,13 @@
 //! the batch is one contiguous write, and each operation allocates only its reply callback. Sealing fills in the fields
 //! that depend on the time of sending.
 //!
-//! Batches and responses also describe their sender's disk. The *disk report* says how far that disk has got, and what
-//! the sender remembers of the receiver's disk, so that a node can notice that it has lost writes. A flag in the count
-//! says that the disk is *stuck*: it completes no write in time. The *planned epoch* is that of the topology from which
-//! the sender chose the operation's replicas.
+//! Batches and responses also describe their sender's disk. The *disk report* says up to which write that disk is
+//! durable, and what the sender remembers of the receiver's disk, so that a node can notice that it has lost writes. A
+//! flag in the count says that the disk is *stuck*: it completes no write in time. The *planned epoch* is that of the
+//! topology from which the sender chose the operation's replicas.
 //!
-//! Wire versions have the numbers of cluster versions. The flag exists from `ClusterVersion::STUCK_DISKS` on. From
-//! `PARTIAL_ANSWERS` on, a response can say that an operation is still running, and a later one has its result.
+//! Wire versions have the numbers of cluster versions. The stuck flag exists from `ClusterVersion::STUCK_DISKS` on.
+//! From `PARTIAL_ANSWERS` on, a response can say that an operation is still running, and a later one has its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,8 +153,8 @@ impl Batch {
     /// The receiver uses the idle time since then to work out how long the batch was in transit, without comparing
     /// clocks.
     ///
-    /// Removes the operations that have expired or already have a result. Also returns the reply callbacks of the
-    /// expired ones, which the caller must fail.
+    /// Removes the operations that have expired or already have a result. Returns the encoded batch, and the reply
+    /// callbacks of the expired operations, which the caller must fail.
     pub(super) fn seal(
         mut self,
         wire: u8,
@@ -349,7 +349,8 @@ pub(super) fn encode_replies(
     out.into()
 }
 
-/// Whether this is the reply to a read or a listing. The reply to a write is never replaced by a refusal.
+/// Whether this is the reply to a read or a listing. The reply to a write is never replaced by a refusal, which would
+/// wrongly say that nothing was written.
 fn carries_values(reply: &ReplicaReply) -> bool {
     matches!(reply, ReplicaReply::Value(_) | ReplicaReply::ValueAndEvaluators { .. } | ReplicaReply::Listed(_))
 }

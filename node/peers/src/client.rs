@@ -1,16 +1,16 @@
-//! The sending side of replica operations, and the entry point for coordinators.
+//! Sends a coordinator's operations to the replicas on other nodes.
 //!
-//! Each worker thread has one [`Peers`]. It keeps a *channel* for each peer and traffic class: a queue, and the tasks
-//! that send the queued operations in batches (`connection_worker.rs`). A channel is created when it is first used.
-//! Sending an operation only queues it, and the result arrives later through its reply callback.
+//! Each worker thread has one [`Peers`]. It keeps a *channel* for each peer and *traffic class* (a kind of operation,
+//! such as reads or synced writes). A channel is a queue, and the tasks that send the queued operations in batches
+//! (`connection_worker.rs`). A channel is created when it is first used. Sending an operation only queues it, and the
+//! result arrives later through its reply callback.
 //!
 //! What all workers share is in [`Network`]. That includes each peer's *pace*: how long it has recently taken to
 //! respond to a read (`WorkKind::Answer`) or to sync a write (`WorkKind::Sync`). A *probe* is an operation that is sent only to
 //! measure the pace. A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 //!
 //! A channel has a fixed number of *regular* connections, each with one batch in flight. While they are all busy, it
-//! can open temporary *further* connections, for example to a far peer. A *traffic class* is a kind of operation, such
-//! as reads or synced writes. Different classes never share a batch.
+//! can open temporary *further* connections, for example to a far peer.
 
 mod network;
 
@@ -127,6 +127,7 @@ impl Peers {
             let health = &this.network.health;
             this.peers.rcu(|old| {
                 let mut new = BTreeMap::clone(old);
+                // A peer that was forgotten and has connected since has new statistics, so the pointers are compared.
                 new.retain(|node, peer| health.get(*node).is_some_and(|stats| Arc::ptr_eq(&stats, &peer.stats)));
                 new
             });
@@ -167,7 +168,8 @@ impl Peers {
 
     /// Sends a probe, unless the peer's pace was measured recently. Only the response time matters, not the result.
     fn probe(&self, node: NodeId, work: WorkKind, key: &Key) {
-        // `health` holds the statistics of each peer. Of several callers at the same time, only one gets the claim.
+        // `health` holds the statistics of each peer. If several callers want a probe at once, `claim_probe` is true
+        // for only one.
         if self.network.health.entry(node).claim_probe(work) {
             self.send_probe(node, work, key, Box::new(drop));
         }

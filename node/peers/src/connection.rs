@@ -5,11 +5,12 @@
 //!
 //! 1. Find the peer's socket address, and connect.
 //! 2. Begin TLS, if this node has a certificate.
-//! 3. Send a *hello*, and receive a *challenge*. They name the nodes and their cluster, and agree on a wire version.
+//! 3. Send a *hello*, and receive a *challenge*. They name the nodes and their cluster, and agree on a *wire version*,
+//!    the version of the format of batches.
 //! 4. Exchange *proofs* that both nodes know the cluster's secret, which itself is never sent (P3).
 //!
-//! A peer whose address has a host name can also announce its socket address. Step 1 tries that one first, and soon
-//! races it against the addresses of the name. The *wire version* is the version of the format of batches.
+//! A peer whose address has a host name can also *announce* its IP address and port through gossip. Step 1 tries the
+//! announced address first, and after 100 ms also the addresses from DNS.
 
 pub(super) mod opening;
 
@@ -187,8 +188,9 @@ impl Attempt {
         let named = async {
             let found = look_up().await?;
 
-            // If the name leads to the announced address, wait while the handshake there is in progress. Otherwise a
-            // slow peer would get two handshakes for each connection, and its overload would cause more load (P9).
+            // If the name resolves to the announced address, wait while the direct attempt's handshake there is in
+            // progress. Otherwise a slow peer would get two handshakes for each connection, and its overload would
+            // cause more load (P9).
             while found.contains(&socket) && self.steps.is_accepted() {
                 sleep(HEAD_START).await;
             }
@@ -216,7 +218,7 @@ impl Attempt {
         };
 
         match TlsFailure::of(&error) {
-            // Nodes get their certificates one after the other, so this peer may not use TLS yet.
+            // The peer has responded without TLS. That is allowed while a cluster turns TLS on, node by node.
             Some(TlsFailure::Plain) if tls.is_optional => {
                 self.steps.begin();
                 let plain = self.connect_tcp(found).await?;
@@ -227,7 +229,7 @@ impl Attempt {
         }
     }
 
-    /// Connects to the first address that accepts. Each gets a share of the remaining time, so that one that
+    /// Connects to the first address that accepts. Each address gets a share of the remaining time, so that one that
     /// drops packets does not use up the time of the next.
     async fn connect_tcp(&self, found: &[SocketAddr]) -> Result<TcpStream, PeerError> {
         let mut last_error = io::Error::from(io::ErrorKind::NotFound);

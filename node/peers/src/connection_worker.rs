@@ -9,12 +9,11 @@
 //! 3. The results are delivered. Forwarded writes may still be running, and then their results are requested on the
 //!    same connection until all have arrived (P10).
 //!
-//! A peer's *distance* is its round trip time if it is far away, and otherwise zero. Its *pace* is how long it has
-//! recently taken to respond or to sync.
+//! A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 //!
-//! The time that each batch takes is also used to adapt: it resizes the *window*, which is the limit on a batch's
-//! bytes, and shows whether the peer's disk is slow. A far or slow peer gets *further* connections, which are temporary
-//! ones beyond the fixed number of regular connections.
+//! The time that each batch takes resizes the *window*, which is the limit on a batch's bytes, and shows whether the
+//! peer's disk is slow. A far or slow peer gets *further* connections, which are temporary ones beyond the fixed number
+//! of regular connections.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,9 +40,11 @@ use super::{ROUTE_OPS, ROUTE_REST, backoff};
 
 /// How often deadlines are checked while a batch is in flight or a connection is being made.
 pub(super) const TICK: Duration = Duration::from_millis(10);
-/// A batch of reads that takes this long, beyond the distance, counts as full strain on its worker thread, which is a
-/// sign that more threads would help. One read from disk may have held up the rest of the batch, whereas it would not
-/// hold up the reads of another thread. Writes wait for the same sync in any case.
+/// A batch of reads that takes this long, beyond the distance, reports a *strain* of 1. That counts like a fully loaded
+/// worker thread, so the node starts to use more threads.
+///
+/// One read from disk can hold up its whole batch, but not the batches of another thread. More threads would not help
+/// writes, which all wait for the same sync.
 const READS_HELD_UP: Duration = Duration::from_millis(100);
 /// Maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20) + BATCH_OPS_MAX * 64;
@@ -61,7 +62,7 @@ pub(super) struct Channel {
     pub(super) slow_writes: SlowWrites,
 }
 
-/// A connection that its queue counts for as long as it exists.
+/// An open connection of a channel. The queue counts it as connected until it is dropped.
 pub(super) struct WorkerConnection<'a> {
     connection: Connection,
     /// When the last response was read. At first, that is the handshake's response.
@@ -217,6 +218,7 @@ impl Channel {
     fn adapt_window(&self, bytes: usize, sent_at: Instant, took: Duration) {
         if self.is_link_congested(took) {
             let connections = self.queue.options().connections;
+            // The new size is derived from the bytes that are in flight for each regular connection.
             self.queue.with_window(|window| window.narrow(sent_at, self.flights.bytes() / connections));
         } else {
             self.queue.with_window(|window| window.widen(bytes));
@@ -230,7 +232,8 @@ impl Channel {
             return false;
         }
 
-        // A slow disk delays a batch too. So the link is blamed only if gossip is also late, or the batch is overdue.
+        // A slow disk delays a batch too. So the link is blamed only if gossip is also late (`round_trips.delay()`), or
+        // if the batch is overdue.
         let is_delayed = took >= distance + DELAY_MIN;
         if is_delayed && !self.stats.round_trips.delay().is_zero() {
             return true;
@@ -241,9 +244,8 @@ impl Channel {
         took > overdue_after
     }
 
-    /// Whether replies must be delivered in the order in which their operations were sent (P7). A write can send a
-    /// second round of operations to a replica while the first one is in flight, and tells the two replies apart by
-    /// their order.
+    /// Whether replies must be delivered in the order in which their operations were sent (P7). That applies to the
+    /// classes with one regular connection.
     fn keeps_order(&self) -> bool {
         self.queue.options().connections == 1
     }
@@ -258,7 +260,8 @@ impl Channel {
         ops: &mut [Op],
         flight: &Flight<'_>,
     ) -> Result<Bytes, PeerError> {
-        // While this exists, the peer's statistics show how long it has kept a batch waiting.
+        // While `waiting` exists, the peer's statistics show how long the peer has kept this batch waiting. A long wait
+        // makes the peer suspect.
         let mut waiting = InFlightBatch::new(&self.stats, self.class);
         let sent_at = Instant::now();
         let progress = connection.progress.clone();
@@ -294,7 +297,8 @@ impl Channel {
                 return Err(PeerError::TimedOut);
             }
 
-            // No client waits for hints, so the peer's waiting time starts again for as long as their bytes move.
+            // No client waits for hints, so a slow batch of them must not make the peer suspect. Restart its waiting
+            // time for as long as its bytes move.
             if self.class == TrafficClass::Hint && silence <= 2 * TICK {
                 waiting = InFlightBatch::new(&self.stats, self.class);
             }
@@ -368,8 +372,8 @@ impl Channel {
             }
         };
 
-        // The peer's report can show that this node's disk is an older copy. Reads from that disk must not be combined
-        // with these replies.
+        // The peer's report can show that this node's disk is an older copy. The replies are then discarded, so that
+        // they cannot complete a quorum together with a stale read from that disk.
         if !self.network.on_disk_state(self.node, &disk) {
             return None;
         }

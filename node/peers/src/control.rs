@@ -111,15 +111,16 @@ impl Control {
         Ok(response.body)
     }
 
-    /// Sends a message that tests the path to a node. Its loss does not count as a failure of the node, because the
-    /// loss shows only after seconds, when the path may work again.
+    /// Sends a message that tests the network path to a node. Its loss does not count as a failure of the node, because
+    /// the loss shows only after seconds, when the path may work again.
     pub async fn test_path(&self, node: NodeId, body: Bytes) -> Result<Bytes, PeerError> {
         let address = self.network.addresses().get(node).ok_or(PeerError::NoAddress(node))?;
         let response = self.call(&address, Some(node), body, PROBE_LIMITS).await?;
         Ok(response.body)
     }
 
-    /// The limits for a caller that allows this much silence. A step of a new connection may get less.
+    /// The limits for a caller that allows this much silence. A step of a new connection gets at most
+    /// `connect_timeout`.
     fn limits(&self, silence: Duration) -> TimeLimits {
         let options = self.network.options();
         let silence = silence.max(options.control_timeout_min);

@@ -2,7 +2,8 @@
 //!
 //! A queue with several connections can receive responses out of order. The task that sends a batch holds a [`Flight`]
 //! for it, and can use that to deliver its replies only after those of all earlier batches (P7). The number, size and
-//! age of the batches also decide when a further connection is opened, and when the next batch may leave.
+//! age of the batches also decide when an extra connection to a far or slow peer is opened, and when the next batch may
+//! leave.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Further connections: temporary ones that a queue opens beyond the regular connections of its traffic class.
+//! Opens and runs *further* connections: temporary ones that a queue of operations for a peer gets in addition to its
+//! fixed number of *regular* connections.
 //!
 //! A connection carries one batch at a time, so new operations wait while all connections are busy. That wait is too
 //! long in two cases:
@@ -67,13 +68,14 @@ pub(super) async fn run(channel: Arc<Channel>) {
         channel.stats.connected(channel.class);
         channel.serve_while_useful(WorkerConnection::new(opened, &channel.queue)).await;
 
-        // This task may have been woken for a batch that it will not send.
+        // This task may have been woken for a batch that it will not send, so it passes the wake-up to another
+        // connection's task.
         channel.queue.wake_another();
         return;
     }
 
-    // While it sleeps, this task counts as one of the queue's further connections. That keeps the next operation from
-    // starting another attempt at once.
+    // No connection was opened. While it sleeps, this task still counts as one of the queue's further connections. That
+    // keeps the next operation from starting another attempt at once.
     sleep(channel.network.options().backoff_max).await;
 }
 
@@ -112,7 +114,8 @@ impl Channel {
         self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time(), || self.own_syncs());
     }
 
-    /// The count and total time of this node's own syncs. If they are quick, slow batches are blamed on the CPU.
+    /// The count and total time of this node's own syncs. If they are quick, slow batches are blamed on a lack of CPU,
+    /// which more connections would not cure.
     fn own_syncs(&self) -> OwnSyncs {
         let Some(store) = self.network.store.get() else { return OwnSyncs::default() };
         let engine = store.status().engine;
@@ -187,8 +190,9 @@ impl Channel {
             let earliest = newest_sent_at + gap;
 
             if Instant::now() < earliest {
-                // Batches are spread evenly over a trip. Otherwise the first operations of a burst would each take a
-                // connection, and the others would wait for a whole trip after all.
+                // Batches are spread evenly over a trip: with 80 ms, one leaves every 10 ms. Otherwise the first
+                // operations of a burst would each take a connection, and the others would wait for a whole trip after
+                // all.
                 sleep_until(earliest).await;
             } else if self.would_exceed_window(next_bytes) {
                 sleep(TICK).await;

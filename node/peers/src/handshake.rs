@@ -124,7 +124,8 @@ impl Hello {
         let highest = input.try_get_u8().map_err(malformed)?;
         let wire = WireVersions { lowest, highest };
 
-        // A hello from the first release has no wire versions. Its purpose byte stands where `lowest` is expected.
+        // A hello from the first release has no wire versions. Its purpose byte (0 or 1) stands where `lowest` is
+        // expected, and no wire version is that low.
         if wire.lowest <= ConnectionPurpose::Operations as u8 {
             return Err(Cause::Version);
         }
@@ -149,9 +150,9 @@ impl Hello {
         let cluster = identity.cluster();
         check_clusters(self.purpose, self.cluster, cluster).map_err(refused)?;
 
-        // A node without a cluster may use a version below the cluster version. It must learn that a cluster exists, or
-        // it would bootstrap another one. It is then told why it cannot join.
-        // `wire` has all versions that this release knows, and `wire_of_members` omits those below the cluster version.
+        // A member must know the cluster version, so `wire_of_members` omits the versions below it. A node without a
+        // cluster may use any version that this release knows. Even if it is too old to join, it must learn that a
+        // cluster exists, or it would bootstrap another one.
         let ours = if self.cluster.is_some() { identity.wire_of_members() } else { identity.wire() };
         let wire = ours.agree(self.wire).map_err(refused)?;
 

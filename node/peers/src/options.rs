@@ -67,7 +67,7 @@ pub struct PeerOptions {
     pub write: ClassOptions,
     /// Forwarded writes. A batch holds its connection until its slowest write ends, so several batches are in flight.
     pub forward: ClassOptions,
-    /// Repair.
+    /// Background work, such as repair.
     pub background: ClassOptions,
     /// Pages of listings. A batch has few of them, because they are large and a batch is answered as a whole.
     pub list: ClassOptions,
@@ -171,8 +171,8 @@ impl Default for PeerOptions {
 
         Self {
             read: ClassOptions::FOREGROUND,
-            // Each batch waits for syncs, so one batch has room for all the writes that a client's batch request has in
-            // progress.
+            // Each batch waits for a sync. So it has room for all the writes that a client's batch request has in
+            // progress, which then share that sync.
             write: ClassOptions { batch_ops_max: 512, ..ClassOptions::FOREGROUND },
             forward,
             background,
@@ -194,7 +194,7 @@ impl Default for PeerOptions {
 pub struct ServerOptions {
     /// Maximum number of connections. Further ones are closed at once.
     pub connections_max: usize,
-    /// Maximum number of connections that have not proved the secret yet.
+    /// Maximum number of connections whose handshake is not complete.
     pub handshakes_max: usize,
     /// Time limit for each step of the handshake: TLS, hello and proof. Then the connection is closed.
     pub handshake_timeout: Duration,

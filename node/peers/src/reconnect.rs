@@ -31,7 +31,8 @@ impl Channel {
 
         let distance = self.stats.distance();
         if !distance.is_zero() && self.queue.has_connection() {
-            // A handshake with a far peer takes long, so wake the task of an open connection, which may be idle.
+            // A handshake with a far peer takes long, so let the task of an open connection send the queued operations
+            // meanwhile.
             self.queue.wake_another();
         }
 
@@ -44,8 +45,8 @@ impl Channel {
 
         let mut lost_after = patience * SLOW_CONNECT_FACTOR;
 
-        // After a failure, operations are refused from the first of these times if the peer is silent, and from the
-        // second even if it shows signs of life.
+        // After a failure, operations are refused from `refuse_from` if the peer is silent, and from
+        // `refuse_alive_from` even if it shows signs of life.
         let mut refuse_from = Instant::now() + patience;
         let refuse_alive_from = refuse_from + lost_after;
         let began = self.stats.now();
@@ -64,8 +65,8 @@ impl Channel {
                 has_failed = true;
             }
             if let Some(in_flight) = &in_flight {
-                // The statistics hold only the oldest wait of the class, so this one has to be entered again at each
-                // tick.
+                // The statistics hold only one wait for each class, and another batch that ends may clear it. So this
+                // wait is entered again at each tick.
                 in_flight.refresh();
             }
 

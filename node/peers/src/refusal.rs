@@ -111,9 +111,10 @@ impl RefusalLog {
             return;
         }
 
-        // A connection that accepts any node does not show that the expected node is back. For example, a pod that has
-        // lost its volume has the host name of a member. Several times a second, connections that expect the member are
-        // refused, and connections that accept any node succeed. Each of those refusals would be logged.
+        // `WrongNode` is kept after a connection that accepts any node, which does not show that the expected node is
+        // back. For example, a pod that has lost its volume is a new node with the host name of a member. Several times
+        // a second, connections that expect the member are refused, and connections that accept any node succeed. If
+        // those successes cleared the entry, each refusal would be logged.
         let keeps_wrong_node = sought.is_none();
         logged.retain(|(peer, cause)| peer != subject || (keeps_wrong_node && *cause == Cause::WrongNode));
     }

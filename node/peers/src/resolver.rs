@@ -160,7 +160,7 @@ impl Resolver {
                 return too_early();
             }
 
-            // The announced socket address has not failed for long enough yet.
+            // The node was reached within `UNREACHED_MIN`, so keep trying its announced socket address.
             if name.socket.is_some() && name.has_been_reached_lately(now) {
                 return too_early();
             }

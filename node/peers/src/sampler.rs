@@ -56,7 +56,7 @@ impl Sampler {
         let this = self.network.identity().node();
         let answers = std::mem::take(&mut *self.answers.lock());
 
-        // A seed may be this node's own address.
+        // The statistics can include this node, because a seed may be its own address.
         let all = self.network.health().all();
         let others = all.iter().filter(|(node, _)| **node != this);
         let peers = others.map(|(node, stats)| (*node, self.sample_peer(*node, stats))).collect();
@@ -79,9 +79,11 @@ impl Sampler {
         }
     }
 
-    /// The measurements of one peer. Its *distance* is the round trip to it, or zero if it is near, and its *lateness*
-    /// is how much longer than that explains its oldest unanswered batch has waited. It is *failing* if a batch is
-    /// overdue or its last contact failed, and *silent* if a slow disk cannot be the reason.
+    /// The measurements of one peer.
+    ///
+    /// Its *distance* is the round trip to it, or zero if it is near. Its *lateness* is the wait of its oldest
+    /// unanswered batch, minus what the distance accounts for. It is *failing* if a batch is overdue or its last
+    /// contact failed, and *silent* if it is failing for a reason other than a slow disk.
     fn sample_peer(&self, node: NodeId, stats: &PeerStats) -> PeerSample {
         let traffic = Traffic::ALL
             .map(class_of)

@@ -5,8 +5,6 @@
 //! cluster's secret (P3). After that, the connection carries either batches of replica operations (`operations.rs`) or
 //! control messages, as its hello declared. Any request that is denied closes the connection.
 //!
-//! An *interim response* is a `102 Processing`, which tells the sender that a slow request is making progress.
-//!
 //! The response to the hello is the *challenge*. Each node's *proof* is a hash of these two messages, keyed with the
 //! secret. A batch of forwarded writes can be answered in parts, and the peer then asks for the rest with `ROUTE_REST`.
 
@@ -43,8 +41,8 @@ use operations::OpenBatch;
 
 type HttpAnswer = Response<Full<Bytes>>;
 
-/// The time between two interim responses while a request arrives. Its sender tolerates at least two seconds of
-/// silence.
+/// The time between two interim responses (`102 Processing`) while a request arrives. Its sender tolerates at least two
+/// seconds of silence.
 const ARRIVING_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two interim responses while the handler works on a control message.
 const WORKING_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,6 +113,7 @@ pub(super) struct Session {
     is_draining: AtomicBool,
     /// When bytes last moved on the connection.
     pub(super) progress: Progress,
+    /// Sends interim responses (`102 Processing`), which tell the sender that a slow request is making progress.
     pub(super) interim: Interim,
 }
 
@@ -187,7 +186,7 @@ impl Session {
         self.last_response_at().elapsed().saturating_sub(idle)
     }
 
-    /// Makes the next complete response the last one.
+    /// Makes the connection close after the next response that leaves no results of a batch outstanding.
     pub(super) fn drain(&self) {
         self.is_draining.store(true, Ordering::Relaxed);
     }

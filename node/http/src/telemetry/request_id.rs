@@ -1,4 +1,4 @@
-//! The ids of requests and of writes.
+//! Creates the ids of requests and of writes, and reads the `Idempotency-*` headers.
 //!
 //! A *request id* appears in `X-Request-Id`, in error responses and in the log. It serves only to find a request again.
 //!
@@ -12,9 +12,9 @@
 //! | 16 to 62 | a hash of the `Idempotency-Key` |
 //! | 0 to 15 | a hash of the value and the metadata |
 //!
-//! These hashes are so short that two different writes could get the same id, and one would be dropped as a retry. So a
-//! [`WriteName`] also has a 64-bit *fingerprint*. How the id is computed must not change, because the attempts of one
-//! write can reach nodes of different releases.
+//! These hashes are so short that two different writes could get the same id, and one would be dropped as a retry. So
+//! the id is paired with a 64-bit hash, the *fingerprint*. The pair is the write's *name* ([`WriteName`]). How the id
+//! is computed must not change, because the attempts of one write can reach nodes of different releases.
 //!
 //! Two more headers can accompany an `Idempotency-Key`. `Idempotency-Age` marks a retry. `Idempotency-Series` numbers
 //! the writes that a client sends one at a time, and so tells the replicas that the earlier ones will not be retried.
@@ -40,8 +40,8 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Marks a retry, and gives the milliseconds since the first attempt. The name does not begin with `Rondo-`, because
 /// earlier releases refuse such headers if they do not know them.
 const IDEMPOTENCY_AGE: HeaderName = HeaderName::from_static("idempotency-age");
-/// Numbers the write within a named series. By that, the client says that it has the responses to the earlier writes of
-/// the series.
+/// Numbers the write within a named series. By sending number 12, the client says that it has the responses to all
+/// writes with lower numbers.
 const IDEMPOTENCY_SERIES: HeaderName = HeaderName::from_static("idempotency-series");
 
 /// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. Each worker has its own.
@@ -232,7 +232,8 @@ pub(crate) struct WriteName {
 
 impl WriteName {
     /// Mixes the kind of write into the fingerprint, because a PUT and a patch with the same body differ in nothing
-    /// else. The id stays the same, because the first attempt may have gone to an earlier release.
+    /// else. The id stays the same, because the first attempt may have gone to an earlier release, which computes the
+    /// id without the kind.
     pub(crate) fn of_kind(self, kind: u8) -> Self {
         let mixed = self.fingerprint.get() ^ u64::from(kind);
         Self { fingerprint: NonZeroU64::new(mixed).unwrap_or(self.fingerprint), ..self }

@@ -23,7 +23,7 @@ pub(crate) struct RequestTiming {
     pub(crate) store: Option<Duration>,
     /// Time until enough replicas had answered, or until the request had failed.
     pub(crate) quorum: Option<Duration>,
-    /// What the request waited for, if it was slow.
+    /// A text for the log that says what the request waited for. Set only if it was slow.
     pub(crate) steps: Option<Box<str>>,
 }
 
@@ -42,7 +42,7 @@ impl RequestTiming {
         Self { trace, ..Self::default() }
     }
 
-    /// Appends the description of what a slow read or write waited for. One request can make several of those.
+    /// Appends the description of what a slow read or write waited for. One request can make several reads and writes.
     pub(crate) fn add_steps(&mut self, steps: Option<Box<str>>) {
         self.steps = match (self.steps.take(), steps) {
             (Some(earlier), Some(later)) => Some(format!("{earlier}; then {later}").into()),

@@ -4,8 +4,8 @@
 //! Two ideas recur here:
 //! - A node's *pace* is how long it has recently taken to respond to a read (`WorkKind::Answer`) or to sync a write
 //!   (`WorkKind::Sync`). If all nodes are slow, a slow response from one peer is *excused*: it is no sign of a failure.
-//! - Messages carry a [`DiskReport`], which says how far the sender's disk has got, and what the sender remembers of
-//!   the receiver's disk. From it a node learns that its own disk has lost writes.
+//! - Messages carry a [`DiskReport`], which says up to which write the sender's disk is durable, and what the sender
+//!   remembers of the receiver's disk. From it a node learns that its own disk has lost writes.
 
 use std::net::{IpAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,7 +53,7 @@ pub struct Network {
     pub(super) origin: Instant,
     /// Empty until [`Self::set_store`] is called.
     pub(crate) store: OnceLock<Arc<Store>>,
-    /// Tells the workers that nodes were forgotten.
+    /// Tells the workers to drop their connections to the nodes that `forget` has removed.
     pub(super) forgotten: watch::Sender<()>,
     /// Limits the temporary connections that queues open beyond their regular ones, over the whole node.
     pub(crate) further_connections: ConnectionAllowance,
@@ -112,7 +112,8 @@ impl Network {
     }
 
     /// Processes the disk report of a received message. Returns `false` if the report shows that this node's disk lacks
-    /// writes that it once had. The message must then not be combined with earlier reads from this disk.
+    /// writes that it once had. The message must then not be combined with earlier reads from this disk, because those
+    /// may be stale.
     ///
     /// Returns `true` before there is a store.
     pub fn on_disk_report(&self, from: NodeId, report: &DiskReport) -> bool {
@@ -185,12 +186,13 @@ impl Network {
     pub fn evidence(&self, node: NodeId) -> LivenessEvidence {
         let Some(peer) = self.health.get(node) else { return LivenessEvidence::default() };
 
+        // The round trip to the farthest peer.
         let farthest = || self.health.farthest();
         let excused = |class| self.excused(node, class);
         peer.evidence(&self.options, farthest, excused)
     }
 
-    /// How long a batch to this peer may take, given the pace of all other nodes.
+    /// How long a batch to this peer may take and still be excused, given the pace of all other nodes.
     ///
     /// The limit for reads ignores the time of syncs. A peer that hangs is therefore noticed as soon in a cluster with
     /// slow disks as in one with fast disks.
@@ -226,7 +228,7 @@ impl Network {
         works.iter().map(|&work| self.own_times.pace(work).max(median_of_peers(work))).max().unwrap_or_default()
     }
 
-    /// The pauses of this process, and the times of its syncs.
+    /// This node's own pace: how long the process has recently been kept from running, and how long its syncs take.
     pub fn own_times(&self) -> &Arc<OwnTimes> {
         &self.own_times
     }

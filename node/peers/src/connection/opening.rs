@@ -1,4 +1,5 @@
-//! A connection that is being opened ([`ConnectAttempt`]), and the time limits of its steps ([`ConnectSteps`]).
+//! Puts time limits on opening a connection to a peer. [`ConnectAttempt`] is a connection that is being opened, and
+//! [`ConnectSteps`] has the limit of its current step.
 //!
 //! What a missed limit means depends on whether the peer's operating system has accepted the TCP connection:
 //! - Before that, the attempt has cost the peer nothing, and a new attempt finds a repaired link soonest. So the
@@ -32,8 +33,8 @@ pub(crate) const CONNECT_TRIPS: u32 = 4;
 pub(crate) struct ConnectSteps {
     /// The time allowed for each step.
     limit: Duration,
-    /// How much longer than usual gossip with this peer took before the attempt. It is read only once, because a later
-    /// measurement may only show how long the link was cut.
+    /// The congestion on the link: how much longer than usual gossip with this peer took before the attempt. It is read
+    /// only once, because a later measurement may only show how long the link was cut.
     delay: Duration,
     /// When the current step began.
     began: Mutex<Instant>,
@@ -78,9 +79,11 @@ impl ConnectSteps {
         self.is_accepted() && Instant::now() >= self.due()
     }
 
-    /// Whether the current step has taken longer than `limit`, although the peer has been active on other connections.
+    /// Whether the attempt's packets seem to be lost: the current step has taken longer than `limit`, although the peer
+    /// has been active on other connections in that time.
     pub(crate) fn seems_lost(&self, peer: &PeerStats, limit: Duration) -> bool {
-        // A busy peer delays a handshake as it delays gossip, but its system accepts a connection at once.
+        // Once the connection is accepted, allow for a busy peer, which delays a handshake as it delays gossip. Before
+        // that no allowance is needed, because the operating system accepts at once.
         let limit = if self.is_accepted() { limit + CONNECT_TRIPS * self.delay } else { limit };
 
         let silence = self.began.lock().elapsed();

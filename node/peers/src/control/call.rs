@@ -5,8 +5,8 @@
 //! each timeout would cost a slow peer a new handshake, and make it slower still (P9).
 //!
 //! There are two limits. `limits.step` applies to each step of a new connection (TCP, TLS and the two requests of the
-//! handshake), which `ConnectSteps` tracks. `limits.silence` applies to each time in which no byte of the exchange moves. Work
-//! that has missed its limit continues until the peer has been silent for `LATE_MAX`.
+//! handshake), which `ConnectSteps` tracks. `limits.silence` applies to each time in which no byte of the exchange
+//! moves. Work that has missed its limit continues until the peer has been silent for `LATE_MAX` (10 s).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -59,8 +59,8 @@ impl ControlCall {
         let steps = ConnectSteps::new(&self.pool.network, self.expects, self.limits.step);
 
         loop {
-            // The pool holds back new connections (*dials*) to a slow peer. `None` means that this took as long as a
-            // step may.
+            // The pool holds back new connections (*dials*) to a slow peer. It returns `None` if the message has waited
+            // for `limits.step`.
             let choice = self.pool.choose_connection(&self.address, self.expects, &steps).await;
             match choice.ok_or(PeerError::HandshakeTimedOut)? {
                 ConnectionChoice::Reuse(connection) => match self.post(connection).await {
@@ -133,8 +133,8 @@ impl ControlCall {
         let deadline_after_silence = |limit| progress.last().max(sent_at) + limit + peer.round_trips.allowance();
         let mut posting = pin!(connection.post(ROUTE_CONTROL, self.body.clone(), CONTROL_BYTES_MAX));
 
-        // The limit can be long, so a caller that gives up earlier also ends this wait. It expects the connection to
-        // close, which ends the peer's work.
+        // The limit can be long, so a caller that gives up earlier also ends this wait. The connection then closes
+        // after a silence of `LATE_MAX`, which ends the peer's work.
         let silence = self.limits.silence;
         let caller = self.caller.as_mut().ok_or(PeerError::NotSent)?;
         let in_time = tokio::select! {

@@ -77,7 +77,8 @@ impl Connections {
         let now = Instant::now();
         let newest_began = self.dials.last()?.began;
 
-        // After a slow handshake, one dial begins for each one that ends.
+        // After a slow handshake, one dial begins for each one that ends. Each slow dial that succeeds starts a new
+        // period, so pause if a dial has already begun in the current one.
         if let Some(period) = &self.slow_period
             && period.contains(&newest_began)
             && period.contains(&now)
@@ -114,8 +115,8 @@ impl Pool {
         Self { network: Arc::clone(network), addresses: Mutex::default() }
     }
 
-    /// Waits for an idle connection, or until a dial with these steps may begin. Returns `None` if that takes longer
-    /// than one step may.
+    /// Waits for an idle connection, or until a dial may begin. Returns `None` if the time limit in `steps` passes
+    /// first.
     ///
     /// After [`ConnectionChoice::Dial`], the caller must call [`on_dialled`](Self::on_dialled).
     pub(super) async fn choose_connection(
@@ -164,7 +165,8 @@ impl Pool {
 
         let took = connections.dials.remove(index).began.elapsed();
         if let Some(node) = reached {
-            // The older dials, which this one has overtaken, may be lost, and say nothing about the peer.
+            // Stop tracking the older dials, which this one has overtaken. Their packets may be lost, so they must not
+            // hold back new dials.
             connections.dials.drain(..index);
             connections.distance = self.network.distance(node);
 

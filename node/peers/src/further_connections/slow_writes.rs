@@ -9,7 +9,8 @@
 //!
 //! A queue of writes reports the time of each batch to [`SlowWrites`], which recognises two cases:
 //! - A batch is very slow, whatever the cause.
-//! - Even the quickest batch of a period was slow, and this node's own syncs are not quick either.
+//! - Even the quickest batch of a period was slow, and this node's own syncs are slow too, which points to disks and
+//!   not to the CPU.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -56,7 +57,7 @@ struct Samples {
     period: Option<Period>,
     /// The peer's sync time, as estimated from the last complete period.
     sync_time: Duration,
-    /// Read at the end of the last period that had only slow batches.
+    /// This node's sync totals at the end of the last period that had only slow batches.
     own_syncs: OwnSyncs,
 }
 

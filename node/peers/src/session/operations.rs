@@ -144,7 +144,7 @@ impl Session {
                 return;
             }
 
-            // A connection that is about to close could not carry the rest.
+            // Send the results so far as a part, unless the connection is about to close and could not carry the rest.
             if batch.reply.has_results() && !self.is_ending() {
                 return;
             }

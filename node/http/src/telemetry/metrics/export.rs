@@ -97,6 +97,7 @@ impl HttpCounters {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
 
         for &(operation, operation_name) in operations {
+            // The extra index at the end counts all statuses that are not in `STATUSES`.
             for status_index in 0..=STATUSES.len() {
                 let count = self.sum(|shard| &table(shard)[operation].by_status[status_index]);
                 if count == 0 {
