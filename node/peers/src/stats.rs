@@ -1,13 +1,14 @@
 //! Statistics of each peer, for the metrics and the failure detector. All workers share them.
 //!
-//! Connections record their batches and failures in the peer's [`PeerStats`], without waiting for a lock. Routing and
-//! the health monitor read the resulting [`LivenessEvidence`] on whether the peer is alive. [`PeerStatsTable`] holds the statistics of
-//! all peers.
+//! Connections record their batches of operations and their failures in the peer's [`PeerStats`], without waiting for
+//! a lock. Routing and the health monitor read the resulting [`LivenessEvidence`] on whether the peer is alive.
+//! [`PeerStatsTable`] holds the statistics of all peers.
+//!
+//! Two measurements keep a slow response from making a peer suspect:
 //!
 //! - A peer's *distance* is the network round trip to it, or zero if it is near. It extends the time limits.
-//! - A node's *pace* is the time that it currently takes for one kind of [`WorkKind`]: to respond, or to sync its disk. If
-//!   all nodes have a slow pace, a slow response is no reason to suspect one of them.
-//! - A *stamp* is a time stored in an atomic integer: microseconds since the origin, plus one, so that 0 means never.
+//! - A node's *pace* is the time that it currently takes for one [`WorkKind`]: to respond, or to sync its disk. If the
+//!   other nodes are just as slow, a slow response is no reason to suspect this peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +27,8 @@ use super::times::latency_window::{Latencies, LatencyWindow};
 use super::times::pace::{SharedPace, class_of};
 use super::times::round_trips::RoundTrips;
 
-/// The round trips that a batch to a far peer may take beyond `suspect_after`, its class's limit for a near peer. A new
-/// connection with TLS takes four.
+/// A batch to a near peer is late after its traffic class's `suspect_after`. A far peer gets this many round trips on
+/// top, because a new connection with TLS takes four.
 pub(super) const OVERDUE_TRIPS: u32 = 4;
 
 /// Current evidence on whether a peer is alive.
@@ -105,7 +106,8 @@ struct ClassStats {
     latency_window: LatencyWindow,
 }
 
-/// Statistics of one peer. The `last_…` fields are stamps.
+/// Statistics of one peer. Times in atomics, such as the `last_…` fields, are stored as *stamps*: microseconds since
+/// `origin`, plus one, so that 0 means never.
 #[derive(Debug)]
 pub struct PeerStats {
     origin: Instant,
@@ -116,7 +118,7 @@ pub struct PeerStats {
     /// Whether the peer's last message reported that its disk is stuck.
     says_it_is_stuck: AtomicBool,
     classes: [ClassStats; TrafficClass::ALL.len()],
-    /// For each kind of [`WorkKind`].
+    /// The peer's pace for each [`WorkKind`].
     paces: [SharedPace; 2],
     /// How far away the peer is.
     pub round_trips: RoundTrips,
@@ -198,7 +200,7 @@ impl PeerStats {
         from_stamp(self.classes[class as usize].waiting_since.load(Relaxed))
     }
 
-    /// By how much a batch that took this long was slower than the distance explains.
+    /// The part of `took` that the round trips to a far peer do not explain.
     fn beyond_distance(&self, took: Duration) -> Duration {
         took.saturating_sub(self.distance() * OVERDUE_TRIPS)
     }
@@ -212,6 +214,7 @@ impl PeerStats {
 
     /// The time that the peer currently takes for this work, including the wait for a batch that is still unanswered.
     pub(super) fn pace(&self, work: WorkKind) -> Option<Duration> {
+        // Batches of reads measure the time to respond, and batches of writes the time to sync.
         let class = class_of(work);
         let has_shown_life = self.waiting_since(class).is_some_and(|since| self.was_alive_since(since));
         let measured = self.paces[work as usize].at(self.now());
@@ -227,8 +230,8 @@ impl PeerStats {
         self.paces[WorkKind::Sync as usize].at(self.now()).unwrap_or_default()
     }
 
-    /// The time that batches of writes have reached in each of the last three periods of measurement, so that a single
-    /// stall does not count. `None` if one of the periods has no sample.
+    /// The time that batches of writes have reached in each of the last three periods of 200 ms, so that a single stall
+    /// does not count. `None` if one of the periods has no sample.
     pub(super) fn sustained_write_time(&self) -> Option<Duration> {
         self.paces[WorkKind::Sync as usize].sustained(self.now())
     }

@@ -1,8 +1,8 @@
 //! TLS between nodes, for both ends of a connection.
 //!
 //! Both ends present a certificate that the same CA has signed. TLS does not establish which node is at the other end,
-//! or that it knows the cluster's secret. The handshake that follows does (`handshake.rs`). Its proofs cover the
-//! [`Exporter`], so they are valid only on this TLS connection (P6).
+//! or that it knows the cluster's secret. The two nodes prove that in the handshake that follows (`handshake.rs`).
+//! Their proofs include the [`Exporter`], a secret of this TLS connection, so they are valid on no other one (P6).
 
 use std::error::Error;
 use std::io;
@@ -98,8 +98,8 @@ impl PeerTls {
 pub(super) enum FirstBytes {
     Plain,
     Tls,
-    /// The peer has asked for TLS, but has already closed the connection. A key exchange would only delay the nodes
-    /// that are still waiting (P9).
+    /// The peer has asked for TLS, but has already closed the connection. A key exchange with it would be wasted, and
+    /// would delay the handshakes of other nodes (P9).
     Abandoned,
 }
 

@@ -63,8 +63,9 @@ impl TrafficClass {
             ReplicaRequest::Forward(_) => Self::Forward,
             ReplicaRequest::List(_) => Self::List,
             ReplicaRequest::Deliver { .. } => Self::Hint,
-            // The messages for linearizable keys are divided in the same way, by what they have to wait for.
-            // `Learn` only spreads a version that a majority has already accepted.
+            // The messages for linearizable keys are divided by what they wait for: `Read` if they are answered at
+            // once, and `Write` if they can wait for a sync. `Learn` only spreads a version that a majority has
+            // already accepted, so it is not urgent.
             ReplicaRequest::Register(message) => match &**message {
                 RegisterMessage::Consult { .. } | RegisterMessage::Lease { .. } | RegisterMessage::StepDown => {
                     Self::Read
@@ -117,8 +118,8 @@ enum QueueGate {
 }
 
 impl QueueGate {
-    /// Whether new operations are refused. A peer that has come back is tried at once: if it were left out until
-    /// `retry_at` and another node failed, two nodes would be missing.
+    /// Whether new operations are refused. A peer that has come back is tried at once. Otherwise, if another node
+    /// failed before `retry_at`, requests would lack two replicas although only one is down.
     fn refuses(self, peer: &PeerStats) -> bool {
         match self {
             Self::Open => false,
@@ -132,7 +133,7 @@ struct QueueState {
     batches: VecDeque<Batch>,
     /// The number of operations in `batches`.
     ops: usize,
-    /// The size of their frames.
+    /// The size of their frames. A frame is one encoded operation.
     bytes: usize,
     /// The part of `bytes` that is counted in the peer's statistics, where other worker threads see it.
     published_bytes: usize,
@@ -253,8 +254,8 @@ impl ClassQueue {
         self.publish_bytes(&mut state);
         state.last_batch_bytes = batch.frames_bytes();
 
-        // Once batches are full, only more worker threads, with queues of their own, can carry more. So how full the
-        // batch is counts as *strain* on this thread, a share from 0 to 1 that shows whether more threads would help.
+        // Report how full the batch is, from 0 to 1, as *strain*, which shows whether more worker threads would help.
+        // Once batches are full, only further threads, with queues of their own, can carry more.
         workers::note_strain(batch.ops.len() as f64 / self.options.batch_ops_max as f64);
         workers::note_strain(batch.frames_bytes() as f64 / state.window.bytes() as f64);
 
@@ -338,7 +339,7 @@ impl ClassQueue {
         self.fail(replies, ReplicaError::NotSent);
     }
 
-    /// Makes the next connection attempt count as one after a failure. Operations are accepted meanwhile.
+    /// Records that a connection has broken, for `is_broken`. Unlike after `refuse_until`, new operations are accepted.
     pub(super) fn mark_broken(&self) {
         self.state.lock().gate = QueueGate::Broken { since: self.stats.now(), retry_at: Instant::now() };
     }

@@ -32,7 +32,7 @@ impl Window {
         self.bytes = (self.bytes + batch_bytes / 4).min(self.bytes_max);
     }
 
-    /// Halves the bytes in flight after a batch that was late.
+    /// Shrinks the window after a batch that was late: to half of its size, or of `bytes_in_flight` if that is less.
     pub(super) fn narrow(&mut self, sent_at: Instant, bytes_in_flight: usize) {
         // A batch that left before the last halving says nothing about whether that halving has helped.
         if self.narrowed_at.is_some_and(|narrowed_at| sent_at < narrowed_at) {

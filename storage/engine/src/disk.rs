@@ -20,13 +20,9 @@
 //! - A *batch* is a list of writes that are applied together. It gets a *sequence number*, and is *published* once
 //!   readers can see it. Its callback, `done`, receives the result.
 //! - A *keyspace* is one of four separate maps: objects, names, hints and metadata.
-//! - The *table set* is the engine's record of its memtables and tables, which `now()` returns.
+//! - The *table set* is the engine's record of its memtables and tables, which `table_set.now()` returns.
 //! - The *generation* counts write failures. A batch that was built before the last failure is rejected.
 //! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
-//! - The *replay* lists the objects that a start has read back from the log, so that the store can update its Merkle
-//!   trees.
-//! - The *scrub* reads all tables to find damage. The store *gives up* damage to let the engine drop those rows.
-//! - An *erasure* rewrites files until they no longer contain replaced or removed rows.
 //!
 //! # When a file call fails
 //! These rules protect acknowledged data:
@@ -100,10 +96,13 @@ pub struct DiskEngine {
     core: Arc<Core>,
     /// The queue of the writer thread.
     queue: Sender<Command>,
+    /// The progress of the scrub, which reads all tables to find damage.
     scrub: Mutex<Scrub>,
-    /// The erasure in progress, between two calls of [`Engine::erase`].
+    /// The erasure in progress, between two calls of [`Engine::erase`]. An erasure rewrites files until they no longer
+    /// contain replaced or removed rows.
     erasure: Mutex<Option<Erasure>>,
-    /// Kept until [`Engine::take_replay`] is called.
+    /// The objects that were read back from the log at the start, from which the store updates its Merkle trees. Kept
+    /// until [`Engine::take_replay`] is called.
     replay: Mutex<Option<Replay>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -332,8 +331,7 @@ impl Engine for DiskEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
-        // The claim is the disk space to set aside. `Upkeep` may use the reserve, whereas `Values` must leave most of
-        // it.
+        // The claim is the disk space to set aside. `Upkeep` may use the reserve. `Values` must leave most of it.
         let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Upkeep);
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
@@ -366,6 +364,7 @@ impl Engine for DiskEngine {
     }
 
     fn give_up(&self, damage: &Damage) {
+        // The store allows the engine to drop these unreadable rows. Wake the background threads, which do that.
         if self.core.table_set.shared.damages.give_up(damage) {
             self.core.signal.request();
         }

@@ -81,7 +81,8 @@ impl Latency {
     }
 }
 
-/// A bucket is two bins of [`latency_window`], so there are four buckets between a time and its double.
+/// The buckets are logarithmic, with four between a time and its double, such as 64, 80, 96 and 112 µs. Each is two
+/// bins of the finer histogram in [`latency_window`].
 fn bucket_of(round_trip: Duration) -> usize {
     latency_window::bin_of(round_trip) / 2
 }

@@ -58,8 +58,8 @@ impl LatencyWindow {
 }
 
 impl Period {
-    /// Reuses these bins for a new period. Of several threads that call this at once, only one clears them. Times that
-    /// are recorded meanwhile may be lost, which is acceptable for samples.
+    /// Reuses these bins for a new period. Of several threads that call this at once, only the one that changes the
+    /// number clears them. Times that are recorded meanwhile may be lost, which is acceptable for samples.
     fn begin(&self, number: u32) {
         let held = self.number.load(Relaxed);
         let has_swapped = self.number.compare_exchange(held, number + 1, Relaxed, Relaxed).is_ok();
@@ -135,7 +135,7 @@ impl Latencies {
         self.up_to[BINS - 1] as u64
     }
 
-    /// The time that this share (0 to 1) of the operations did not exceed, ms. 0 if there are no operations.
+    /// The time in ms that this share (0 to 1) of the operations did not exceed. 0 if there are no operations.
     pub fn quantile_ms(&self, share: f64) -> f64 {
         let Some((bin, part)) = quantile_place(&self.up_to, share) else { return 0.0 };
 

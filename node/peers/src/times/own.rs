@@ -1,8 +1,8 @@
 //! Measures how slow this node itself is: the pauses of its process, and the time that its disk takes to sync.
 //!
 //! A *pause* is a time in which the process did not run, which shows as a late call of [`OwnTimes::note_running`]. A
-//! node's *pace* is the time that it currently takes for one kind of [`WorkKind`]. The health monitor and the time limits
-//! for peers use this node's own pace, so that a node that is slow itself does not suspect its peers.
+//! node's *pace* is the time that it currently takes for one [`WorkKind`]: to respond, or to sync. The health monitor
+//! and the time limits for peers use this node's own pace, so that a slow node does not blame its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,13 +43,14 @@ impl OwnTimes {
         self.pauses.lock().total(self.origin.elapsed())
     }
 
-    /// The longest time that a client's request which arrives now may have been on its way: ten seconds in which the
-    /// process has run, plus the pauses among them, during which requests wait in the sockets.
+    /// The longest time that a client's request which arrives now may have been on its way. This is taken to be ten
+    /// seconds, extended by the pauses within that time, because requests wait in the sockets during a pause.
     pub fn longest_transit(&self) -> Duration {
         self.pauses.lock().longest_transit(self.origin.elapsed())
     }
 
-    /// The pace of this node. Work that is in progress counts with the time that it has taken so far.
+    /// The pace of this node. Its time to respond is the length of its recent pauses. A sync that is in progress counts
+    /// with the time that it has taken so far.
     pub(crate) fn pace(&self, work: WorkKind) -> Duration {
         let now = self.origin.elapsed();
         match work {

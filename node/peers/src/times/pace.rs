@@ -1,5 +1,6 @@
-//! Shares a node's [`RecentTimes`] between threads. The pace is the time that the node currently takes for one kind of
-//! [`WorkKind`]: to respond, or to sync its disk.
+//! Tracks a node's *pace*: the time that it currently takes for one [`WorkKind`], to respond or to sync its disk.
+//!
+//! [`RecentTimes`] computes the pace from samples. This file shares it between threads, and decides when to probe.
 //!
 //! A peer's samples come from ordinary batches of reads and of writes. A *probe* is an operation sent only to get a
 //! sample. Probes add samples only while a request is late, so a cluster that is quick or idle pays nothing for them.
@@ -43,9 +44,8 @@ impl SharedPace {
         }
     }
 
-    /// The current pace. `RecentTimes` keeps the longest time of each short period. The result is the longest time in this
-    /// period and the previous one, or a longer one that was reached in two recent periods. So a single stall is soon
-    /// forgotten.
+    /// The current pace: the longest time in this period of 200 ms and the previous one, or a longer time that was
+    /// reached in two of the last 16 periods. So a single stall is soon forgotten, but a recurring one is not.
     pub(crate) fn at(&self, now: Now) -> Option<Duration> {
         self.0.lock().pace.at(now)
     }

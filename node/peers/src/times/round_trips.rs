@@ -27,8 +27,8 @@ pub(crate) const DELAY_MIN: Duration = Duration::from_millis(200);
 const DELAY_MAX: Duration = Duration::from_secs(4);
 /// How long a delay counts without a further answer. The peer may have died since.
 const DELAY_LASTS: Duration = Duration::from_secs(15);
-/// The round trips by which the time limit of a request to a far peer grows. After a pause, TCP's slow start needs that
-/// many to send 4 MiB.
+/// The round trips by which the time limit of a request to a far peer grows. On a connection that was idle, TCP's slow
+/// start needs that many to send 4 MiB.
 const SLOW_START_TRIPS: u32 = 10;
 
 /// A response that took at least [`DELAY_MIN`] longer than the distance.

@@ -6,7 +6,8 @@
 //!   (`merges.rs`), and rewrite tables in which many rows are overwritten or deleted (`reclaim.rs`).
 //!
 //! Each thread sleeps until it is signalled, or for at most a second. Work that fails loses no data, and is tried
-//! again when the thread next wakes. An erasure (`erasure.rs`) also rewrites tables, but on its caller's thread.
+//! again when the thread next wakes. An *erasure* (`erasure.rs`), which rids all files of replaced and removed rows,
+//! also rewrites tables, but on its caller's thread.
 //!
 //! A *keyspace* is one of the engine's four separate maps, and a *set* of memtables has one for each. The *active* set
 //! takes new rows, and full sets are *waiting* for the flush. `core.table_set` is the engine's record of its memtables
@@ -57,7 +58,8 @@ pub(super) fn flush_loop(core: &Core) {
         }
         release_log(core, &mut demand);
 
-        // Whether the memtables still fit on the disk can be checked only while no flush runs.
+        // Note whether the memtables still fit on the disk. That can be checked only here, between flushes, because a
+        // running flush has already taken a part of the space that it needs.
         core.measure_space();
         core.space.check_overdraft();
     }
@@ -65,7 +67,7 @@ pub(super) fn flush_loop(core: &Core) {
 
 /// Flushes the waiting memtables, and tells the other threads how that has ended.
 fn attempt_flush(core: &Core) {
-    // The reclaimer must know which table ids the running flush may use. `u64::MAX` means that no flush runs.
+    // The `Reclaimer` leaves tables from this id on alone while the flush runs. `u64::MAX` means that none runs.
     core.flushing_from.store(core.table_set.next_id(), Ordering::SeqCst);
     let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
     core.flushing_from.store(u64::MAX, Ordering::SeqCst);
@@ -126,8 +128,9 @@ fn release_log(core: &Core, demand: &mut LogDemand) {
 fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.table_set.now().waiting().to_vec();
 
-    // Rows that are copied from another node may bypass the log. No later write is logged until they are flushed, so
-    // such a flush has no syncs of the log to yield to, and should end soon.
+    // A flush usually writes `Gently`, so that it does not delay the syncs of the commit log. But rows that are copied
+    // from another node may bypass the log, and no later write is logged until they are flushed. A flush of such rows
+    // has no syncs to delay, and keeps writes waiting, so it runs at full speed.
     let has_unlogged_rows = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
     let write_back = if has_unlogged_rows { WriteBack::AtFullSpeed } else { WriteBack::Gently };
     let codec = if has_unlogged_rows { Codec::Lz4 } else { Codec::Plain };
@@ -168,8 +171,10 @@ pub(super) fn merge_loop(core: &Core, keyspaces: &[Keyspace]) {
     }
 }
 
-/// Gives a keyspace one merge and one step of reclaiming. Returns true if there may be more to do.
+/// Gives a keyspace one merge, and one step of the `Reclaimer`, which frees the space of overwritten and deleted rows.
+/// Returns true if there may be more to do.
 fn compact_once(core: &Core, keyspace: Keyspace, reclaimer: &mut Reclaimer<'_>) -> bool {
+    // Only the holder of this lock may replace the keyspace's tables.
     let rewriting = core.rewriting[keyspace as usize].lock();
     let has_merged = merges::step(core, keyspace);
     let has_reclaimed = reclaimer.step(has_merged);

@@ -1,14 +1,13 @@
 //! Creates a *checkpoint*: a consistent copy of the engine's directory, made of hard links.
 //!
-//! The copy can share the engine's files, because tables and closed log segments never change, and the file of a
-//! segment is not reused while it has a second name.
+//! The copy can share the engine's files, because tables and closed *segments* (the files of the commit log) never
+//! change. The engine normally reuses the file of an old segment, but not while it has a second hard link.
 //!
 //! The writer calls [`link`] on its own thread, right after it has closed the current log segment. So all batches are
 //! in tables or closed segments, and no batch is written meanwhile.
 //!
-//! A *segment* is a file of the commit log. The *manifest* is the file that lists all tables, and the engine's
-//! *table set* maintains it. `TableSet::link_into` links the tables and writes the copy's manifest; this file adds the
-//! segments.
+//! `TableSet::link_into` links the tables and writes the copy's *manifest*, the file that lists all tables. This file
+//! adds the segments.
 
 use std::fs;
 use std::io;

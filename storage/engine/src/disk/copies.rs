@@ -1,10 +1,11 @@
 //! Decides when the writer may skip the commit log (`docs/decisions/0049-copies-bypass-the-log.md`).
 //!
 //! A *copy* is a batch of rows that arrives in bulk from another node, such as in a partition transfer. It needs no
-//! durability of its own, so it can go straight to the memtables, and is then on disk only after a flush. But a crash
-//! may lose only the last batches (E7): if a later write survives, the copies before it must survive too. So the next
-//! ordinary write has to wait for that flush. The log is therefore bypassed only by a long run of copies, and only
-//! while no client writes.
+//! durability of its own, so it can go straight to the memtables, and is then on disk only after a flush.
+//!
+//! That has a price. If a write survives a crash, all earlier batches must survive too (E7). So the next ordinary write
+//! has to wait until the unlogged copies are flushed. The log is therefore bypassed only by a long run of copies, and
+//! only while no client writes.
 
 use std::time::{Duration, Instant};
 

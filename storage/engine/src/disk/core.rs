@@ -58,7 +58,7 @@ pub(super) struct Counters {
 /// The state of an open engine that more than one thread uses.
 pub(super) struct Core {
     pub(super) options: EngineOptions,
-    /// The current memtables and tables.
+    /// The memtables and tables. `now()` returns the current ones.
     pub(super) table_set: TableSet,
     pub(super) log: Arc<LogShared>,
     /// Wakes the background threads, and lets the writer wait for them.
@@ -75,8 +75,7 @@ pub(super) struct Core {
     pub(super) entering: AtomicU64,
     /// True if the last write failed.
     pub(super) failing: AtomicBool,
-    /// True if the log syncer, the thread that syncs the log at intervals, has been told of writes that are not on disk
-    /// yet.
+    /// True if the log syncer, the thread that syncs the log at intervals, has been told of unsynced writes.
     pub(super) syncer_has_work: AtomicBool,
     /// Key ranges in which every row is removed, so that scans can skip them. Lock this before `snapshots`.
     pub(super) gaps: Mutex<EmptyRanges>,
@@ -147,7 +146,7 @@ impl Core {
         self.space.measure(|| self.table_set.now().memtable_bytes())
     }
 
-    /// Returns the work that must be done before another set of memtables may wait for the flush.
+    /// Returns the background work that the writer must wait for before it can replace its full memtables, if any.
     pub(super) fn blocked_by(&self) -> Option<BackgroundWork> {
         let contents = self.table_set.now();
         if contents.waiting().len() >= WAITING_MAX {
@@ -155,6 +154,7 @@ impl Core {
         }
 
         for keyspace in Keyspace::ALL {
+            // `fresh` counts the tables in level 0.
             let level_0_tables = contents.tables[keyspace as usize].fresh();
             if level_0_tables >= LEVEL_0_TABLES_MAX {
                 return Some(BackgroundWork::Merge(keyspace));

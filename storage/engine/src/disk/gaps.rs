@@ -1,9 +1,9 @@
 //! Lets scans jump over *gaps*: ranges of [`Keyspace::Names`](crate::Keyspace::Names) in which every row is removed.
 //!
-//! A removed row stays in its table until a merge drops it. If a bucket is used as a queue, each listing would
-//! therefore step over all finished jobs. So a scan reports the long runs of removed rows that it has met
-//! ([`GapFinder`]), and later scans jump over them. When a key within a gap is set, the writer splits the gap. Gaps are
-//! kept only in memory.
+//! `Names` is the engine's map of key names and index entries, which listings scan. A removed row stays in its table
+//! until a merge drops it. If a bucket is used as a queue, each listing would therefore step over all finished jobs.
+//! So a scan reports the long runs of removed rows that it has met ([`GapFinder`]), and later scans jump over them.
+//! When a key within a gap is set, the engine's writer thread splits the gap. Gaps are kept only in memory.
 //!
 //! A scan reads from a snapshot, so its runs may be out of date when it reports them:
 //!
@@ -12,9 +12,6 @@
 //! 3. The scan reports the gap from `a` to `z`, and later scans would miss `m`.
 //!
 //! The writer therefore remembers the keys that are set while scans run, and each scan splits its new gaps at them.
-//!
-//! `Names` is the engine's map of key names and index entries, which listings scan. A gap here is unrelated to the gap
-//! event of a watch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,7 +29,7 @@ const RUN_ROWS_MIN: usize = 64;
 /// The number of recently set keys that are remembered. If more are set during a scan, its runs are not used.
 const RECENT_MAX: usize = 16 << 10;
 
-/// No key with `from <= key < to` has a value.
+/// A gap: no key with `from <= key < to` has a value.
 pub(super) struct EmptyRange {
     pub(super) from: Vec<u8>,
     pub(super) to: Vec<u8>,
@@ -40,7 +37,7 @@ pub(super) struct EmptyRange {
     last_used: AtomicU64,
 }
 
-/// All known gaps. The writer holds the lock on this from before it inserts a batch until it has published the batch.
+/// All known gaps. The writer holds the lock on this from before it inserts a batch until readers can see the batch.
 #[derive(Default)]
 pub(super) struct EmptyRanges {
     /// In key order, and without overlaps. A scan keeps the list with which it began, so a change may copy the list.
@@ -195,7 +192,7 @@ impl Drop for GapFinder<'_> {
         let recent = std::mem::take(&mut gaps.recent);
         let set_during_scan = (gaps.recent_total - self.recent_total_at_start) as usize;
 
-        // A forgotten key could lie in any of the runs, so then none of them is safe to use.
+        // If `recent` has overflowed, a key that it has dropped could lie in any of the runs, so none is safe to use.
         let are_all_remembered = set_during_scan <= recent.len();
         if !self.long_runs.is_empty() && are_all_remembered {
             for run in &self.long_runs {

@@ -41,8 +41,8 @@ use crate::Durability;
 /// Filling a segment with zeros makes each sync cheaper, by about the time that the disk needs to write this many
 /// zeros. So zeros pay off if the log is synced at least once for this many bytes.
 const ZEROS_PER_SYNC: u64 = 256 << 10;
-/// Replaces [`ZEROS_PER_SYNC`] if the batches are large. Merges do not copy large values, so the disk writes them only
-/// twice: to the log and to a table. Zeros would add half as much again.
+/// Replaces [`ZEROS_PER_SYNC`] if the batches are large, so that zeros are used less readily. Merges do not copy large
+/// values, so the disk writes them only twice: to the log and to a table. Zeros would be a third write.
 const ZEROS_PER_LARGE_SYNC: u64 = 32 << 10;
 /// The average size from which the batches of a segment count as large.
 const LARGE_BATCH_BYTES: u64 = 4 << 10;
@@ -175,9 +175,9 @@ impl LogShared {
         self.spares.shrink_to(0);
     }
 
-    /// Ensures that no existing file of the log is reused, because an [erasure](crate::Engine::erase) must get rid of
-    /// the old records in them. The next segment and the spares are removed now, and the other files when they are
-    /// released.
+    /// Ensures that no existing file of the log is reused, because an [erasure](crate::Engine::erase) must rid the disk
+    /// of deleted data, which old records contain. The next segment and the spares are removed now, and the other files
+    /// when they are released.
     ///
     /// Returns the id of the first segment that will have a new file.
     pub(super) fn stop_reusing_files(&self) -> u64 {
@@ -318,6 +318,7 @@ impl Log {
         let record_bytes = buffer.len() as u64;
         let segment = self.segment_for(record_bytes)?;
 
+        // Each record states up to which batch the log is on disk, so that recovery can tell damage from a crash.
         let durable = self.shared.progress.lock().durable;
         let numbers = BatchNumbers { first: self.last + 1, batches, durable };
         let position = RecordPosition { salt: segment.header.salt, offset: self.offset };

@@ -7,17 +7,13 @@
 //!    instead of being reused.
 //! 2. For each keyspace, a first [`Round`] rewrites the tables that have *hidden* rows or values: those whose key has a
 //!    newer row.
-//! 3. A second round drops the *removals*, the rows that mark a key as removed. They hide nothing by now, but their
-//!    keys matter, because the keys of a secondary index contain the values of fields.
+//! 3. A second round drops the *removals*, the rows that mark a key as removed. They hide nothing by now, but even
+//!    their keys must go, because the keys of a secondary index contain the values of fields.
 //! 4. The copies of damaged files are deleted.
 //!
-//! Merges go on meanwhile, and could carry a hidden row into a new table of which the round does not know. So a merge
-//! that takes any table from before the round drops all that the round would drop ([`Erasing::covers`]).
-//!
-//! A *keyspace* is one of the engine's four separate maps. Large values of objects are in separate *value tables*,
-//! where a value is *dead* once the newest row of its key no longer refers to it. Table ids grow with time, so an id
-//! limit separates the tables from before a round from later ones. The lock `core.rewriting` of a keyspace is held by
-//! any thread that replaces its tables.
+//! A round lists its tables when it begins. Merges go on meanwhile, and could carry a hidden row into a new table that
+//! is not on the list. So a merge that takes any table from before the round drops all that the round would drop
+//! ([`Erasing::covers`]).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,8 +33,8 @@ use crate::{EngineError, ErasureError, Keyspace};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the merges know of an erasure. For each keyspace, the tables with an id below this limit belong to the current
-/// round. The limit is 0 while no round runs.
+/// What the merges know of an erasure: an id limit for each of the engine's four keyspaces. Table ids grow with time,
+/// so the tables below the limit are those from before the current round. The limit is 0 while no round runs.
 #[derive(Debug, Default)]
 pub(in crate::disk) struct Erasing([AtomicU64; 4]);
 
@@ -79,16 +75,17 @@ struct Round {
 #[derive(Debug)]
 struct DueTable {
     id: u64,
-    /// The caller sets the pace by allowing a number of bytes for each step, but a table is examined in one go. So the
-    /// table waits until the allowances add up to its size. This is the part that is still missing.
+    /// The bytes that must still be allowed before the table is examined. The caller limits the rate by allowing some
+    /// bytes for each step, but a table is examined in one go. At 4 MB a step, a table of 10 MB waits for the third.
     bytes_to_wait: u64,
 }
 
 /// An erasure that has begun.
 #[derive(Debug)]
 pub(in crate::disk) struct Erasure {
+    /// Where the log ended when the erasure began: its last batch, and the first segment that has a new file.
     cut: LogCut,
-    /// The copies of damaged files that existed when the erasure began.
+    /// The copies of damaged files, which the engine keeps for operators, that existed when the erasure began.
     damaged_copies: Vec<PathBuf>,
     round: Option<Round>,
     /// The rounds that have not begun. The next one is last.
@@ -194,6 +191,7 @@ impl Round {
     /// Waits until no merge runs, because a running merge would not know of the round. Returns `None` if that takes too
     /// long.
     fn begin(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Option<Self> {
+        // Any thread that replaces tables of the keyspace holds this lock.
         let _no_merge = core.rewriting[keyspace as usize].try_lock_for(WAIT_MAX)?;
 
         let id_limit = core.table_set.next_id();
@@ -234,7 +232,8 @@ impl Round {
     }
 }
 
-/// Returns the tables that may have the rows that a round is for. Newer levels come first, and value tables last.
+/// Returns the tables that may have the rows that a round is for. Newer levels come first. Last come the *value
+/// tables*, which hold the large values of objects.
 fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Arc<Table>> {
     let contents = core.table_set.now();
     let mut tables: Vec<_> = contents.tables[keyspace as usize].tables().cloned().collect();
@@ -249,7 +248,7 @@ fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Ar
 
 /// Rewrites a table if it has anything to erase. If the table is gone, a merge has already done that work.
 ///
-/// References to the table are dropped before the rewrite, whose commit waits briefly for the table's readers.
+/// This function drops its `Arc`s of the table before the rewrite, because the commit waits briefly for their holders.
 fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureError> {
     let levels = Arc::clone(&core.table_set.now().tables[keyspace as usize]);
     let level_table = levels.tables().find(|table| table.info.id == id).cloned();
@@ -269,6 +268,7 @@ fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureErr
     }
 
     if let Some(values) = value_table {
+        // A value is dead once the newest row of its key no longer refers to it.
         if !merges::has_dead_values(&values, &levels).map_err(EngineError::from)? {
             return Ok(());
         }

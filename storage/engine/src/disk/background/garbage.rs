@@ -43,6 +43,7 @@ impl<'a> Candidate<'a> {
                 sampled_share(&values.table, samples, levels, is_dead)
             }
             Self::Rows(table) => {
+                // A row is garbage if one of the newer tables has its key.
                 let newer = levels.newer_than(table);
                 if newer.tables().next().is_none() {
                     return Ok(0.0);

@@ -12,11 +12,6 @@
 //!
 //! A damaged block makes a compaction fail, until the store has *given up* the damage, and so allowed the engine to
 //! drop the rows that it cannot read. From then on the block is skipped ([`SalvagingReader`]).
-//!
-//! A *run* is a list of tables in key order that do not overlap or, for value tables, a list of neighbours. A reference
-//! names its value's *origin*: the id of the table to which the value was first written. Each value table stands for a
-//! range of origins. A *keyspace* is one of the engine's four separate maps, and `core.table_set` is the engine's
-//! record of its tables.
 
 use std::cell::RefCell;
 use std::iter::Peekable;
@@ -48,8 +43,8 @@ const LEVEL_1_MEMTABLES: u64 = 4;
 const STEP_TABLES: u64 = 2;
 /// A merge through several levels takes at most this many full tables, because level 0 has to wait for it.
 const MERGE_TABLES_MAX: u64 = 24;
-/// The keyspace that is merged in tiers, which writes less but keeps more levels in use. Only the tables of objects
-/// have Bloom filters, so only reads of objects hardly notice the extra levels.
+/// Of the engine's four keyspaces, the one that is merged in tiers, which writes less but keeps more levels in use.
+/// Only the tables of objects have Bloom filters, so only reads of objects hardly notice the extra levels.
 const TIERED_KEYSPACE: Keyspace = Keyspace::Objects;
 
 /// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
@@ -60,8 +55,10 @@ pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     let room = core.measure_space();
     let limits = merge_limits(core, keyspace, room.ample());
 
+    // `table_set.now()` returns the engine's current tables.
     let next = core.table_set.now().tables[keyspace as usize].next_merge(limits, &core.table_set.shared.damages);
     let Some(merge) = next else {
+        // No merge is due, so the status should stop showing an earlier failure.
         core.signal.forget_failure(work);
         return false;
     };
@@ -118,8 +115,8 @@ pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result
     let merge = core.table_set.now().tables[keyspace as usize].thorough(merge);
     let result = merge_in_steps(core, keyspace, merge);
     if result.is_err() {
-        // The error may come from a table that is read only for the erasure. Writes would soon have to wait for this
-        // merge, so the erasure is abandoned instead.
+        // The error may come from a table that is read only for the erasure. If the merge kept failing, level 0 would
+        // fill up and writes would stop. So abandon the erasure, and let the next attempt be an ordinary merge.
         core.erasing.end_round(keyspace);
     }
     result
@@ -161,10 +158,11 @@ fn rows_of_step<'a>(
     step: Option<&'a MergeStep>,
     from: &'a [u8],
 ) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
+    // Each source is a *run*: a list of tables in key order that do not overlap.
     let mut runs: Vec<&[Arc<Table>]> = merge.sources.iter().map(Vec::as_slice).collect();
     let mut to = None;
 
-    // The last run has the tables of the target level that later steps replace. This step reads its own instead.
+    // The last run has the tables of the target level that later steps replace. Swap it for this step's tables.
     if let Some(step) = step {
         runs.pop();
         runs.push(&step.replaced.sources[0]);
@@ -203,7 +201,8 @@ pub(super) fn drops_rows(rewrite: &Merge, table: &Table) -> Result<bool, ReadErr
     Ok(kept < table.info.rows)
 }
 
-/// Leaves out the rows that the tables around the merge show to be needless. No row may come before the key `from`.
+/// Leaves out the rows that are needless according to `merge.newer` and `merge.older`, the tables outside the merge
+/// that it consults. An ordinary merge consults none. No row may come before the key `from`.
 fn needed_rows<'a>(
     rows: impl Iterator<Item = Result<Row, ReadError>> + 'a,
     merge: &'a Merge,
@@ -258,7 +257,8 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
     let Some(first) = run.first() else { return Ok(()) };
     let last = &run[run.len() - 1];
 
-    // The new table stands for all of the old ones, so the references in the levels need not change.
+    // A reference names its value's *origin*: the id of the table to which the value was first written. Each value
+    // table stands for a range of origins. The new one takes over all these ranges, so no reference has to change.
     let origins = *first.origins.start()..=*last.origins.end();
     copy_damaged_files(core, run.iter().map(|values| &values.table));
 
@@ -271,7 +271,7 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
     new_tables.value_change.removed = run.iter().map(|values| values.table.info.id).collect();
     new_tables.value_change.lost = reader.lost.take();
 
-    // The commit waits briefly for readers of the replaced tables, and would take these references for readers.
+    // The commit waits briefly until no reader holds a replaced table, and `run` would count as such a reader.
     drop(run);
     new_tables.commit(|values| core.table_set.commit_value_rewrite(values))
 }
@@ -377,8 +377,8 @@ impl<'a> SalvagingReader<'a> {
         };
         let Some(damage) = self.core.table_set.shared.damages.given_up(table.info.id) else { return Err(error) };
 
-        // References to large values in this range may now lead nowhere, which later reads must not take for new
-        // damage. Only objects have such references.
+        // Rows in this key range may now refer to large values that are gone. Record the range, so that later reads do
+        // not report that as new damage. Only objects have such references.
         if damage.keyspace == Keyspace::Objects {
             let last = match damage.last {
                 Some(last) => Vec::from(last),

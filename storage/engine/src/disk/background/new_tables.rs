@@ -1,13 +1,12 @@
 //! Writes the tables of one flush or merge, and removes their files again if the work fails.
 //!
 //! The caller passes rows in key order to [`NewTables::write`], and then calls [`NewTables::commit`] to enter the
-//! tables into the manifest. On the way, large values of objects are diverted into *value tables*, so that later merges
-//! need not copy them. Such a row keeps a [`ValueReference`] to its value, and a summary from which the store can answer
-//! many requests without reading the value.
+//! tables into the table set, the engine's durable record of its tables.
 //!
-//! The *manifest* is the file that lists all tables, and the *table set* is the part of the engine that maintains it. A
-//! value's *origin* is the id of the value table to which it was first written. References name the origin, so they
-//! stay valid when the value is rewritten to another table.
+//! On the way, large values of objects are diverted into *value tables*, so that later merges need not copy them. Such
+//! a row keeps a short summary of its value, which answers many requests, and a [`ValueReference`]. The reference names
+//! the value's *origin*: the id of the value table to which it was first written. A later table that takes over the
+//! value records that origin, so the reference stays valid.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -32,7 +31,7 @@ pub(super) struct NewTables<'a> {
     uncommitted_ids: Vec<u64>,
     /// The value table that is being written, if any.
     value_writer: Option<TableWriter>,
-    /// The finished value tables. The caller adds which value tables go, and which objects were lost.
+    /// The finished value tables. The caller adds the value tables to remove, and the key range lost to damage.
     pub(super) value_change: ValueChange,
 }
 

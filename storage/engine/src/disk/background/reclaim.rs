@@ -4,15 +4,15 @@
 //! is a small row, so a full disk would stay full after its data was deleted. Each keyspace therefore has a
 //! [`Reclaimer`], which its compaction thread calls after each chance to merge. One step does this:
 //!
-//! 1. It works out the *tolerated share* of [`garbage`], the bytes that newer rows hide. The less room the disk has,
-//!    the less garbage is tolerated.
+//! 1. It works out the *tolerated share* of [`garbage`], which is data that newer rows *hide* by replacing or deleting
+//!    its key. The less room the disk has, the less garbage is tolerated.
 //! 2. It asks for a flush if the memtable hides much data in tables.
 //! 3. It samples some tables, to renew the estimates of their garbage.
 //! 4. It rewrites the table with the most garbage, if that table is *due*: at or above the tolerated share. So a step
 //!    needs room for only one table.
 //!
-//! The tables are those of the levels and, for objects, the *value tables*, which hold large values. A *keyspace* is
-//! one of the engine's four separate maps. The *interval* is the option `reclaim_after_ms`.
+//! The tables are those of the levels and, for objects, the *value tables*, which hold large values. The *interval* is
+//! the option `reclaim_after_ms`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::disk::levels::{Levels, Merge};
 use crate::disk::signal::BackgroundWork;
 use crate::disk::values::ValueTable;
 
-// A rewrite at the garbage share `s` writes `1/s - 1` bytes for each byte that it frees.
+// A rewrite at the garbage share `s` writes `1/s - 1` bytes for each byte that it frees: 2 at a third, 3 at a quarter.
 /// The tolerated share while the engine is under load.
 const SHARE_BUSY: f64 = 1.0 / 3.0;
 /// The tolerated share otherwise.
@@ -35,7 +35,7 @@ const SHARE_CALM: f64 = 1.0 / 4.0;
 /// The lowest tolerated share, which applies on a full disk.
 const SHARE_FULL: f64 = 1.0 / 64.0;
 
-/// So many keys are sampled that, in a table at the tolerated share, this many of them are garbage.
+/// How many of the sampled keys should be garbage in a table at the tolerated share. At a quarter, 32 keys are sampled.
 const EXPECTED_HITS: f64 = 8.0;
 /// Tables are sampled for this long at a time.
 const SAMPLING_TURN: Duration = Duration::from_millis(100);
@@ -46,11 +46,11 @@ const SAMPLING_PAUSE_FACTOR: f64 = 96.0;
 /// the most value tables that any rewrite takes.
 const VALUE_TABLES_PER_REWRITE: usize = 4;
 
-/// The engine is quiet if it logs less than the size of a memtable, divided by this, in an interval.
+/// The engine is quiet if it logs less than `memtable_bytes / QUIET_DIVISOR` in an interval.
 const QUIET_DIVISOR: u64 = 64;
-/// The engine is under load for an interval after it has logged the size of a memtable, divided by this.
+/// The engine is under load for an interval after it has logged `memtable_bytes / LOAD_DIVISOR`.
 const LOAD_DIVISOR: u64 = 16;
-/// A flush is never worth it if it frees less than the size of a memtable, divided by this.
+/// An early flush must free at least `memtable_bytes / GAIN_DIVISOR`.
 const GAIN_DIVISOR: u64 = 1_024;
 
 /// The result of sampling one table.
@@ -66,8 +66,8 @@ struct GarbageEstimate {
 
 /// The engine's totals at the last sign of load, which is a flush or a certain amount of logged data.
 ///
-/// Flushes alone would not show load. At a few megabytes a second they are further apart than the interval, and the
-/// tables would be rewritten after each of them.
+/// Flushes alone would not show load. At a few megabytes a second they are further apart than the interval, so the
+/// engine would seem calm between them, and would rewrite its tables after each flush.
 struct Load {
     flushes: u64,
     logged_bytes: u64,
@@ -141,7 +141,8 @@ impl<'a> Reclaimer<'a> {
 
         self.request_flush_if_worthwhile(tolerated, table_bytes);
 
-        // Under load, the next merges remove the hidden rows from the levels anyway.
+        // Value tables are always examined. The tables of the levels are skipped while ordinary merges will remove
+        // their garbage anyway: just after a merge, and under load unless the disk is short of room.
         let can_wait_for_merges = is_busy && !is_short_of_room(tolerated);
         let includes_levels = !has_merged && !can_wait_for_merges;
 
@@ -165,6 +166,7 @@ impl<'a> Reclaimer<'a> {
             Some(Rewrite::Rows(merge)) => attempt(core, work, || merges::carry_out(core, self.keyspace, *merge)),
             Some(Rewrite::Values(run)) => attempt(core, work, || merges::rewrite_values(core, run)),
             None => {
+                // No rewrite is due, so the status should stop showing an earlier failure.
                 core.signal.forget_failure(work);
 
                 // On a full disk, sampling goes on without a pause.
@@ -202,9 +204,9 @@ impl<'a> Reclaimer<'a> {
             return (levels, Vec::new());
         }
 
-        // A rewritten value table stands for a whole range of table ids, its origins. Tables that are newer than a
-        // running flush, whose ids begin at `flushing_from`, are left out. Otherwise that range could include the id of
-        // a value table that the flush is writing.
+        // A value table holds the values that were first written to a range of table ids, its `origins`. Joining tables
+        // 7 and 9 gives the range 7..=9, which would be wrong if a running flush were still writing table 8. So tables
+        // from `flushing_from` on, the first id that the flush may use, are left out.
         let before_flush = contents.values.tables.iter().take_while(|values| *values.origins.end() < flushing_from);
         (levels, before_flush.cloned().collect())
     }
@@ -233,10 +235,11 @@ impl<'a> Reclaimer<'a> {
         let gain_min = self.worthwhile_gain(tolerated, table_bytes);
         let is_quiet = logged_bytes - logged_bytes_before < core.options.memtable_bytes / QUIET_DIVISOR;
         let hidden_bytes_min = if is_quiet || is_short_of_room(tolerated) {
-            // A flush also frees the closed segments of the log.
+            // A flush also frees the full files of the commit log, so the memtable need hide that much less.
             gain_min.saturating_sub(core.log.closed_bytes())
         } else {
-            // Overwrites hide about as much as they take, and their memtable fills up by itself.
+            // Overwrites hide about as much as they take, and their memtable fills up by itself. So while writes go on,
+            // require the memtable to hide much more than its own size, as deletes do.
             gain_min + 2 * contents.active().bytes()
         };
 
@@ -274,7 +277,8 @@ impl<'a> Reclaimer<'a> {
                 break;
             }
 
-            // A table that is due causes no pause, or clients could make garbage faster than it is found.
+            // Only time spent on tables that are not due leads to a pause. Otherwise clients could make garbage faster
+            // than it is found.
             let sampling_began = Instant::now();
             let estimate = self.estimate(candidate, levels, samples);
             if estimate.share < tolerated {

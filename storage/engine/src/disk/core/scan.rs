@@ -4,11 +4,10 @@
 //! and tables in key order.
 //!
 //! A removed row stays in the tables as a marker until they are merged, and a scan has to step over it. In
-//! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as [`EmptyRange`]s. A later
-//! scan that runs into a gap continues on its far side.
+//! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as *gaps*
+//! ([`EmptyRange`]). A later scan that runs into a gap continues on its far side.
 //!
-//! Such a gap is unrelated to the gap event of a watch. A large value is stored apart from its row, which has only a
-//! reference to it and a short *summary*.
+//! A large value is stored apart from its row, which has only a reference to it and a short *summary*.
 
 use std::sync::Arc;
 
@@ -81,6 +80,7 @@ impl Core {
                 let value = contents.values.read(row, IoMode::Blocking)?;
                 if keyspace == Keyspace::Names {
                     let is_removed = value.is_none();
+                    // `meet` notes the row, and returns the known gap that contains it, if there is one.
                     reached_gap = gap_finder.meet(&key, is_removed);
                 }
 

@@ -60,7 +60,7 @@ impl Merge {
     }
 
     /// Returns about how much the disk fills during the merge, if it takes steps of this size. It needs room for a copy
-    /// of all upper tables, but for only one step of the target level.
+    /// of all *upper* tables, those above the target level, but for only one step of the target level.
     pub(in crate::disk) fn room_needed(&self, step_bytes: u64) -> u64 {
         let lower = self.lower_tables();
         let lower_bytes = total_bytes(lower);
@@ -144,10 +144,11 @@ impl Levels {
         let mut newer = Self::default();
         let mut older = Self::default();
 
-        // The loop goes from new tables to old ones, and sorts those that the merge does not take. One that comes after
-        // the merge's last source is older. One that comes before it counts as newer: a merge takes every overlapping
-        // table below its sources, down to its target level, so a table that it leaves there cannot lie below a source
-        // with which it shares a key.
+        // Go from new tables to old ones, and classify the overlapping tables that the merge does not take: those
+        // before its last source are newer, and those after it are older.
+        //
+        // This is also right for a table that lies between two sources. It shares no key with a source above it, or the
+        // merge would have taken it (see `merge_of`), so it can only hide rows of the sources below.
         let mut sources_ahead = merge.tables().count();
         for (level, table) in self.tables_with_levels() {
             if merge.takes(table) {

@@ -3,10 +3,12 @@
 //! Each level has a limit: a number of tables for level 0, and a size for the others. A level that reaches its limit
 //! is merged into a deeper one. So is a level with many *removals*, the rows that mark a key as removed.
 //!
-//! With [`MergeStyle::Tiers`] (`tiers.rs`), the levels below level 1 have no size limit. A table with nothing below it
-//! *sinks* to the next level. Once none can sink, a full level 1 causes one merge through several levels
-//! (`merge_from_top`). The deepest level is also merged into when the levels above it have grown large compared with it
-//! (`merge_into_bottom`).
+//! With [`MergeStyle::Tiers`], the levels below level 1 have no size limit, and `tiers.rs` adds three kinds of merge:
+//! - `sinking_merge` moves a table to the next level if no table there overlaps it.
+//! - `merge_from_top` merges through several levels at once, when level 1 is full and no table can sink.
+//! - `merge_into_bottom` merges into the deepest level, when the levels above have grown large compared with it.
+//!
+//! `self.0[level]` has the tables of a level.
 
 use std::sync::Arc;
 
@@ -16,8 +18,8 @@ use crate::disk::table::Table;
 
 /// Level 0 is merged into level 1 when it has this many tables. Each such merge rewrites all of level 1.
 const LEVEL_0_TABLES: usize = 8;
-/// A level is merged when it has one removal for this many rows in it and below it. Removals and the rows that they
-/// hide take space until they are merged.
+/// A level is merged when its removals reach a quarter of the rows in it and below it. Removals and the older rows of
+/// their keys take space until they are merged.
 const ROWS_PER_REMOVAL: u64 = 4;
 /// With [`MergeStyle::Levels`], the size limit of a level as a multiple of the limit of the level above it.
 const LEVEL_GROWTH: u64 = 5;
@@ -110,8 +112,8 @@ impl Levels {
         FULL * ROWS_PER_REMOVAL * removals / rows_here_and_below.max(1)
     }
 
-    /// Finds a damaged table whose unreadable rows the store has allowed the engine to drop, or [given
-    /// up](crate::Engine::give_up). It is rewritten in its place, without those rows.
+    /// Finds a damaged table that the store has [given up](crate::Engine::give_up), which allows the engine to drop its
+    /// unreadable rows. The table is rewritten in its place, without those rows.
     fn rewrite_of_damaged_table(&self, damages: &Damages) -> Option<Merge> {
         if !damages.any() {
             return None;

@@ -13,8 +13,8 @@
 use super::{LEVELS, Levels, Merge, total_bytes};
 
 const BOTTOM: usize = LEVELS - 1;
-/// The levels above a level are merged into it once it is no more than this many times as large as all of them
-/// together. This also limits the garbage that overwrites leave.
+/// A level is outweighed if it is at most this many times as large as all levels above it together: 15 GB under 10 GB
+/// is. The ratio also limits the garbage that overwrites leave.
 const RATIO_MIN: f64 = 1.5;
 
 impl Levels {
@@ -24,6 +24,7 @@ impl Levels {
     }
 
     fn sinking_merge_from(&self, level: usize) -> Option<Merge> {
+        // `first` and `last` are the ends of a key range, as in a table's `info`.
         let is_free_below = |first: &[u8], last: &[u8]| self.overlapping(level + 1, first, last).is_empty();
 
         let start = self.0[level].iter().position(|table| is_free_below(&table.info.first, &table.info.last))?;
@@ -39,13 +40,14 @@ impl Levels {
         Some(self.merge_of(vec![tables[..count].to_vec()], level, level + 1))
     }
 
-    /// Returns a merge that helps to make room in level 1, which is full. No table may be able to sink.
+    /// Returns a merge that helps to make room in level 1, which is full. Call this only when no table can sink.
     pub(super) fn merge_from_top(&self, level_1_bytes: u64, bytes_max: u64) -> Option<Merge> {
         let target = self.deepest_outweighed_level(level_1_bytes).unwrap_or(2);
         self.cheapest_merge_into(target, bytes_max)
     }
 
-    /// Returns a merge into the deepest level, if the levels above it are so large that they may hide much of it.
+    /// Returns a merge into the deepest level if that is outweighed, because the levels above may then have overwritten
+    /// much of it.
     pub(super) fn merge_into_bottom(&self, level_1_bytes: u64, bytes_max: u64) -> Option<Merge> {
         if self.deepest_outweighed_level(level_1_bytes) != Some(BOTTOM) {
             return None;
@@ -57,10 +59,10 @@ impl Levels {
     fn deepest_outweighed_level(&self, level_1_bytes: u64) -> Option<usize> {
         let bytes_above = |level: usize| total_bytes(self.0[1..level].iter().flatten()) as f64;
 
-        // With much data the levels must differ by more than `RATIO_MIN`, or level 2 would be many times as large as
-        // level 1. `growth` is the factor for each level that leads from the limit of level 1 to the size of all data.
-        // Five steps lead from level 1 to the bottom, so with 1,024 times the limit, `growth` is 4. A level that makes
-        // the total 4 times as large is 3 times as large as the levels above it, hence the `- 1.0`.
+        // With much data, `RATIO_MIN` is too low: level 2 would end up many times as large as level 1. So the ratio
+        // grows to space the levels evenly. For example, let all data be 1,024 times the limit of level 1:
+        // - Five steps lead from level 1 to the bottom, so each must multiply the total by `growth` = 4 (4^5 = 1,024).
+        // - A level does that if it is `growth - 1` = 3 times as large as the levels above it.
         let all_bytes = bytes_above(LEVELS);
         let growth = (all_bytes / level_1_bytes as f64).powf(1.0 / (BOTTOM - 1) as f64);
         let ratio = RATIO_MIN.max(growth - 1.0);
