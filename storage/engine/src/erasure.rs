@@ -1,7 +1,7 @@
 //! The errors of [`Engine::erase`](crate::Engine::erase).
 //!
 //! An *erasure* rewrites the engine's files until they no longer contain rows that were replaced or removed (E9).
-//! Operators start one with a scrub, which is why the messages tell them to scrub again.
+//! Operators start one as part of a *scrub*, the check of all files, which is why the messages say to scrub again.
 
 use crate::EngineError;
 

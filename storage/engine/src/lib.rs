@@ -193,7 +193,7 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Returns the approximate length of a value in [`Keyspace::Objects`], or 0 if there is none. A large value is not
-    /// read. Returns `None` if a read fails.
+    /// read: `size_in` takes its length from its summary. Returns `None` if a read fails.
     fn size(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         let _ = size_in;
         let value = self.get(Keyspace::Objects, key).ok()?;
@@ -224,6 +224,7 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Loads these rows of [`Keyspace::Objects`] into the page cache, many at a time. A loop that then reads them does
     /// not wait for the disk once for each. May wait for the disk itself. It is only advice, and changes no result.
+    /// `needs_value` decides from the summary of a large value whether that value is loaded too.
     fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
         let _ = (keys, needs_value);
     }
@@ -365,7 +366,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Ends the engine's threads, if it has any, and waits for them. Its files do not change after that.
     fn end_threads(&self) {}
 
-    /// Returns the damage that was found and has not been passed to [`give_up`](Self::give_up) yet. Cheap.
+    /// Returns the key ranges that were found unreadable, and have not been passed to [`give_up`](Self::give_up) yet.
+    /// Cheap.
     fn damage(&self) -> Vec<Damage> {
         Vec::new()
     }

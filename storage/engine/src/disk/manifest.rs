@@ -21,12 +21,13 @@ use super::values::ValueList;
 use crate::EngineError;
 
 const MAGIC: [u8; 8] = *b"RONDOMAN";
-/// The format in which a list of value tables follows the other tables.
+/// The format in which the other tables are followed by a list of *value tables*, which hold large values.
 const VERSION: u32 = 3;
-/// The format of an engine that has never written a value table. Releases without value tables can read it.
+/// The format of an engine that has never written a value table. Release 0.1.0, which has none, can read it.
 const VERSION_WITHOUT_VALUES: u32 = 2;
 
-// The header begins with the magic. These are the offsets of its other fields.
+// A manifest is a header followed by the *list*: the serialised `Manifest`. The header begins with the magic. These are
+// the offsets of its other fields.
 const VERSION_AT: usize = 8;
 const LIST_LEN_AT: usize = 16;
 const CHECKSUM_AT: usize = 24;

@@ -1,19 +1,15 @@
 //! Memtables: the rows that are not in a table yet, in key order. The writer thread inserts rows, readers look them up,
 //! and the flush thread writes them to tables.
 //!
-//! Each *version* of a row has the sequence number of the batch that wrote it. A new version replaces the previous one,
-//! which is freed at once. So a memtable grows with the number of its keys, not with the number of writes.
+//! Each *version* of a row has the sequence number of the batch of writes that made it. A new version replaces the
+//! previous one, which is freed at once. So a memtable grows with the number of its keys, not with that of writes.
 //!
 //! The exception is a version that a running scan needs. A scan reads at a fixed sequence number, its *snapshot*. A
-//! version that is visible at one of the [`Snapshots`] is kept, and is freed by a write of the row after that scan has
-//! ended.
+//! version that is visible at one of the [`Snapshots`] is kept. The first write of the row after that scan frees it.
 //!
 //! A memtable is divided into *parts* by the first bits of the keys. Each part has its own lock, which is held for one
-//! row or a few. Keys of objects begin with their token, so they are spread evenly over the parts, and a part fits into
-//! the processor's cache.
-//!
-//! A *batch* is a list of writes that are applied together, and is *published* once readers may see it. A *keyspace* is
-//! one of the engine's four separate maps, and has a memtable of its own.
+//! row or a few. Keys of objects begin with a hash, so they are spread evenly over the parts, and a part fits into the
+//! processor's cache.
 
 mod key;
 
@@ -72,7 +68,7 @@ impl KeyDistribution {
     }
 }
 
-/// The rows of one keyspace. Only one thread at a time may write.
+/// The rows of one keyspace, which is one of the engine's four separate maps. Only one thread at a time may write.
 pub(super) struct Memtable {
     /// In key order. The number of parts is a power of two.
     parts: Box<[RwLock<Part>]>,
@@ -83,7 +79,7 @@ pub(super) struct Memtable {
 type Part = BTreeMap<MemKey, Versions>;
 
 /// The sequence numbers at which running scans read, by keyspace. The lock is held while a batch is inserted into the
-/// memtables and published, so that no scan begins in between.
+/// memtables and made visible to readers, so that no scan sees only a part of it.
 pub(super) type Snapshots = Mutex<[Vec<u64>; 4]>;
 
 impl Memtable {
@@ -301,7 +297,7 @@ impl MemtableIter<'_> {
         let mut later_parts = self.parts.clone();
         let Some(part_index) = next_in(self.order, &mut later_parts) else { return false };
 
-        // The map is searched with keys of the type `dyn AsMemKey`.
+        // The bounds are `dyn AsMemKey`, which lets the map compare its own keys with borrowed ones.
         let from = self.from.as_ref().map(|key| MemKeyRef::new(key));
         let to = self.to.as_deref().map(MemKeyRef::new);
         let lower_bound = from.as_ref().map(|from| from as &dyn AsMemKey);

@@ -48,8 +48,8 @@ const KIND_SET: u8 = 1;
 /// The position of a record. It seeds the record's checksums, so the same bytes are not valid anywhere else.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordPosition {
-    /// A random number in the header of the log file (the *segment*). Clients do not know it, so the bytes of a value
-    /// are never a valid record.
+    /// A random number in the header of the log file (the *segment*). Clients do not know it, so they cannot store a
+    /// value that recovery would mistake for a record.
     pub(super) salt: u64,
     /// The offset of the record in its segment.
     pub(super) offset: u64,
@@ -150,8 +150,8 @@ impl<'a> Record<'a> {
             return None;
         }
 
-        // The header is verified before the payload. Otherwise, bytes that only look like headers could make a search
-        // for records read the rest of the file once for each of them.
+        // The header is verified before the payload. Recovery tries every occurrence of `MAGIC` as a record, and a
+        // value full of false headers could otherwise make it hash the rest of the file once for each of them.
         let header_checksum = position.checksum(&header[..field::HEADER_CHECKSUM.start]);
         if header_checksum != u64_at(header, field::HEADER_CHECKSUM.start) {
             return None;

@@ -40,7 +40,8 @@ pub(super) struct Recovered {
     pub(super) is_damaged: bool,
 }
 
-/// Passes every write after batch `flushed` to `apply`, oldest first. All of them are on disk when this returns.
+/// Passes every write after batch `flushed`, the last one that is in tables, to `apply`, oldest first. All of them are
+/// on disk when this returns.
 ///
 /// # Errors
 /// [`EngineError::Unopenable`]: the disk returned an error, or the log has content of an unknown format.
@@ -53,7 +54,8 @@ pub(super) fn recover(dir: &Path, flushed: u64, mut apply: impl FnMut(u64, Write
     let mut last_durable = LastDurableBatch { dir, known: None };
     let mut kept = KeptSegments::default();
 
-    // A segment is truncated only after the next one has been read, because only that can show its end to be damaged.
+    // A segment is truncated only after the next one has been read. Its unreadable end may look like a torn write
+    // until the next segment shows it to be damage, and `report_damage` must then copy the whole file.
     let mut previous: Option<RecoveredSegment> = None;
 
     for (index, &id) in ids.iter().enumerate() {
@@ -142,8 +144,8 @@ impl RecoveredSegment {
         has_data_from(&self.bytes, self.content.end)
     }
 
-    /// Truncates the file durably where the log ends. What follows may contain valid records. A later start must not
-    /// find them, because their sequence numbers will be used again.
+    /// Truncates the file durably where the log ends. Valid records may follow behind a gap that a crash has left. A
+    /// later start must not find them, because their sequence numbers will be used again.
     fn truncate(&self) -> io::Result<()> {
         let file = File::options().write(true).open(&self.path)?;
         file.set_len(self.content.end as u64)?;
@@ -264,7 +266,7 @@ impl<'a> SegmentReader<'a> {
             // the record was written (`durable`).
             let numbers = record.numbers;
 
-            // A gap is either the end that a crash has left, or damage.
+            // At a gap that a crash has left, the log ends. If the missing batch was on disk, the gap is damage.
             let expected = last_applied + 1;
             if numbers.first > expected {
                 if !was_on_disk(expected)? {

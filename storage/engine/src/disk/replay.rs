@@ -1,5 +1,5 @@
-//! Builds the [`Replay`]: for each object that a start has read back from the commit log, its value in the tables and
-//! its value in the log.
+//! Builds the [`Replay`], which lists the objects that were read back from the commit log when the engine opened. Each
+//! comes with its old value, from the tables, and its new value, from the log.
 //!
 //! The store saves its Merkle trees with each flush, so the saved trees describe the tables. With the replay, it brings
 //! them up to date after a crash without reading every row.
@@ -58,7 +58,7 @@ impl ReplayedRows {
         let next_rows = self.logged.as_slice().iter().take(PREFETCHED_ROWS);
         let keys: Vec<&[u8]> = next_rows.map(|row| &row.key[..]).collect();
 
-        // `in_tables` reads a large value only if it has no summary.
+        // The closure selects the large values to load too: those without a summary, which `in_tables` has to read.
         prefetch(&self.levels, &self.values, &keys, |summary| summary.is_empty());
         self.prefetched = keys.len();
     }

@@ -11,7 +11,8 @@ pub(super) struct Row {
     pub(super) key: Bytes,
     /// `None` marks the key as removed. Such a row is called a *removal*.
     pub(super) value: Option<Bytes>,
-    /// True if the value is large and stored elsewhere, and `value` is only a [`Reference`](super::values::Reference).
+    /// True if the value is large and stored elsewhere, and `value` is only a
+    /// [`ValueReference`](super::values::ValueReference).
     pub(super) is_reference: bool,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Scrub {
 impl Scrub {
     /// Reads about `bytes_max` bytes of rows. After an error, the next step tries the unread part again.
     pub(super) fn step(&mut self, core: &Core, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
-        // The engine's own table set, which lists its current memtables and tables.
+        // The engine's current tables.
         let contents = core.table_set.now();
         let mut tables: Vec<_> = contents.all_tables().collect();
         tables.sort_unstable_by_key(|table| table.info.id);

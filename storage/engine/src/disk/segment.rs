@@ -1,13 +1,11 @@
 //! The files of the commit log, called *segments*: their names, their headers, and how a new one is prepared.
 //!
-//! A segment is a page with a [`Header`], followed by records. It is written once from front to back. It gets an id and
-//! a *salt* when it is created: a random number that seeds the checksums of its records.
+//! A segment is a page with a [`Header`], followed by *records*, which hold the writes. It is written once from front
+//! to back. It gets an id and a *salt* when it is created: a random number that seeds the checksums of its records.
 //!
-//! A segment may reuse the file of an earlier one, a [spare](super::spares). The old records in that file have another
-//! salt, so their checksums do not match, and a start ignores them as it ignores zeros.
-//!
-//! A *record* holds one or more batches of writes. A *spare* is the file of a segment whose batches are all in tables,
-//! kept in another directory until it is reused.
+//! A segment may reuse a [spare](super::spares): the file of an earlier segment whose writes are all in tables, kept in
+//! another directory. The old records in that file have another salt, so their checksums do not match, and recovery
+//! ignores them as it ignores zeros.
 
 use std::fs::{self, File};
 use std::io;
@@ -164,8 +162,8 @@ impl NewSegment {
 
     /// Turns the file `spare`, which used to be a segment in `dir`, into segment `id`.
     ///
-    /// A start reports damage if a file in `dir` has the header of another segment. The order of the steps ensures that
-    /// no crash leaves such a file.
+    /// Recovery reports damage if the id in a file's name differs from the id in its header. So the header changes only
+    /// while the file is outside `dir`, and the syncs ensure that no crash can undo that order.
     ///
     /// # Errors
     /// The disk returned an error. The caller removes `spare`.
@@ -235,9 +233,9 @@ impl NewSegment {
 
 /// Syncs a file that records will overwrite, and drops it from the page cache.
 ///
-/// Linux caches a large write in large *folios* (runs of pages), and a small write dirties a whole folio. If the file
-/// stayed in the cache, each sync of the log would count as up to a megabyte of writes, for as long as the file is
-/// reused. Writes of records end on a page boundary, so the dropped pages are never read back.
+/// Linux caches a large write, such as that of the zeros, in large *folios* (runs of pages), and a small write dirties
+/// a whole folio. If the file stayed in the cache, each sync of the log would count as up to a megabyte of writes, for
+/// as long as the file is reused. Writes of records end on a page boundary, so the dropped pages are never read back.
 fn sync_and_uncache(file: &File) -> io::Result<()> {
     file.sync_data()?;
     rondo_platform::drop_cached_pages(file);

@@ -14,7 +14,8 @@ use parking_lot::{Condvar, Mutex};
 use super::files::end_process;
 use crate::{EngineError, Keyspace};
 
-/// The kinds of background work. Each kind fails and recovers independently.
+/// The kinds of background work. Each kind fails and recovers independently. A `Keyspace` is one of the engine's four
+/// separate maps, each with its own tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BackgroundWork {
     /// Writes full memtables to tables.

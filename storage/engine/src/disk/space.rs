@@ -1,4 +1,4 @@
-//! Decides whether the disk has room for a batch, before the engine accepts it (E8).
+//! Decides whether the disk has room for a batch of writes, before the engine accepts it (E8).
 //!
 //! A batch is written twice: to the commit log, and then to a table. The log gives its space back only after that
 //! flush. So a batch *claims* twice its size. Otherwise the log could take the room that the flush needs, and since
@@ -10,9 +10,9 @@
 //! 2. The writer [settles](Space::settle) the claim when the batch is in the log and a memtable, or has failed.
 //! 3. The next [measurement](Space::measure) sees what the batch has really used, and the claim no longer counts.
 //!
-//! How much space a batch must leave free depends on its [`BatchPurpose`]. New values are refused first, so that deletes
-//! still fit. The *reserve* is the free space below which the store, the engine's caller, stops accepting values by
-//! itself.
+//! How much space a batch must leave free depends on its [`BatchPurpose`]. New values are refused first, so that
+//! deletes still fit. Before that, the engine's caller, the store, normally stops accepting values by itself: it does
+//! so when the free space falls below the *reserve*.
 //!
 //! There is one exception, for a disk so full that not even a merge of tables fits. Deletes may then take half of what
 //! is left, the *last half*, because only they can free space.
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use crate::{Batch, EngineError, EngineOptions, Keyspace};
 
-/// The writer measures the free space again whenever it has settled claims of a memtable's size divided by this.
+/// The writer measures the free space again each time it has settled `memtable_bytes / MEASUREMENTS_PER_MEMTABLE`.
 pub(super) const MEASUREMENTS_PER_MEMTABLE: u64 = 4;
 /// The log, a memtable and a table each need less than this for a row, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 128;
@@ -105,8 +105,7 @@ impl Space {
         Self { dir: dir.to_owned(), ledger: Mutex::new(Ledger { table_bytes, ..Ledger::default() }) }
     }
 
-    /// See [`Engine::set_reserve`](crate::Engine::set_reserve).
-    /// New values must leave three quarters of this many bytes free.
+    /// Sets the [reserve](crate::Engine::set_reserve). New values must leave three quarters of it free.
     pub(super) fn set_reserve(&self, bytes: u64) {
         self.ledger.lock().reserve_bytes = bytes;
     }
@@ -179,8 +178,8 @@ struct Ledger {
     /// The part of `claimed_total` that has been settled.
     settled_total: u64,
     measured: Measurement,
-    /// True if the memtables do not fit on the disk. Claims prevent that, so the cause is another program that has
-    /// filled the disk, or an earlier release.
+    /// True if a flush of the memtables would not fit on the disk. Claims prevent that, so the cause is another program
+    /// that has filled the disk, or an earlier release that accepted batches without claims.
     is_overdrawn: bool,
     /// The claims that only [`fits_last_half`](Self::fits_last_half) has admitted, since there was last room for
     /// values.

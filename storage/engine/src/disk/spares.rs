@@ -5,8 +5,8 @@
 //! the flush thread therefore keeps its file as a *spare*, and the log takes a spare when it needs another segment.
 //! [`LogDemand`] estimates how many spares are worth keeping.
 //!
-//! Spares wait in their own directory, and get their new header there. So each name in the log's directory has one
-//! header for its whole life, and a start never reads a spare, not even the start of an earlier release.
+//! Spares wait in their own directory, and get their new header there. So the header of a file in the log's directory
+//! always matches its name, and recovery never reads a spare, even in an earlier release that knows nothing of them.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -38,13 +38,13 @@ pub(super) struct Spares {
 struct SpareFiles {
     /// The ids that the files had as segments. They are still named after them.
     ids: Vec<u64>,
-    /// Files with lower ids are not kept, because an [erasure](crate::Engine::erase) must get rid of their records.
+    /// Files with lower ids are not kept. See `keep_only_from`.
     kept_from: u64,
 }
 
 impl Spares {
-    /// Starts without spares, and removes those of an earlier process. The renames that took them out of the log may
-    /// not be on disk, so they may still be part of the log too.
+    /// Starts without spares, and removes those of an earlier process. Reusing one would be unsafe: the rename that
+    /// took it out of the log may not be on disk, so the same file may still have its name in the log too.
     pub(super) fn open(engine_dir: &Path) -> Self {
         let dir = engine_dir.join(DIR);
 
@@ -66,7 +66,8 @@ impl Spares {
     }
 
     /// Removes the spares with ids below `first`. Segments with such ids that are retired later are removed too.
-    /// An *erasure* calls this. It rids the files of replaced and removed rows, which a spare may still contain.
+    ///
+    /// This serves an [erasure](crate::Engine::erase), which must rid the disk of deleted data. A spare may contain it.
     pub(super) fn keep_only_from(&self, first: u64) {
         let mut files = self.files.lock();
         files.kept_from = first;
@@ -82,8 +83,7 @@ impl Spares {
     pub(super) fn retire(&self, log_dir: &Path, id: u64, segment_bytes: u64) {
         let path = segment::path(log_dir, id);
 
-        // A *checkpoint* is a copy of the engine that consists of hard links to its files.
-        // A file with a second hard link is part of a checkpoint, which must not change.
+        // A file with a second hard link is part of a checkpoint (a copy of the engine), and must not change.
         let is_reusable = fs::metadata(&path).is_ok_and(|file| file.nlink() == 1 && file.len() <= segment_bytes);
         if !is_reusable || self.move_here(&path, id).is_err() {
             remove(&path);
@@ -139,8 +139,8 @@ pub(super) fn remove(path: &Path) {
 
 /// Predicts how many bytes the log will soon write, from its recent rate.
 ///
-/// Checking whether the node writes at all would not be enough, because a node is rarely without any writes. But
-/// reaping, the renewals of a lock or one slow client would take hours to fill a segment.
+/// It would not do to keep spares whenever the node writes at all. Even a nearly idle node has a trickle of writes,
+/// such as reaping or the renewals of a lock, and these would take hours to fill a segment.
 #[derive(Debug)]
 pub(super) struct LogDemand {
     /// Oldest first, and never empty. Only the first can be older than [`RATE_WINDOW`].

@@ -15,8 +15,7 @@
 //! If a block is damaged, the read fails, and reports the keys that the block may have held to the engine's list of
 //! damage. The other blocks stay readable.
 //!
-//! A block's offset and length in the file are its *place* (`BlockHandle`). The *manifest* is the file that lists the
-//! tables in use.
+//! A block's offset and length in the file are its *place* (`BlockHandle`).
 
 mod block;
 mod descending;
@@ -68,7 +67,7 @@ const CACHE_OVERHEAD_BYTES: u64 = 128;
 /// Identifies a block within the engine: the id of its table, and its offset in the file.
 type BlockId = (u64, u64);
 
-/// The entry of a table in the manifest.
+/// The entry of a table in the manifest, the file that lists the tables in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TableInfo {
     /// Names the file. Never reused in a directory.
@@ -92,8 +91,8 @@ pub(super) enum TableKind {
     PointLookups,
     /// In ranges, for which a filter is useless.
     RangeScans,
-    /// A value table, with one large value in each block. It is read through references in other tables, which lead
-    /// only to keys that it has.
+    /// A value table, with one large value in each block. It needs no filter, because it is read only through
+    /// references in other tables, which lead to keys that it has.
     Values,
 }
 

@@ -167,9 +167,9 @@ impl TableSet {
         self.next_id.load(Ordering::SeqCst)
     }
 
-    /// Starts new memtables, and returns them. The previous ones wait for the flush. Only the writer calls this.
+    /// Starts new memtables, and returns them. The previous ones wait for the flush. Only the writer thread calls this.
     ///
-    /// The new contents include everything in the old contents, so the writer frees nothing by dropping the old ones.
+    /// Unlike `commit`, this replaces nothing, so it need not wait for readers.
     pub(super) fn rotate(&self) -> Arc<Memtables> {
         let active = Arc::new(Memtables::new());
 
@@ -193,6 +193,7 @@ impl TableSet {
     ) -> io::Result<()> {
         let last_batch = flushed.iter().map(|memtables| memtables.highest_sequence()).max().unwrap_or(0);
 
+        // `values` lists the value tables, which hold large values, that this flush adds.
         self.commit(Some(last_batch), move |current| {
             let mut next = with_value_change(current, &values);
             next.memtables.retain(|memtables| !includes(&flushed, memtables));
@@ -267,10 +268,11 @@ impl TableSet {
         drop(before);
         drop(after);
 
-        // The writer may have rotated the memtables meanwhile, so the change is applied again to the latest contents.
+        // The writer thread may have started new memtables meanwhile, which `after` would lack. So the change is
+        // applied again to the latest contents.
         self.contents.rcu(|current| change(current));
 
-        // The closure holds references to what was replaced, which would look like readers.
+        // The closure holds `Arc`s of what was replaced, which `wait_for_readers` would mistake for readers.
         drop(change);
 
         self.remove_obsolete_files(&mut committed);
@@ -296,8 +298,8 @@ impl TableSet {
         Ok(())
     }
 
-    /// Fills the directory of a checkpoint: links all tables into `dir`, calls `link_log`, and writes a manifest last.
-    /// No change is committed meanwhile.
+    /// Fills the directory of a checkpoint, a copy of the engine made of hard links. Links all tables into `dir`, calls
+    /// `link_log`, and writes a manifest last. No change is committed meanwhile.
     ///
     /// # Errors
     /// The disk returned an error.

@@ -1,18 +1,17 @@
 //! Keeps large values of objects apart from their keys, so that merges do not copy them (WiscKey: Lu and others, 2016;
 //! `docs/decisions/0075-value-tables.md`). This file has the list of the tables with such values, and reads from them.
 //!
-//! A **value table** is a table with one value in each block. The key's row in the levels holds a [`ValueReference`] to the
-//! value, and a **summary**: a short extract, such as the object's digest, that saves many readers from reading it.
+//! A **value table** is a table with one value in each block. The key's row stays in the *levels*, the ordinary tables
+//! of the LSM tree. It holds a [`ValueReference`] to the value, and a **summary**: a short extract, such as the
+//! object's digest, that saves many readers from reading the value.
 //!
 //! A reference names the value's **origin**: the id of the value table to which it was first written. When neighbouring
-//! value tables are rewritten without their garbage, the one new table stands for their whole range of origins. So no
-//! reference ever has to change.
+//! value tables are rewritten without their garbage, the one new table stands for their whole range of origins. For
+//! example, if tables 7 and 9 become table 20, that has the origins `7..=9`. So no reference ever has to change.
 //!
 //! A value is **live** if the newest row of its key in the levels refers to it, and a rewrite keeps only live values.
 //! Rows in memtables do not count, because a crash may lose them. A reference in an older row may therefore lead
-//! nowhere. One in the newest row does so only after damage ([`LostRange`]).
-//!
-//! The *levels* are the ordinary tables of the LSM tree, and the *manifest* is the file that lists the tables in use.
+//! nowhere. A reference in the newest row does so only after damage ([`LostRange`]).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -56,8 +55,10 @@ impl ValueReference {
     }
 }
 
-/// The keys whose references may lead nowhere, because a compaction has dropped damaged rows. Either the value itself
-/// was dropped, or a newer row was, which has uncovered an old reference. Such a reference counts as a removal.
+/// The keys whose references may lead nowhere, because a compaction has dropped damaged rows.
+///
+/// Either the value itself was dropped, or the key's newest row was, so that reads find an older row whose value is
+/// already gone. Within this range, such a reference means that the key has no value, and is not reported as damage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LostRange {
     pub(super) first: Vec<u8>,
@@ -85,13 +86,12 @@ pub(super) struct ValueTable {
     pub(super) table: Arc<Table>,
 }
 
-/// The value tables as the manifest stores them.
+/// The value tables as they are stored in the manifest, the file that lists the tables in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ValueList {
     /// Each table with its origins.
     pub(super) tables: Vec<(RangeInclusive<u64>, TableInfo)>,
-    /// See [`Values::lost`].
-    /// It covers the keys whose references may lead nowhere after damage.
+    /// The stored form of [`Values::lost`]: the keys whose references may lead nowhere after damage.
     pub(super) gap: Option<LostRange>,
 }
 
@@ -101,7 +101,7 @@ pub(super) struct ValueChange {
     /// The ids of the tables that go.
     pub(super) removed: Vec<u64>,
     pub(super) added: Vec<ValueTable>,
-    /// The damaged objects that were left out.
+    /// The key range of the damaged objects that were left out.
     pub(super) lost: Option<LostRange>,
 }
 

@@ -132,8 +132,8 @@ impl Writer {
             logged_before_active: 0,
             unmeasured_bytes: 0,
             group: Vec::with_capacity(GROUP_BATCHES_MAX),
-            // Starting large saves memory: unused capacity is not resident, but each outgrown buffer stays so for a
-            // while.
+            // Starting large saves memory. Unused capacity takes no RAM, whereas a buffer that grew in steps would
+            // leave its earlier allocations in RAM for a while.
             buffer: Vec::with_capacity(BUFFER_BYTES_KEPT),
             last_failure: stale(),
         }
@@ -141,8 +141,8 @@ impl Writer {
 
     /// Processes the queue until the engine is closed.
     pub(super) fn run(mut self) {
-        // `has_log` is true if the commit log is damaged.
-        // A flush lets the old segments be removed. It also records damage to the log in the manifest.
+        // Start a flush if there are many old segments, which it frees, or if the log is damaged (`has_log`), which it
+        // records in the manifest, the file that lists all tables.
         let has_many_segments = self.core.log.closed.lock().len() > SEGMENTS_AT_START_MAX;
         if has_many_segments || self.core.table_set.shared.damages.has_log() {
             self.rotate_memtables();
@@ -249,7 +249,7 @@ impl Writer {
             return Ok(self.published() + 1);
         }
 
-        // Otherwise a crash could keep this group and lose earlier copies that have bypassed the log (E7).
+        // First make any copies that have bypassed the log durable, or a crash could keep this group and lose them.
         self.flush_copies()?;
 
         self.make_room()?;
@@ -324,14 +324,15 @@ impl Writer {
     /// most. Then calls the callbacks.
     fn apply_group(&mut self, first_sequence: u64) {
         for (sequence, queued) in (first_sequence..).zip(&mut self.group) {
-            // Both locks are held until the batch is published, so that no scan begins in the middle of it.
+            // `gaps` are the ranges of `Names` in which every row is removed, and which scans skip. Both locks are held
+            // until the batch is published, so that no scan begins in the middle of it.
             let mut gaps = self.core.gaps.lock();
             // The sequence numbers at which readers are reading. The memtables keep the older versions that they need.
             let snapshots = self.core.snapshots.lock();
 
             // The writes are inserted in order. If a batch writes a key twice, the later write counts.
             for write in queued.batch.drain(..) {
-                // Scans skip the ranges of names in which every row is removed. A new name must not be in such a gap.
+                // Split any gap around a new name, or scans would miss it.
                 if write.keyspace == Keyspace::Names && write.value.is_some() {
                     gaps.fill(&write.key);
                 }
@@ -368,7 +369,8 @@ impl Writer {
         self.log.rotate().map_err(|error| write_error(&error))?;
 
         // A segment is removed when the tables have reached its last sequence number. But an empty batch leaves no
-        // trace in a memtable. If the last batch was empty, a row without any effect carries its number into the flush.
+        // trace in a memtable, so if the last batch was empty, its segment would stay. In that case, a row without any
+        // effect carries that batch's number into the flush.
         let last_batch = self.published();
         let last_in_memtables = self.core.table_set.now().memtables.iter().map(|set| set.highest_sequence()).max();
         // Every batch up to `released` is in tables.

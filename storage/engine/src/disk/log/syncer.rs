@@ -42,7 +42,8 @@ fn forward_flush_requests(core: &Core, writer: &Sender<Command>) {
         let _ = writer.try_send(Command::Flush);
     }
     if core.wants_smaller_flush.swap(false, Ordering::Relaxed) {
-        // A flush that does not fit on the disk then includes the active memtables, whose deletes make it smaller.
+        // The pending flush does not fit on the disk. The writer adds the newest memtables to it, because their deletes
+        // cancel older rows and so make it smaller.
         let _ = writer.try_send(Command::ShrinkFlush);
     }
 }

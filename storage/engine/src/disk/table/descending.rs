@@ -11,6 +11,7 @@ impl Table {
     /// Returns the rows with `from <= key < to`, the highest key first. Waits for the disk. After an error it continues
     /// with the block before.
     pub(in crate::disk) fn rows_descending<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> RowSource<'a> {
+        // This fails if the table is too damaged to be read at all.
         let top = match self.top() {
             Ok(top) => top,
             Err(error) => return only_error(error),
@@ -53,8 +54,8 @@ fn rows_of_block(block: Block, to: Option<&[u8]>) -> RowSource<'static> {
 /// Returns the numbers of the entries of an index that can lead to keys below `to`, the last one first.
 fn entries_below(index: &Block, to: Option<&[u8]>) -> impl Iterator<Item = usize> + use<> {
     let end = match to {
-        // The key of an entry is greater than all keys to which it leads, so the first entry at or above `to` counts
-        // too.
+        // An entry's key is greater than all keys to which it leads. So the first entry at or above `to`, which
+        // `lower_bound` finds, can still lead to keys below `to`.
         Some(to) => index.rows().min(index.lower_bound(to) + 1),
         None => index.rows(),
     };

@@ -7,8 +7,8 @@
 //!    because a disk error would then raise a signal.
 //! 2. preadv2(2) with `RWF_NOWAIT` (Linux 4.14) copies the data, and gives up if a page is missing.
 //!
-//! The second call alone is not enough. The kernel requests a missing page from the disk before it gives up, and a disk
-//! that hangs accepts only a limited number of requests before the next one blocks.
+//! The second call alone is not enough. The kernel requests a missing page from the disk before it gives up. If the
+//! disk hangs, those requests fill its queue, and further calls block.
 //!
 //! In two rare cases a read still sends one request to the disk: if the page leaves the cache between the calls, or if
 //! an earlier sequential read has marked it as the page at which the kernel reads ahead.
@@ -38,7 +38,7 @@ pub(super) struct TableFile {
     /// The map for mincore(2). `None` if it cannot be determined which pages are in memory, so every read may wait.
     map: Option<MmapRaw>,
     page_bytes: usize,
-    /// The reads of all tables that may wait for the disk.
+    /// Tracks the blocking reads of all tables, so that the engine's status can show a disk that hangs.
     reads: Arc<PendingCalls>,
 }
 

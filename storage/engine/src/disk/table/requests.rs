@@ -13,8 +13,8 @@ use super::block::Block;
 use super::{BlockHandle, KeyHash, Table};
 use crate::disk::row::IoMode;
 
-/// Blocks with at most this much between them are read together. The extra bytes cost less than another read, both in
-/// CPU time and on a network volume, which typically allows one read for every 40 KiB of its throughput.
+/// Blocks with at most this much between them are read together. The extra bytes cost less CPU time than another read.
+/// They are also cheaper on a network volume, whose limits typically count one read as much as 40 KiB of throughput.
 const GAP_BYTES_MAX: u64 = 32 << 10;
 /// The kernel cuts a longer request down to its read-ahead limit, which is 128 KiB by default.
 const JOINED_BYTES_MAX: u64 = 128 << 10;
@@ -31,6 +31,7 @@ pub(in crate::disk) fn request_blocks(mut blocks: Vec<TableBlock<'_>>) -> Option
 
     for blocks_of_table in blocks.chunk_by(|(one, _), (other, _)| one.info.id == other.info.id) {
         let (table, _) = blocks_of_table[0];
+        // A table has no `content` if it is too damaged to be read.
         let Some(content) = &table.content else { continue };
 
         for read in joined(blocks_of_table.iter().map(|(_, block)| *block)) {
@@ -68,6 +69,7 @@ impl Table {
     /// Returns the part of the index that leads to the key, unless the block cache has it.
     pub(in crate::disk) fn missing_index_part(&self, key: &[u8]) -> Option<BlockHandle> {
         let top = self.top_if_spanning(key)?;
+        // The first entry with a greater key leads to `key`. `place` is the position of that entry's block.
         let part = top.place(top.upper_bound(key));
 
         let is_cached = self.shared.index_parts.contains_key(&self.block_id(part));

@@ -1,4 +1,4 @@
-//! Iterates over the rows of a table in key order, for scans, merges and the scrub.
+//! Iterates over the rows of a table in key order, for scans, merges and the scrub, which checks tables for damage.
 //!
 //! The iterator keeps its position in three nested lists: the top of the table's index, the part of the index to which
 //! the current entry leads, and the block of rows to which the current entry of that part leads. It reads several
@@ -80,6 +80,7 @@ impl TableRows<'_> {
                 let block_number = part.next;
                 part.next += 1;
 
+                // The range of keys to report as lost if the block is damaged.
                 let bounds = || table.block_bounds(top, part_number, &part.block, block_number);
                 let block = self.read_ahead.block(&part.block, block_number, bounds)?;
                 return Ok(Some(BlockCursor { next: block.lower_bound(self.from), block }));

@@ -1,12 +1,11 @@
-//! Picks sample keys from a table. The reclaimer looks them up in newer tables, to estimate how much of this table is
-//! overwritten or deleted.
+//! Picks sample keys from a table. The background work that frees disk space looks them up in newer tables, to estimate
+//! how much of this table is overwritten or deleted.
 //!
 //! The samples are chosen by byte, not by row, because the estimate is about disk space. A row that is twice as large
 //! is twice as likely to be picked.
 //!
-//! The *reclaimer* is the background work that rewrites tables to free such space. A table's index has two levels: the
-//! *top* leads to the *parts*, which lead to the blocks of rows. Each part is stored after the blocks to which it
-//! leads.
+//! A table's index has two levels: the *top* leads to the *parts*, which lead to the blocks of rows. Each part is
+//! stored after the blocks to which it leads. `place(entry)` is the offset and length of an entry's block.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -46,7 +45,7 @@ impl Table {
         let part = self.index_part(top, part_number, IoMode::Blocking)?;
         let block_number = entry_reaching(&part, offset);
 
-        // A value table has one row in each block, and its index has the key. So no large value has to be read.
+        // A table of large values has one row in each block, and its index has the key. So no value has to be read.
         if self.kind == TableKind::Values {
             let (key, _) = values::entry(&part, block_number);
             return Ok(key);
@@ -56,6 +55,7 @@ impl Table {
         let block = match last_block.take() {
             Some(last) if last.offset == place.offset => last.block,
             _ => {
+                // The range of keys to report as lost if the block is damaged.
                 let bounds = || self.block_bounds(top, part_number, &part, block_number);
                 self.read_block(place, IoMode::Blocking, bounds)?
             }

@@ -1,5 +1,5 @@
-//! Reads from a *value table*: a table that holds the large values of objects, apart from the levels, so that merges
-//! need not copy them.
+//! Reads from a *value table*: a table that holds the large values of objects, apart from the ordinary tables, so that
+//! merges need not copy them.
 //!
 //! Each block has exactly one row. The block's key in the index is the key of that row with a zero byte appended, so
 //! the index alone tells which values the table has.
@@ -30,7 +30,7 @@ impl Table {
     }
 
     fn read_value(&self, key: &[u8], place: BlockHandle, mode: IoMode) -> Result<Bytes, ReadError> {
-        // The place may come from a reference instead of the index, so the table is not yet known to be readable.
+        // Fail if the whole table is unreadable. If the place comes from a reference, no lookup has checked that yet.
         self.intact_content()?;
 
         // The keys to report as lost if the block is damaged.

@@ -19,7 +19,7 @@ use crate::disk::row::{Row, key_after};
 const WRITE_BYTES: usize = 256 << 10;
 /// The number of bytes that are synced at once. A sync of a whole table would delay the syncs of the commit log.
 const SYNC_BYTES: u64 = 2 << 20;
-/// After this many consecutive blocks that have not shrunk by an eighth, only one block in this many is compressed.
+/// After 16 blocks in a row that have not shrunk by an eighth, compression is tried on only every 16th block.
 const COMPRESSION_ATTEMPTS: usize = 16;
 
 /// How a table gets to the disk while it is written, in pieces of [`SYNC_BYTES`].
@@ -227,7 +227,8 @@ impl TableWriter {
     }
 }
 
-/// Returns the shortest key that is greater than `last` and not greater than `next`. Short keys keep the index small.
+/// Returns the shortest key that is greater than `last` and not greater than `next`, such as `apr` between `apple` and
+/// `apricot`. Short keys keep the index small.
 fn separator<'a>(last: &[u8], next: &'a [u8]) -> &'a [u8] {
     let common_len = last.iter().zip(next).take_while(|(last, next)| last == next).count();
     &next[..next.len().min(common_len + 1)]

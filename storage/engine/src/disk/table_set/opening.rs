@@ -1,5 +1,5 @@
-//! The steps with which the engine opens its directory: it reads the *manifest*, the file that lists all tables, and
-//! opens these tables. In a new directory it creates the first manifest instead.
+//! Opens the engine's directory at startup: reads the *manifest*, the file that lists all tables, and opens these
+//! tables. In a new directory it creates the first manifest instead.
 //!
 //! Writes arrive in numbered *batches*, which stay in the files of the commit log (*segments*) until they are flushed
 //! to tables. Each of the four *keyspaces*, the engine's separate maps, has its own levels of tables.
@@ -24,8 +24,8 @@ pub(super) fn read_or_create_manifest(dir: &Path) -> Result<(u64, Manifest), Eng
     match Manifest::read(dir) {
         Ok(Some(found)) => Ok(found),
         Ok(None) => begin(dir, 0),
-        // If there is no data, the creation of the directory was interrupted, and starts again. Otherwise `begin`
-        // refuses, and the damage is reported.
+        // No manifest is intact. If there are no tables or log segments either, a crash has interrupted the creation of
+        // the directory, and `begin` starts it again. If there are, `begin` refuses, and the damage is reported.
         Err(damaged @ EngineError::Damaged(_)) => begin(dir, 0).map_err(|_| damaged),
         Err(error) => Err(error),
     }
@@ -33,8 +33,8 @@ pub(super) fn read_or_create_manifest(dir: &Path) -> Result<(u64, Manifest), Eng
 
 /// Creates the first manifest of an engine whose batches have the numbers after `flushed`. Returns it with its number.
 ///
-/// Fails if there are tables or log segments. The manifest was then lost, and the data must not be mistaken for
-/// leftovers.
+/// Fails if there are tables or log segments, which means that the manifest was lost. With a new, empty manifest, the
+/// engine would delete those tables as leftovers of a crash.
 pub(in crate::disk) fn begin(dir: &Path, flushed: u64) -> Result<(u64, Manifest), EngineError> {
     let dir_with_data = create_data_dirs(dir).map_err(|error| unopenable(dir, &error))?;
     if let Some(data_dir) = dir_with_data {

@@ -45,7 +45,8 @@ impl DiskEngine {
         let queued_before = self.core.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let bytes_max = self.core.options.queue_bytes;
 
-        // A queue that is half empty takes any batch. Otherwise a large row would have to wait until no client writes.
+        // Only half of the limit has to be free, however large the batch is. Otherwise a batch near the limit would be
+        // refused until the queue is empty, which it never is while clients write.
         let needed_bytes = bytes.min(bytes_max / 2);
         if queued_before + needed_bytes > bytes_max {
             self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -60,8 +61,7 @@ impl DiskEngine {
         let bytes = pending.bytes;
         tracing::trace!(target: "rondo::step", "queue {bytes} bytes for the writer");
 
-        // A batch that was built before a write failure may depend on the failed write (E6).
-        // The engine's generation counts these failures.
+        // The generation counts write failures. A batch that was built before one may depend on the failed write (E6).
         if pending.generation != self.generation() {
             return Err(crate::stale());
         }
@@ -77,7 +77,7 @@ impl DiskEngine {
     /// Claims the disk space that a batch needs (E8), and sends the batch to the writer.
     fn send_with_claim(&self, pending: QueuedBatch) -> Result<(), EngineError> {
         let claim = pending.claim;
-        // A *claim* sets aside room for the batch in the log and in a table. It fails if the disk is too full.
+        // The claim sets aside room for the batch in the log and in a table. It fails if the disk is too full.
         self.core.space.claim(claim)?;
 
         let Err(refused) = self.queue.try_send(Command::Batch(pending)) else { return Ok(()) };

@@ -101,13 +101,14 @@ impl Writer {
             return;
         }
 
-        // The engine's user may add a row that is flushed with these memtables (see `FlushObserver`).
+        // Tell the `FlushObserver` that these memtables take no more batches. It may return a row to flush with them,
+        // which belongs to the state that the store saves with each flush, such as its Merkle trees.
         let published = self.published();
         if let Some(observer) = self.core.observer.get()
-            // `closed` tells the observer that these memtables take no more batches.
             && let Some(row) = observer.closed(published)
         {
             let snapshots = self.core.snapshots.lock();
+            // The memtable keeps the older versions of the row that running scans need.
             let keyspace_snapshots = &snapshots[row.keyspace as usize];
             self.active.insert(published, row, keyspace_snapshots);
         }
@@ -124,8 +125,8 @@ impl Writer {
         }
     }
 
-    /// Adds the active memtables to a flush that does not fit on the disk, because their rows make it smaller. This may
-    /// exceed [`WAITING_MAX`] by one set.
+    /// Adds the active memtables to a flush that does not fit on the disk, because their deletes cancel older rows and
+    /// so make it smaller. This may exceed [`WAITING_MAX`], the limit on waiting sets, by one.
     pub(super) fn rotate_beyond_limit(&mut self) {
         let waiting_sets = self.core.table_set.now().waiting().len();
         if waiting_sets <= WAITING_MAX {
