@@ -3,8 +3,8 @@
 //! The node lists the keys page by page, and deletes each as a single DELETE would, several at a time. This is not
 //! atomic: it stops at the first error, or when the client disconnects, and the keys deleted so far stay deleted.
 //!
-//! The first page of keys decides the status. The body is a stream of [progress lines](Progress), which ends with an
-//! `end` line or an error.
+//! The HTTP status is 200 if the first page could be listed. The body is a stream of [progress lines](Progress), which
+//! ends with an `end` line or an error.
 
 mod record;
 
@@ -64,7 +64,8 @@ struct Progress {
 struct BulkDelete {
     state: Arc<HttpState>,
     listing: ListingRequest,
-    /// The options of each delete. They are a copy, because the listing changes its own when it reads the first page.
+    /// The options of each delete. They are a copy, because the listing adjusts its own R and quorum to what its first
+    /// page has reached.
     options: RequestOptions,
     /// Sends the body of the response, a piece at a time.
     pieces: BodySender,
@@ -124,7 +125,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     Ok(response)
 }
 
-/// Requires either `prefix` or `all`. An empty prefix matches every key, so it is treated as a likely mistake.
+/// Requires either `prefix` or `all`. An empty prefix matches every key and is probably a mistake, so it gets a
+/// warning, or an error if the bucket has the property `strict`.
 fn check_prefix(query: &Query<'_>, bucket: &Bucket) -> Result<Option<Warning>, Problem> {
     // Unlike `Query::get`, this also finds an empty prefix.
     let prefix = query.all("prefix").next();
@@ -213,6 +215,7 @@ impl BulkDelete {
             match timeout_at(self.next_line_at, running.join_next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(joined)) => {
+                    // `contained` has turned a panic of the delete into an `Err`.
                     let ended = joined.expect("a delete is contained and not cancelled");
                     let result = ended.unwrap_or_else(|panicked| Err(panicked.into()));
                     let was_sloppy = result.map_err(StopReason::Failed)?;

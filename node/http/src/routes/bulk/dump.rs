@@ -1,14 +1,10 @@
-//! `GET /v1/kv/{bucket}?values=true`: the keys of a bucket with their values, as lines that `POST /v1/batch` accepts.
+//! `GET /v1/kv/{bucket}?values=true`: sends a bucket's keys and values, as JSON lines that `POST /v1/batch` accepts.
 //!
-//! The listing calls [`send`] for each of its pages. That reads several keys at a time, each as a GET would, and sends
-//! their lines in the order of the keys. The sizes in the page tell how much memory to reserve for each read. The page
-//! of a group carries most values already, so those keys need no read.
+//! The listing calls [`send`] for each *page*, a run of consecutive keys. `send` reads several keys at a time, each as
+//! a GET would, and sends their lines in the order of the keys. The sizes in the page tell how much memory to reserve
+//! for each read. The page of a group carries most values already, so those keys need no read.
 //!
 //! Watches and index queries use [`read`] to read their keys in the same way.
-//!
-//! A *page* is one portion of a listing's keys, and a *line* here is the JSON for one key. `LineForm` chooses between
-//! exact values, for a dump that is loaded again, and readable values with their ETag and context, for search results
-//! (*hits*).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -73,7 +69,7 @@ impl LineForm {
 /// A key that is being read. Dropping this cancels the read.
 struct RunningRead {
     bytes: u64,
-    /// If true, the line is sent by itself, and its memory stays reserved until it is gone.
+    /// If true, the line is sent by itself, and its memory stays reserved until it has been sent.
     has_large_siblings: bool,
     /// Yields the key's line, which is empty if the key no longer has a value, or no longer matches the index query.
     line: JoinHandle<Result<Vec<u8>, Problem>>,
@@ -116,7 +112,8 @@ pub(crate) async fn send(
         let has_large_siblings = ExpectedSiblings::of_versions(item.siblings, item.bytes as usize).is_some();
         let memory = sender.make_room(state, listing, bytes).await?;
 
-        // A client that follows the change feed may only get values from a read that has waited for its repairs.
+        // `is_settled` is set for a client that follows the change feed. It needs values that cannot be lost with one
+        // replica, so ignore the page's copy, and do a read that waits for its read repairs.
         let envelope = if listing.options.is_settled { None } else { page.envelopes.get(&item.key).cloned() };
         let key = Key::new(&listing.bucket, &item.key).map_err(|error| StopReason::Failed(path::refused(error)))?;
 
@@ -191,8 +188,8 @@ impl PageSender<'_> {
         }
 
         if is_sent_alone && !line.is_empty() {
-            // Keep the memory reserved until the line is gone. Otherwise each slow client would keep an uncounted copy
-            // of the siblings.
+            // Keep the memory reserved until the line has been sent. Otherwise each slow client would keep an uncounted
+            // copy of the siblings.
             stream::send_line_and_wait(self.pieces, line).await?;
         } else if self.unsent.is_empty() {
             self.unsent = line;
@@ -272,12 +269,13 @@ async fn admit_listed(
     // The page does not tell how many replicas have the object. Assuming none gives a context that is always safe.
     let n = request.bucket.n.get();
     let mut read = ReadAnswer { object: Box::new(object), acks: 0, n, sloppy: false, is_unanimous: false, store: None };
-    // Take expired versions out of the context, because another replica may have renewed them. For a register, the
-    // context names only the current version.
+    // Take expired versions out of the context. Another replica may have renewed them, and the client's next write
+    // would then replace a value that it has not seen. For a register, the context names only the current version.
     read.withhold_expired(now_us, None);
     if request.bucket.is_linearizable() {
         registers::narrow_context(&mut read.object, now_us);
     }
+    // Builds a document's JSON from its stored fields.
     read.object.render();
 
     // Counts the values towards the limits on bytes per second.
@@ -323,7 +321,7 @@ async fn fetch(
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
     let attempt = |options| fetch_once(state, client, key, options, reported, trace.clone());
 
-    // Within a group, a majority is only preferred. It gets one attempt, and then the bucket's own R is enough.
+    // A read within a group tries a majority once (`preferred`). If that fails, the bucket's own R is enough.
     if let Some(preferred) = options.preferred()
         && let Ok(read) = attempt(preferred).await
     {

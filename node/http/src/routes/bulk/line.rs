@@ -93,8 +93,7 @@ pub(crate) fn check(
             if expiry.has_passed(now_us) {
                 LineTask::ExpiredPut(put)
             } else {
-                // `request` is the checked request. A put can name the time at which it `expires`, which then decides its
-                // TTL.
+                // If the put names the time at which it `expires`, that time decides its TTL.
                 checked.request.options.ttl = expiry.expiration(checked.request.options.ttl, now_us)?;
                 LineTask::Write(put)
             }

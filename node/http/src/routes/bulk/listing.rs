@@ -13,7 +13,7 @@
 //! Bulk deletes use a [`ListingRequest`] too, to find their keys.
 //!
 //! With `watch=true`, the response also has a *watch id*, from which a watch reports the writes that the listing may
-//! have missed. An index *skips* keys that exceed its limits, and the response to a query says how many there are.
+//! have missed.
 
 mod count;
 mod hits;
@@ -93,7 +93,7 @@ pub(crate) struct ListingRequest {
     pub(crate) loads_values: bool,
     /// A time before the first page was requested.
     began: Now,
-    /// What an index query remembers of the earlier pages of its response.
+    /// The keys that an index query has returned in earlier pages, so that a key whose value changes is not repeated.
     progress: Mutex<Option<Arc<QueryProgress>>>,
     /// The memory reserved for the current page.
     memory: Arc<Reservation>,
@@ -144,6 +144,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
         listing.force_gap_if_incomplete(state, preferred_r, votes);
     }
     let watch_id = listing.scope.watch_id;
+    // An index leaves out keys that exceed its limits. The response to a query says how many there are.
     let skipped = listing.count_skipped(state, &first).await?;
 
     let mut response = if is_count {
@@ -174,7 +175,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     Ok(response)
 }
 
-/// Adds `Rondo-Quorum`, and for the listing of a group also `Rondo-Acks`. Only such a listing has `votes`.
+/// Adds the headers `Rondo-Quorum` and, if there are `votes`, `Rondo-Acks`. `votes` counts the nodes that have
+/// responded, and only the listing of a group has it.
 pub(crate) fn add_votes(headers: &mut HeaderMap, votes: Option<ListVotes>) {
     let is_sloppy = votes.is_some_and(|votes| votes.sloppy);
     headers.insert(objects::QUORUM, objects::kind(is_sloppy));
@@ -225,7 +227,7 @@ impl ListingRequest {
 
     /// Raises R to a majority, so that no acknowledged key is missing even if the bucket has a lower R.
     ///
-    /// The listing of a group must be served whenever a GET would be, so it only prefers a majority.
+    /// The listing of a group must be as available as a GET. So it tries a majority, and falls back to its own R.
     pub(crate) fn with_a_majority(mut self, state: &HttpState) -> Self {
         let bucket = state.service().bucket(&self.bucket);
         self.options = match self.scope.selection.group_after(&self.bucket, self.scope.after.as_deref()) {

@@ -162,6 +162,7 @@ pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &s
     if !has_tail {
         push_text(&mut out, "context", problem.header_text(&CONTEXT));
     }
+    // `final` tells the client that no attempt of this write was applied, and none will be.
     if problem.header_text(&IDEMPOTENCY_FINAL).is_some() {
         out.extend_from_slice(br#","final":true"#);
     }

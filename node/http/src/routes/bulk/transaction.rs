@@ -88,7 +88,7 @@ pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
             render_writes(&lines, writes, results).await.into()
         }
         TransactionAnswer::Read { reads, now_us } => {
-            // Whether the result for a missing key has a special ETag, which clients of early releases would misread.
+            // Decides whether the result for a missing key gets an ETag. Clients of early releases would misread it.
             let absent_etag = AbsentETag::of(state, &parts.headers);
             let body = render_reads(state, &lines, reads, now_us, id, absent_etag, results).await;
             budget::until_sent(memory, body)
@@ -175,7 +175,7 @@ fn protocol_request(
 
     // A retry is recognised by that header together with all keys and what is written to them. So the same header with
     // other lines is not taken for a retry.
-    // The resulting *name* consists of the transaction's id and a `fingerprint` of its content.
+    // `write_name` holds the transaction's id and a `fingerprint` of its content.
     let write_name = first.and_then(|first| first.idempotency_key).map(|key| {
         let content = Bytes::from_iter(lines.iter().flat_map(CheckedLine::digest));
         key.of(Some(&content), &Metadata::default()).of_kind(KIND_OF_WRITE)
@@ -192,7 +192,8 @@ fn protocol_request(
     TransactionRequest { lines: operations, id, attempt, deadline: state.service().now() + timeout }
 }
 
-/// Runs the transaction, and a second time without its [TTL guards](guards) if one of them has only earned a warning.
+/// Runs the transaction. If it fails on a [TTL guard](guards) in a bucket that only warns of mistakes, runs it again
+/// without those guards.
 async fn carry_out(
     state: &HttpState,
     lines: &mut [CheckedLine],

@@ -9,9 +9,10 @@
 //!
 //! Both go out through `send`, which reads their keys if necessary (`reads`) and renders them (`text`).
 //!
-//! Each event and comment carries an *id*, from which the client can resume at any node. The client's *position* is
-//! that id, plus a cursor into the change feed if the client has got further than the id can safely say. If writes may
-//! have been lost, the client gets a `gap` event, and has to list the bucket.
+//! Each event carries an *id*, from which the client can resume at any node. While a replica is down, the id stays
+//! behind, because that replica may have earlier changes. So the client's *position* is the id, plus a cursor for how
+//! far it has read the other replicas' change feeds. If writes may have been lost, the client gets a `gap` event, and
+//! has to list the bucket.
 //!
 //! Only a few watchers may catch up at a time, so they take *turns*. A *comment* is a message without an event, which
 //! keeps the connection alive and tells the client the latest id. With `once=true`, the response ends after the
@@ -92,6 +93,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     let after = resume_position(&query, &parts.headers)?;
     // Refuses `expiry` while the cluster may have members that are too old to report expiries.
     check_upgraded(&*state.view()?, &query, "expiry")?;
+    // Checks that the bucket can serve requests, and counts this one towards its rate limits.
     state.admit_to(&bucket, &Client::of(&parts.extensions))?;
 
     // A watch takes no options from headers, so its reads get the defaults.
@@ -199,8 +201,8 @@ impl Watcher {
         self.send_comment("watching").await?;
         let Some(after) = after else { return Ok(()) };
 
-        // A conversion gives every key another ETag, so a client from before it gets a gap. A change feed reports that
-        // gap by itself, because it begins a new period at a conversion.
+        // Converting a bucket to another mode changes every ETag, so a client that resumes from before the conversion
+        // gets a gap. A change feed reports that gap by itself.
         let has_change_feed = self.has_change_feed();
         // An id is a time in microseconds, so it can be compared with the end of the conversion.
         let has_missed_conversion = self.converted_us.is_some_and(|converted_us| after.id < converted_us);

@@ -55,7 +55,8 @@ pub(super) fn of(objects: &[&Object], writers: &BTreeMap<ActorId, String>) -> Li
 fn ancestors_by_versions(objects: &[&Object]) -> BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> {
     let mut ancestors_of: BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> = BTreeMap::new();
     for object in objects {
-        // The writes that can be named are the versions in any copy, and the latest write of each actor in the clock.
+        // Only two kinds of seen writes are known by their dots: versions that some copy still stores, and the latest
+        // write of each actor in this copy's clock.
         let mut seen: BTreeSet<Dot> = objects.iter().flat_map(|other| seen_by(object, other)).collect();
         seen.extend(clock_dots(object));
 

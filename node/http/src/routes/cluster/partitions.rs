@@ -35,6 +35,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// The client address of each member, or `None` for a member to which clients should not send requests.
 fn client_addresses(service: &Service, view: &View) -> Vec<Option<String>> {
     let known: BTreeMap<_, _> = service.members().iter().map(|info| (info.id, info.client_addr.clone())).collect();
+    // Gossip can report a node as up while this node's requests to it fail.
     let is_up = |node| view.liveness(node) == Liveness::Up && !service.is_failing(node);
 
     let mut addresses = Vec::new();

@@ -5,8 +5,8 @@
 //! with the context of that read. They become siblings: none of them replaces another. A linearizable bucket takes only
 //! one version, and needs no read.
 //!
-//! From cluster version `EXACT_BATCHES` on, a single write stores all versions. Before that, `one_by_one` sends a write
-//! for each.
+//! From cluster version `EXACT_BATCHES` (release 0.4.0) on, a single write stores all versions. Before that,
+//! `one_by_one` sends a write for each.
 //!
 //! If the batch has an `Idempotency-Key`, the write of each version gets an id that is derived from it. A retry looks
 //! for these ids in what it reads. If it finds one, it replaces nothing, so that it cannot undo a write made since the
@@ -51,7 +51,8 @@ pub(super) async fn replace(
     let line = SiblingsLine::check(state, &request, &versions)?;
 
     if line.live.is_empty() {
-        // If an earlier attempt stored any version, it stored the one that expired last. So that one is sent.
+        // Send the version that expired last, because an earlier attempt that stored anything has stored that version.
+        // `of_line` derives the version's own idempotency key from its position.
         request.idempotency_key = line.idempotency_key.map(|key| key.of_line(line.last_expired));
         let content = versions[line.last_expired].content(request.value_bytes_max(state))?;
         let expired_put = put(&request, content);
@@ -134,7 +135,7 @@ impl ExistingObject {
     ) -> Result<Self, Problem> {
         let mut write_ids = Vec::new();
         for index in 0..line.live.len() {
-            // The write is built only to learn its id, which is part of its *name*.
+            // The write is built only to learn its id. `name` is `None` without an `Idempotency-Key`.
             if let Some(name) = line.prepare_write(state, request, index).await?.name() {
                 write_ids.push(name.id.get());
             }
@@ -147,7 +148,8 @@ impl ExistingObject {
             MajorityReason::Replacement.explain(state, request, problem)
         })?;
 
-        // The writes pass on the receipts that the read has seen, as they would with a client's context.
+        // The writes carry the receipts that the read has found, so that they also replace late retries of the old
+        // versions. Receipts travel in `seen_fields`, even if the key is not a document.
         request.document.seen_fields = read.citations(line.now_us).0.into();
         Ok(Self { read, write_ids })
     }
@@ -206,7 +208,7 @@ impl<'v> SiblingsLine<'v> {
         for (position, version) in versions.iter().enumerate() {
             let Content { value, metadata, expiry } = version.content(request.value_bytes_max(state))?;
 
-            // One receipt stands for the whole line, so it must show whether any version of a retry differs.
+            // Mix each version's content into the key, so that a retry in which any version differs is noticed.
             if let Some(key) = idempotency_key {
                 let fingerprint = key.of(Some(&value), &metadata).fingerprint;
                 idempotency_key = Some(key.with_detail(fingerprint.get()));

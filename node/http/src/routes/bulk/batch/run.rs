@@ -4,17 +4,15 @@
 //!
 //! 1. No running line has the same key.
 //! 2. The node's memory budget has room for the stored value that the line will load.
-//! 3. Fewer than [`USUAL_LINES`] lines are running, or the line may be an *extra* one. Only *light* lines may, which
-//!    are plain overwrites that load no value of unknown size. [`width`] has the rules.
+//! 3. Fewer than [`USUAL_LINES`] lines are running, or the line may be an *extra* one. Only a *light* line, an
+//!    overwrite that loads no value of unknown size, may be extra. It takes *spare room*, an allowance of the node that
+//!    ordinary requests do not use. [`width`] has the rules.
 //!
 //! While a condition fails, the scheduler waits for the oldest running line, sends its result, and checks again.
 //!
-//! A line can run more than once. If it was turned away while the batch had extra lines, it gets a *second turn* once
-//! those have ended. If a read finds a larger value than it has memory for, it runs again when it is the oldest line,
-//! because only that line may wait for memory.
-//!
-//! An extra line takes *spare room*, an allowance of the node that is separate from that for ordinary requests. A line
-//! is *turned away* if it is refused before it has written anything, for example by a full queue.
+//! A line can run more than once. If it was refused without writing anything, for example by a queue that extra lines
+//! had filled, it gets a *second turn* once the extra lines have ended. If a read finds a larger value than it has
+//! memory for, it runs again when it is the oldest line, because only that line may wait for memory.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -161,8 +159,8 @@ impl Scheduler {
             self.send_next_result().await?;
         }
 
-        // The order prevents a deadlock. A line that held spare room for an extra line while it waited for memory would
-        // wait for earlier lines, whose second turns wait until all spare room is free.
+        // Memory comes before spare room, to prevent a deadlock. Otherwise this line could hold spare room while it
+        // waits for the memory of an earlier line, whose second turn waits until all spare room is free.
         let is_light = width::is_light(&self.state, &self.batch, line);
         let memory = self.wait_for_memory(index, line, is_light).await?;
         let weight = self.wait_for_width(index, is_light).await?;
@@ -232,12 +230,12 @@ impl Scheduler {
         }
 
         let Ok(key) = Key::new(&line.bucket, &line.key) else { return LOADS_NOTHING };
+        // The node remembers the keys on which it has lately met large siblings, and their size.
         if let Some(siblings) = self.state.expected_siblings(&key) {
             return Some(ValueSize::Siblings(siblings));
         }
 
-        // Only a sample of the lines look on disk. If each waited for the disk here, they would no longer run at the
-        // same time.
+        // Only one line in `USUAL_LINES` looks on disk, because a wait here delays the start of all later lines.
         // `measure` may read the disk. `stored_bytes` returns only a size that is known without doing so.
         let measured = if index.is_multiple_of(USUAL_LINES) {
             self.state.service().measure(&key).await
@@ -296,6 +294,7 @@ impl Scheduler {
                 line::run(&state, &batch, line, idempotency, &started.weight, siblings, &mut timing).await
             };
             // `contained` catches a panic, so that it fails only this line.
+            // An `Err` means that the key has larger siblings than the line has memory for.
             let mut result = contained(request_id, first_turn).await.unwrap_or_else(panicked);
 
             let ending = result.as_ref().map_or(LineOutcome::Failed, |result| result.ending);

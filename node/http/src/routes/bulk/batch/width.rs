@@ -71,13 +71,13 @@ pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &ParsedLin
         return false;
     }
 
-    // A write with an `Idempotency-Key` reads a quorum first. That is harmless only if all replicas turn an extra line
-    // away when its read would take much memory.
+    // A write with an `Idempotency-Key` first reads the old value, which may be large. From release 0.4.0 on, replicas
+    // refuse an extra line rather than load a large value for it (`has_frugal_reads`). Older ones do not.
     if batch.idempotency.is_some() && !has_frugal_reads(state) {
         return false;
     }
 
-    // A rate limit would refuse lines that pass at the usual width.
+    // A rate limit on the client's access token would refuse extra lines that succeed at the usual width.
     if batch.client.sender().is_some_and(|sender| has_rate_limit(&sender.grant.limits)) {
         return false;
     }
@@ -200,7 +200,8 @@ impl Width {
         in_time.min(LIGHT_LINES_MAX as u128) as usize
     }
 
-    /// Waits until a line may run again: at most [`USUAL_LINES`] do so at a time, once the node has no extra lines.
+    /// Waits until a line may run again: fewer than [`USUAL_LINES`] are in their second turn, and no extra line is
+    /// running on the node.
     pub(super) async fn second_turn(&self, spare_room: &SpareRoom) -> SemaphorePermit<'_> {
         let turn = self.second_turns.acquire().await.expect("invariant: the semaphore is never closed");
         spare_room.emptied().await;

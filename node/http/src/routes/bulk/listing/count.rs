@@ -42,9 +42,8 @@ impl ListingRequest {
             let after = match page.next.take() {
                 Some(after) if !is_limit_reached => after,
                 rest_after => {
-                    // If the limit has ended the count, the client gets a cursor for the remaining keys.
-                    // The response's `exact` is false if a key that has moved within the index may be missing or
-                    // counted twice.
+                    // If the limit has ended the count, the client gets a cursor for the remaining keys. `exact` is
+                    // false if a key whose indexed value changed meanwhile may be missing or counted twice.
                     let next = rest_after.map(|key| self.cursor(&key));
                     return Ok(Count { count: count as u64, items: [], next, skipped, exact: self.exact() });
                 }

@@ -3,7 +3,8 @@
 //! - If the index is still being built, the query waits a little for it.
 //! - In a linearizable bucket, a hit on which the replicas differ is confirmed by reading its register.
 //! - A key moves within the index when its value changes, so a response of several pages could show it twice or miss
-//!   it. The query therefore remembers its *progress*, and passes it to the coordinator with each later page.
+//!   it. The query therefore remembers the hits so far, its *progress*, and passes them to the coordinator with each
+//!   later page.
 //! - An index *skips* keys that exceed its limits. The query counts them, so that the client knows.
 //!
 //! The coordinator delivers hits a *page* at a time, ordered by their *position* in the index. `page.next` is the
@@ -87,6 +88,7 @@ impl ListingRequest {
         let Some(search) = &self.scope.selection.search else { return Ok(page) };
         let order = self.scope.selection.order;
 
+        // A hit `is_unsettled` if too few replicas have reported its latest version.
         let unsettled: Vec<_> = page.items.extract_if(.., |item| item.is_unsettled).collect();
         for item in unsettled {
             let key = Key::new(&self.bucket, &item.key).map_err(path::refused)?;
@@ -142,9 +144,9 @@ impl ListingRequest {
         Arc::make_mut(progress).add(page, state.service().now());
     }
 
-    /// Called when the replicas have forgotten which keys have moved since the query began. The next attempt at the
-    /// page then does without that knowledge, and the response is marked as not [exact](Self::exact). Failing instead
-    /// would make a long export of a busy index impossible.
+    /// Forgets the hits so far, and marks the response as not [exact](Self::exact): it may repeat or miss a key. This
+    /// is called when the replicas, which track moved keys only for a while, have forgotten those since the query
+    /// began. Failing instead would make a long export of a busy index impossible.
     pub(super) fn start_over(&self, state: &HttpState) {
         if let Some(progress) = &mut *self.progress.lock() {
             Arc::make_mut(progress).start_over(state.service().now());

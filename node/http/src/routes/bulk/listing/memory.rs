@@ -1,7 +1,7 @@
-//! What a listing reserves in the node's [memory budget](crate::admission::budget).
+//! Reserves the memory for a listing's pages in the node's [memory budget](crate::admission::budget).
 //!
-//! A listing holds one page at a time. Before it reads a page, it reserves an estimate
-//! ([`reserve_page`](ListingRequest::reserve_page)), and afterwards the real size
+//! A listing holds one page of keys at a time, and `self.memory` is its reservation. Before it reads a page, it
+//! reserves an estimate ([`reserve_page`](ListingRequest::reserve_page)), and afterwards the real size
 //! ([`hold_page`](ListingRequest::hold_page)).
 //!
 //! Dumps and bulk deletes go on to load the values of the page's keys. Their reservation includes the largest value, so
@@ -21,7 +21,8 @@ use crate::admission::siblings::ExpectedSiblings;
 use crate::problem::Problem;
 use crate::state::HttpState;
 
-/// How long each attempt at a later page waits for memory. A response that has begun should not fail.
+/// How long each attempt at a later page waits for memory. It is long, because a response that has begun should not
+/// fail.
 pub(super) const LATER_PAGE_WAIT: Duration = Duration::from_secs(10);
 /// The memory that one key takes in the pages of all replicas together.
 const ROW_BYTES: usize = 512;

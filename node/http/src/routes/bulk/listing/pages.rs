@@ -7,8 +7,8 @@
 //! A *page* is a run of consecutive keys. In a query of a linearizable bucket, each page is finally `confirmed`: a key
 //! on which the replicas differ is read, and stays in the page only if it still matches.
 //!
-//! A request may have a *preferred R*, which it tries first, before it falls back to its own R. The first page settles
-//! which of the two the later pages use.
+//! The listing of a group may have a *preferred R*, a majority. It tries that first, and falls back to its own R. The
+//! first page settles which of the two the later pages use.
 
 use std::time::Duration;
 
@@ -62,8 +62,8 @@ impl ListingRequest {
         self.began = began;
 
         let work = RequestWork { bytes: ITEM_BYTES * limit, now: began, deadline };
-        // `turn` is this page's place among the node's admitted listings. `wait_for_page` then waits until the node has
-        // the capacity to read another page.
+        // `admit` refuses the request if the node is overloaded. Otherwise `turn` counts it as admitted work until
+        // `complete`. `wait_for_page` waits until the node has the capacity to read another page.
         let turn = state.admit(Class::Page(work), &self.client)?;
         let mut request = self.list_request(state, self.scope.after.clone(), limit, deadline);
         self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
@@ -118,7 +118,7 @@ impl ListingRequest {
         request.progress = self.progress.lock().clone();
         self.reserve_page(state, &mut request, LATER_PAGE_WAIT).await?;
 
-        // Without this wait, streams would fill the queue that new listings wait for.
+        // Later pages wait for capacity too. Otherwise long streams would use all of it, and starve new listings.
         state.service().wait_for_page(self.options.timeout).await;
 
         // The access token may have been revoked since the response began.
@@ -130,7 +130,7 @@ impl ListingRequest {
         let listed = state.service().list(request, self.trace.clone()).await;
         if matches!(listed, Err(Failure::QueryTooOld)) {
             // The replicas have forgotten which keys have moved within the index since the query began. The caller's
-            // next attempt does without that knowledge.
+            // retry continues as a new query would, and so may repeat or miss a key.
             self.start_over(state);
         }
 
@@ -157,7 +157,8 @@ impl ListingRequest {
             after,
             progress: None,
             limit,
-            // Requests carry the N with which the bucket began. The topology maps it to the N in force.
+            // A bucket's N can be changed. Requests carry its original N, from which the topology derives the current
+            // N.
             n: bucket.first_n(),
             r: service.level(&self.bucket, &bucket, self.options.r),
             quorum: if bucket.is_linearizable() { QuorumKind::Strict } else { self.options.quorum },

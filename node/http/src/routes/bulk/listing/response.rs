@@ -65,6 +65,7 @@ impl ListingRequest {
 
         let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
         push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id(), skipped });
+        // The body keeps the page's memory reserved until it has been sent.
         let body = budget::until_sent(self.memory.clone(), body);
 
         let mut response = Response::new(Either::Left(Full::new(body)));
@@ -104,8 +105,8 @@ impl ListingRequest {
 
         loop {
             let (page_line_count, mut lines) = match self.values {
-                // Reads the values and sends most of their lines itself. Returns the number of lines, and the unsent
-                // rest.
+                // With `values=true`, `dump::send` reads the values and sends most of their lines itself. It returns
+                // the number of lines, and the unsent rest.
                 Some(form) => dump::send(state, self, &page, form, pieces).await?,
                 None => (page.entries(), self.lines_of(&page)),
             };

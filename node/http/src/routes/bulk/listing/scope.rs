@@ -1,7 +1,7 @@
 //! Parses the parameters that say which keys a listing has, and where it begins.
 //!
 //! A listing begins at its first key, after the key in `after`, or at a `cursor` from an earlier response. A cursor is
-//! sealed together with the selection of keys, so it is refused if the client changes that selection.
+//! *sealed*: it is valid only with the same bucket, prefix, delimiter, query and order.
 //!
 //! A listing with `watch=true` also has a *watch id*, from which a watch reports the writes that the listing may have
 //! missed.
@@ -73,7 +73,7 @@ impl ListingScope {
 }
 
 /// Refuses `flag` while the cluster may have members of an older release, which cannot serve it. From the cluster
-/// version `SELECTIONS` on, replicas can list in reverse and report values that expire.
+/// version `SELECTIONS` (release 0.2.0) on, replicas can list in reverse and report values that expire.
 pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Result<(), Problem> {
     if query.has(flag) && view.cluster_version() < ClusterVersion::SELECTIONS {
         let detail = format!("{flag} needs cluster version {}; finish the upgrade first", ClusterVersion::SELECTIONS);

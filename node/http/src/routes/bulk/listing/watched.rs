@@ -5,8 +5,8 @@
 //! must show all writes from before that moment. If they may not, the id makes the watch begin with a `gap` event,
 //! which tells the client to list again.
 //!
-//! In a bucket with a change feed, a subscription is *provisional* if it has to do without the feed. A watch from its
-//! id always begins with a gap.
+//! In a bucket with a change feed, a subscription is *provisional* if it cannot use the feed at present, and reports
+//! writes that may not be on a majority. A watch from its id always begins with a gap.
 
 use rondo_coordinator::{ConsistencyLevel, ListVotes};
 use rondo_ring::KeyGroup;
@@ -54,17 +54,18 @@ impl ListingRequest {
         query: &Query<'_>,
         headers: &RondoHeaders<'_>,
     ) -> bool {
-        // Only a provisional id is sure to lead to a gap, which makes up for a weaker listing.
+        // The watch will begin without a gap, so the client would never learn of a write that the listing misses.
         if !subscription.is_provisional() {
             return true;
         }
 
-        // An id from the change feed in a cursor may lead to no gap, so this page must be as safe as the first one was.
+        // The same holds if the client continues from a cursor whose watch id came from the change feed.
         if self.scope.watch_id.is_some_and(|id| WatchPosition::of_id(id).is_from_feed()) {
             return true;
         }
 
-        // A follower may resume from an older id than its listing's. So it gets less than a majority only if it asks.
+        // This listing's id leads to a gap, but the client may watch from an older id that does not. So the listing
+        // still needs a majority, unless the client has chosen the quorum itself.
         let has_quorum_header = headers.r.is_some() || headers.quorum.is_some();
         let asks_for_quorum = has_quorum_header || query.has("r") || query.has("quorum");
         !asks_for_quorum
@@ -90,9 +91,8 @@ impl ListingRequest {
             return;
         }
 
-        // The first page has left the R that it used in `options`. If that is not the preferred majority, the page is
-        // still complete if its replicas and those of any write add up to more than N, because the two sets then
-        // overlap.
+        // `options.r` is the R that the first page has used. A page without the preferred majority is still complete if
+        // it overlaps the replicas of every write: for example, one replica is enough with N = 3 and W = 3.
         let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
         let overlaps_every_write = bucket.w.count(bucket.n).is_some_and(|w| votes.acks + w > votes.n);
         if votes.sloppy || (lacks_majority && !overlaps_every_write) {

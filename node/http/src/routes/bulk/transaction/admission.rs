@@ -51,13 +51,13 @@ pub(super) async fn run(
         Err(failure) => return Ok(Err(failure)),
     };
 
-    // Writes pause while a backup takes its snapshot. They pause after the queues, so that the snapshot need not wait
-    // for all the transactions of a hot key.
+    // Writes pause while a backup takes its snapshot, which waits for the transactions that are past this point. If the
+    // pause came before the queues, the snapshot would wait for the whole queue of a hot key.
     if has_writes {
         state.service().backups().wait_for_snapshot(deadline).await;
     }
 
-    // The transaction now takes a place in the backlog, its `turn`. The memory is reserved while it runs.
+    // `turn` is the transaction's place in the backlog. `transaction` reserves `memory` as it runs.
     let work = RequestWork { bytes, now: state.service().now(), deadline };
     let turn = admit(Class::Transaction(work))?;
     let result = state.service().transaction(ready, memory).await;

@@ -48,8 +48,8 @@ pub(super) fn problem(state: &HttpState, lines: &[CheckedLine], failed: Transact
 
 /// The problem for a failure on one key. It is usually the one that a single request on that key would get.
 fn of_key(state: &HttpState, line: &CheckedLine, failure: Failure, outcome: Outcome) -> Problem {
-    // For any other failure, the problem of a single request says that nothing was written. That would be wrong if the
-    // transaction may have committed.
+    // Only these three failures have a message that leaves the outcome open. The others say that nothing was written,
+    // so they are replaced if the transaction may have committed.
     let allows_unknown_outcome =
         matches!(failure, Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::OutcomeForgotten);
     if outcome == Outcome::Unknown && !allows_unknown_outcome {
@@ -95,7 +95,7 @@ pub(super) fn paused_by_backup() -> Problem {
 }
 
 /// Converts a transaction's result to that of a single request, for the node's backlog of admitted work. The backlog
-/// only needs to know whether the replicas have run or evaluated the request.
+/// measures the node's speed from this, and only needs to know whether the replicas have run or evaluated the request.
 pub(super) fn for_backlog(result: &Result<TransactionAnswer, TransactionFailure>) -> Result<(), Failure> {
     match result {
         Ok(_) => Ok(()),

@@ -1,4 +1,4 @@
-//! The [TTL guards](crate::routes::kv::ttl_guard) of a transaction's increments.
+//! Lets a transaction run again after one of its increments has failed on a [TTL guard](crate::routes::kv::ttl_guard).
 //!
 //! An increment that says nothing about the TTL removes its key's TTL, which is probably a mistake. Such a line is sent
 //! with a *guard*, which makes the transaction fail if the key has a TTL. If the bucket has the property `strict`, the

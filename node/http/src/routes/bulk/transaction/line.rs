@@ -127,7 +127,8 @@ impl CheckedLine {
             LineTask::ExpiredPut(put) => {
                 // The line's own conditions give way to one that never holds. So the put is never stored, but a retry
                 // of a transaction that has committed is still recognised.
-                // `AnyOf` requires one of the listed ETags, and this list is empty.
+                // `AnyOf` requires one of the listed ETags, and this list is empty. `if_fields` is the line's condition
+                // on JSON fields.
                 let never = Condition::AnyOf([].into());
                 request.document.if_fields = Box::default();
 
@@ -193,6 +194,8 @@ pub(super) fn count_towards_limits(state: &HttpState, lines: &mut [CheckedLine])
         let bucket = key.bucket();
 
         let is_first_in_bucket = seen_buckets.insert(bucket.to_owned());
+        // `rate` is the bucket's rate limiter, if it has one. `admit_to_key` checks and counts; the other branch only
+        // counts.
         line.request.rate = if is_first_in_bucket {
             state.admit_to_key(key, client).map_err(|problem| in_line(problem, index, Some(line.name())))?
         } else {
@@ -204,7 +207,8 @@ pub(super) fn count_towards_limits(state: &HttpState, lines: &mut [CheckedLine])
             rate
         };
 
-        // For the token, the request itself has already counted in place of the first line.
+        // Count the line towards the limit of the access token (`sender`). The first line is left out, because the HTTP
+        // request has been counted already.
         if index > 0
             && let Some(sender) = line.request.client.sender()
         {

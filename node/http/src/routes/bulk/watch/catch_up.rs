@@ -66,14 +66,15 @@ impl Watcher {
 
             match result {
                 Ok(()) => break,
-                // Sending waits for the client. So a client that is not reading does not queue for another turn.
+                // This send blocks until the client reads, so a stalled client does not queue for another turn.
                 Err(Stopped::TurnIsOver) => self.send_comment("").await?,
                 Err(Stopped::Ended) => return Err(Stopped::Ended),
             }
         }
 
         // If the client's id has not reached the subscription's, a replica was down, and the client may lack changes
-        // that only this replica has. Live events must then not advance the id.
+        // that only this replica has. Live events must then not advance the id, or a client that resumes from it would
+        // skip those changes.
         self.id_held_until = feed_id.filter(|feed_id| *feed_id > self.position.id);
 
         // A client that saves its position in the change feed need not wait for the next regular comment.
@@ -98,7 +99,7 @@ impl Watcher {
                 () = sleep(COMMENT_INTERVAL) => {}
             }
 
-            // If the comment had to wait for the client, a turn that was granted meanwhile would go unused.
+            // Send only if the channel has room. While a send blocks, a turn could be granted and go unused.
             if self.pieces.capacity() > 0 {
                 self.send_comment("").await?;
             }
@@ -116,8 +117,8 @@ impl Watcher {
                 MissedChanges::Gap(oldest) => {
                     self.position = WatchPosition::of_id(oldest);
 
-                    // Writes may be lost, so a key can return to a state that the client has got before. `sent_ahead`
-                    // would suppress that event: it has the keys whose state was sent before their events.
+                    // `sent_ahead` suppresses events whose writes the client has already got. After a gap, writes may
+                    // be lost and a key may return to an older state, and the client needs that event.
                     self.reader.sent_ahead.clear();
                     self.send(text::gap(oldest)).await?;
                 }

@@ -1,7 +1,8 @@
 //! The main loop of a watcher that has caught up: it sends the events of its subscription as they arrive.
 //!
 //! Every 15 s it also sends a comment with the latest id, so that a client of a quiet bucket resumes from a recent
-//! point. Before that, it checks whether the subscription is still good enough.
+//! point. Before that, it switches to a better subscription if there is one, and ends the watch if too many members are
+//! out of reach.
 //!
 //! In a bucket with a change feed, the client's id can be *held*. If a replica was down while the client caught up, the
 //! client may lack changes that only this replica has. Live events are then still sent, but with the old id. Once the
@@ -90,7 +91,8 @@ impl Watcher {
     async fn release_held_id(&mut self, subscription: &Subscription) -> Result<(), Stopped> {
         let Some(held_until) = self.id_held_until else { return Ok(()) };
 
-        // `held_until` is what `feed_id` was at the last catch-up. The hold lasts until that id has advanced.
+        // `feed_id` is the subscription's id in the change feed, and `held_until` its value at the last catch-up. The
+        // id does not advance while a replica is down, so a higher one shows that the replicas are back.
         let is_still_held = subscription.feed_id().is_some_and(|id| id <= held_until);
         if is_still_held {
             return Ok(());
@@ -121,6 +123,7 @@ impl Watcher {
         }
 
         self.forget_outdated_sent();
+        // Drop the events that the last catch-up has already sent.
         if let Some(sent) = &self.recently_sent {
             events = events.into_iter().filter_map(|event| sent.unless_sent(event)).collect();
         }

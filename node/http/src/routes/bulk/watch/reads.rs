@@ -112,9 +112,9 @@ impl KeyReader {
         let mut reads = JoinSet::new();
 
         for (name, size) in sizes {
-            // The read must find the writes of the events. An entry of the change feed does not come again, and a read
-            // within a group may lack a majority.
-            // `is_settled` is set for a watch that follows the change feed.
+            // In two cases the read is told which writes it must find. A watch that follows the change feed
+            // (`is_settled`) gets each entry only once, so a stale read would never be corrected. And a read within a
+            // group may lack a majority, and so miss the writes.
             let must_find_reported = options.is_settled || self.is_of_group;
             let reported = if must_find_reported { Some(reported_writes(name, &events[..count])) } else { None };
 
@@ -173,8 +173,8 @@ impl KeyReader {
             // So the read needs a strict majority, and waits for its read repairs.
             RequestOptions { r: bucket.follower_quorum(), ..options }.for_follower(&bucket)
         } else if self.is_of_group {
-            // A group must be served whenever a GET would be.
-            // So the read tries a majority first, and falls back to the bucket's R.
+            // The watch of a group must be as available as a GET. So the read tries a majority first, and falls back to
+            // the bucket's R.
             options.preferring_a_majority(&bucket)
         } else {
             options.with_a_majority(&bucket)
@@ -284,7 +284,8 @@ fn has_expired(reported: &Object, read: &Object, at_us: u64, conflict: Conflict)
     // The expiry of a version that readers never got, such as one that lost to a later writer, changes nothing.
     let was_shown = reported.etag(at_us.saturating_sub(1), conflict) != reported.etag(at_us, conflict);
 
-    // The version must not have been replaced: either the read still finds it, or the key has been reaped since.
+    // The version must not have been replaced: either the read still finds it, or the key has been reaped since. A
+    // reaped key has no value, and its vector clock has forgotten the reported writes.
     let is_still_there = read.siblings.iter().any(|sibling| sibling.metadata.expires_us == at_us);
     let was_reaped = !read.context.covers(&reported.context) && read.shown(at_us, conflict).next().is_none();
     was_shown && (is_still_there || was_reaped)

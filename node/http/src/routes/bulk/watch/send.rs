@@ -3,8 +3,8 @@
 //! Events that the client has not asked for are dropped. Some of the others need their key to be read first, which is
 //! done for several events at a time. An event with an empty key is a *gap*: it says that writes may be missing.
 //!
-//! Each event carries an *id*, from which the client can resume. The client's *position* is that id, plus a cursor into
-//! the change feed if it has got further than the id can safely say.
+//! Each event carries an *id*, from which the client can resume. While a replica is down, the id stays behind. The
+//! client's *position* is the id, plus a cursor for how far it has read the other replicas' change feeds.
 //!
 //! Reading a key can find later writes than its event, so the client gets them early. `reader` remembers those keys in
 //! `sent_ahead`, and `was_sent` tells which events are then no news.
@@ -47,9 +47,9 @@ impl Watcher {
             let (ready, later) = remaining.split_at(count);
 
             for (event, position) in ready.iter().zip(&mut positions) {
-                // With a change feed, a failed read ends the response. The client resumes from an earlier id, and gets
-                // the key once it can be read. Otherwise the event is sent with the error.
-                // A provisional watch has to do without the feed for now.
+                // If the watch follows a change feed, a failed read ends the response. The client resumes from an
+                // earlier id, and gets the key once it can be read. Other watches send the event with the error,
+                // including a *provisional* watch, which cannot use its bucket's feed at present.
                 let follows_feed = has_change_feed && !self.reader.is_provisional;
                 if follows_feed && reads.get(&event.key).is_some_and(Result::is_err) {
                     return Err(Stopped::Ended);
@@ -75,7 +75,8 @@ impl Watcher {
         self.wait_for_client_in_turn().await?;
         self.position = position;
 
-        // At a gap, writes may be lost, so a key can return to a state that the client has got before.
+        // After a gap, writes may be lost and a key may return to an older state. `sent_ahead` must not suppress that
+        // event.
         let is_gap = event.key.is_empty();
         if is_gap {
             self.reader.sent_ahead.clear();
@@ -123,8 +124,9 @@ impl Watcher {
         // Nothing is sent once the access token is revoked or has expired.
         self.reader.client.confirm(&self.reader.state).map_err(|_| Stopped::Ended)?;
 
-        // Converting a bucket to another mode rewrites its keys, which is no news for the client. So the watch ends.
-        // The client resumes when the bucket is open again, and gets a gap.
+        // End the watch if the bucket is closed for a conversion to another mode, or has been converted since the watch
+        // began. A conversion rewrites every key, and those writes should not become events. The client resumes
+        // afterwards, and gets a gap.
         let bucket = self.reader.state.service().bucket(&self.reader.bucket);
         if bucket.state.is_closed() || bucket.state.converted_us != self.converted_us {
             return Err(Stopped::Ended);

@@ -1,7 +1,7 @@
 //! Stores the versions of a batch line with `siblings` in separate writes.
 //!
-//! This is the fallback before cluster version 9, where a write can carry only one version. It is not atomic: the line
-//! can fail after some of its versions are stored.
+//! This is needed before cluster version 9 (release 0.4.0), when a write can carry only one version. It is not atomic:
+//! the line can fail after some of its versions are stored.
 //!
 //! Such a line lists versions that replace everything that its key holds. The caller has checked them (`SiblingsLine`,
 //! whose *live* versions are those that have not expired), and has read the key from a majority (`ExistingObject`). The
@@ -45,17 +45,17 @@ pub(super) async fn write(
         let write = line.prepare_write(state, request, index).await.map_err(with_outcome)?;
         let mut written = carry_out(state, write, timing).await.map_err(with_outcome)?.answer;
 
-        // A replica may have recognised an earlier attempt that the read missed. This write has then replaced nothing
-        // that the read found, so the client's context must not cover those versions.
+        // The line may be a retry although the read saw no sign of that. A replica that recognises it replaces nothing,
+        // so the old versions may still exist. The client has not seen them, and its context must not cover them.
         let may_be_unnoticed_retry = has_idempotency_key && !is_retry;
-        // `can_edit` is true for a bucket that supports patches and increments. `withhold` takes a version out of the
-        // context.
+        // `can_edit` is true in a bucket of documents. `withhold` takes a version out of the context.
         if may_be_unnoticed_retry && !request.can_edit() {
             for version in &old_object.siblings {
                 old_object.withhold(version.dot, &mut written.context);
             }
         }
 
+        // In these two cases, only the first write replaces the old versions. The later writes get an empty context.
         if has_idempotency_key || request.bucket.holds_documents() {
             write_context = CausalContext::default();
         }
@@ -72,8 +72,8 @@ pub(super) async fn write(
     Ok(StoredVersions { dots, context, citations, is_replayed: false })
 }
 
-/// The context of the line's result, before the contexts of its writes are added. It covers what the read found only
-/// if the line is a retry, and the key holds nothing but the versions of its earlier attempt.
+/// The context of the line's result, before the contexts of its writes are added. It is usually empty. If the line is a
+/// retry, and the key holds only versions from its earlier attempt, the context covers those versions.
 fn initial_result_context(existing: &ExistingObject, is_retry: bool) -> CausalContext {
     let object = &existing.read.object;
     let receipts = object.receipts();
