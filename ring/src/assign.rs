@@ -11,7 +11,7 @@
 //! 4. `order.rs` orders the replicas within each row.
 //!
 //! Two nodes that share a partition are *neighbours*. If both fail, some keys lose their quorum, so each node should
-//! have few neighbours (R7).
+//! have few neighbours (invariant R7 in `lib.rs`).
 //!
 //! The *zone rules* say how many replicas of a row each zone may have, so that they are spread as evenly as the sizes
 //! of the zones allow. A *slot* is one position in a row.
@@ -58,8 +58,8 @@ pub(crate) fn successor(members: &[Member], previous: &[Vec<Option<u16>>], n: us
     table.drop_disallowed();
     table.fill_free_slots(previous);
 
-    // First use only the exchanges that cost no extra copy of a partition. A slot that has just been filled needs a
-    // copy anyway, so it can go to another node for free.
+    // First balance without making any more nodes copy a partition. This can only reassign the slots that have just
+    // been filled, whose data must be copied anyway.
     table.forbid_extra_copies();
     balance(&mut table);
 
@@ -110,7 +110,8 @@ fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usi
         for column in 0..strip_length {
             let mut row: Replicas = (0..rules.width()).map(|strip| dealt[strip * strip_length + column]).collect();
 
-            // A run touches at most two strips. Without this rotation, its node would have only one or two slots.
+            // A run touches at most two strips. Without this rotation, its node would always be at the same one or two
+            // positions in its rows.
             row.rotate_left(column % rules.width());
             rows.push(row);
         }
@@ -131,8 +132,8 @@ fn shuffle_runs(line: &mut [u16], members: &[Member], rules: &ZoneRules, seed: u
 
 /// All replicas, zone by zone and node by node. Each node appears as often as its share says.
 ///
-/// Shares are seldom whole numbers. Rounding the running total of their fractions keeps every node and every zone
-/// within one of its exact share.
+/// Shares are seldom whole numbers. Rounding the running total of their fractions keeps every node and every zone less
+/// than one replica from its exact share. For example, three shares of 1⅓ become 1, 2 and 1.
 fn replicas_in_line(rules: &ZoneRules, shares: &[Share], partitions: usize) -> Vec<u16> {
     let mut nodes: Vec<u16> = (0..shares.len() as u16).collect();
     nodes.sort_by_key(|&node| rules.zone_of(node));

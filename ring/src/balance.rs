@@ -1,4 +1,4 @@
-//! Moves units between nodes until every node holds its share, with few moves.
+//! Evens out a layout: moves replicas, or positions among the replicas, from nodes with too many to nodes with too few.
 //!
 //! A new layout uses the algorithm in two ways. In `table.rs`, a *unit* is one replica of a partition. In `order.rs`,
 //! it is one position among a partition's replicas, such as the first. A node's *load* is the number of units that it
@@ -15,8 +15,9 @@ use crate::share::Share;
 
 /// Units that nodes hold and hand to each other, one unit of one partition at a time.
 ///
-/// The permitted exchanges must form a flow network (the choice of a partition's replicas is a matroid base). Then the
-/// exchanges of a shortest path found by [`balance`] can be carried out one after the other.
+/// [`balance`] finds a shortest chain first, and then carries out its exchanges one by one. So an implementation must
+/// ensure that no exchange in such a chain makes another impossible. (This holds if the allowed sets of a partition's
+/// replicas are the bases of a matroid.)
 pub(crate) trait UnitExchange {
     /// The share that each node should hold.
     fn shares(&self) -> &[Share];

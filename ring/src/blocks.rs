@@ -3,9 +3,9 @@
 //! A *row* lists the replicas of one partition, and each of its replica slots belongs to a region. With `eu=3 us=2`,
 //! the first three slots of every row are in `eu`, and the other two in `us`. The slots of one region in all rows form
 //! a *block*. `assign.rs` fills each block as if its region were the whole cluster, so a change in one region moves
-//! nothing in another (R9). A cluster without regions has a single block.
+//! nothing in another (invariant R9 in `lib.rs`). A cluster without regions has a single block.
 //!
-//! `ReplicaSlots` has the number of replica slots of each region, and is empty in a cluster without regions. `Replicas` is
+//! `places` has the number of replica slots of each region, and is empty in a cluster without regions. `Replicas` is
 //! one row, as indexes into a list of members.
 
 use crate::assign;

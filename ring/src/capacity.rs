@@ -1,8 +1,8 @@
 //! Predicts where new nodes would help. The health checks use it to advise operators, and pods use it for autoscaling.
 //!
-//! A partition's replicas are spread over the zones whatever their sizes (R2, R3). With N = 3 and three zones, each
-//! zone stores every key once. The members of a small zone then store more than the others, and a new node in another
-//! zone takes nothing from them.
+//! A partition's replicas are spread over the zones whatever their sizes. With N = 3 and three zones, each zone stores
+//! every key once. The members of a small zone then store more than the others, and a new node in another zone takes
+//! nothing from them.
 //!
 //! All functions are about one region, or a cluster without regions. `replicas` is the number of replicas that a key
 //! has there.
@@ -89,8 +89,9 @@ pub fn nodes_to_relieve(members: &[Member], index: usize, replicas: usize) -> us
     1
 }
 
-/// Whether all zones should get a new node at the same time. They should if equal nodes are added to the zones in turn,
-/// and a single one can fail to relieve the busiest member. A new node in every zone always relieves it.
+/// Whether all zones should get a new node at the same time. This is true if adding equal nodes to one zone after
+/// another has a step that does not relieve the busiest member. With N = 3 and three zones of one node, for example, a
+/// fourth node takes nothing from the other two zones.
 pub fn must_grow_together(zones: usize, replicas: usize) -> bool {
     let busiest = |nodes: usize| largest_key_share(nodes, zones, replicas);
     let next_node_is_useless = |nodes: usize| busiest(nodes + 1) > busiest(nodes) - ROUNDING_TOLERANCE;

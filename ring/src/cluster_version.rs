@@ -176,8 +176,8 @@ impl ClusterVersion {
         if self >= Self::NINE_COPIES { ReplicationFactor::MAX } else { ReplicationFactor::EARLIER_MAX }
     }
 
-    /// The format of a data directory in which this version may be used. Earlier releases refuse such a directory.
-    /// [`FIRST`](Self::FIRST) has format 1, and each later version adds one.
+    /// The format number that a data directory must have before this version is used in it. Releases that do not know
+    /// the version refuse that format. [`FIRST`](Self::FIRST) has format 1, and each later version adds one.
     pub const fn directory_format(self) -> u32 {
         1 + self.0.saturating_sub(Self::FIRST.0) as u32
     }

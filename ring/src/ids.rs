@@ -214,8 +214,9 @@ impl Epoch {
     const VERSION_BITS: u32 = 48;
     const VERSION_MAX: u64 = (1 << Self::VERSION_BITS) - 1;
 
-    /// An epoch that every replica accepts, because no topology gets this far. A client request carries the epoch with
-    /// which its replicas were chosen. Hint deliveries, repairs and copies of partitions carry this one instead.
+    /// An epoch above that of every topology. A client request carries the epoch with which its replicas were chosen,
+    /// and a replica refuses it if that is too old. Hint deliveries, repairs and copies of partitions carry `ANY`, so
+    /// that they are never refused for this reason.
     pub const ANY: Self = Self(u64::MAX);
 
     /// Returns `None` unless the version is 1 to 2^48 − 1.

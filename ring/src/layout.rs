@@ -6,8 +6,8 @@
 //!
 //! A [`Topology`](crate::Topology) has one layout, or two while partitions move.
 //!
-//! Q is the number of partitions. A partition's *preference list* is its row, followed by its fallbacks. `ReplicaSlots` has
-//! the number of replica slots of each region.
+//! Q is the number of partitions. A partition's *preference list* is its row, followed by its fallbacks. `places` has
+//! the number of replica slots of each region. Labels such as R5 refer to the invariants in `lib.rs`.
 
 use serde::{Deserialize, Serialize};
 

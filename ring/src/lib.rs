@@ -73,7 +73,8 @@
 //!   was not a replica, and those whose number of replicas changes.
 //! - **T6** Moves end if the nodes that they need are up. Then there is one layout, which satisfies R1 to R8, and every
 //!   member is normal.
-//! - **T7** The next topology depends only on the present one and the [facts](topology::Facts) that members report.
+//! - **T7** The next topology depends only on the present one and the [facts](topology::TopologyFacts) that members
+//!   report.
 //! - **T8** A change that leaves fewer than N members with data is refused. While a resize lowers N, only a dead member
 //!   may go. Only a recovery gives up a majority of the replicas of a partition.
 //! - **T9** A resize changes the N of a bucket through the same phases. Whenever the number of replicas changes, every

@@ -13,8 +13,8 @@ use crate::share::{Share, ZoneRules};
 use crate::table::Replicas;
 
 /// Orders the replicas so that each node has each slot (first, second, …) in an equal part of its partitions, and so
-/// that the first replicas of a row are in as many zones as possible (R4). The set of replicas of a row stays the same,
-/// and their order changes only where it must.
+/// that the first replicas of a row are in as many zones as possible (invariant R4 in `lib.rs`). The set of replicas of
+/// a row stays the same, and their order changes only where it must.
 pub(crate) fn spread(rules: &ZoneRules, rows: &mut [Replicas]) {
     // The last slot goes to the replica that is left over.
     for slot in 0..rules.width().saturating_sub(1) {
@@ -69,8 +69,8 @@ impl<'a> SlotColumn<'a> {
     }
 }
 
-/// Whether the replica `row[at]` may take `slot`. It may unless another remaining replica is in a zone that has fewer
-/// of the earlier slots.
+/// Whether the replica `row[at]` may take `slot`: no remaining replica's zone may have fewer of the earlier slots than
+/// its own. For example, in the row `a1 a2 b1` with the zones `a` and `b`, only `b1` may take the second slot.
 fn is_eligible(rules: &ZoneRules, row: &[u16], slot: usize, at: usize) -> bool {
     let (earlier, remaining) = row.split_at(slot);
     let earlier_in_zone_of =

@@ -1,4 +1,4 @@
-//! Preference lists: the replicas of each partition, followed by its fallbacks (R8).
+//! Computes preference lists: the replicas of each partition, followed by its fallbacks (invariant R8 in `lib.rs`).
 //!
 //! A layout stores only the replicas. The fallbacks follow from the replicas and the members, so every node computes
 //! the same ones. [`Layout::preference_list`](crate::Layout::preference_list) is the entry point. Nodes are indexes

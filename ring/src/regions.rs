@@ -143,8 +143,8 @@ impl ReplicaSlots {
         let slots_per_region = if sizes.len() < FAULT_TOLERANT { FAULT_TOLERANT } else { 1 };
         let wanted: usize = sizes.values().map(|&size| size.min(slots_per_region)).sum();
 
-        // Initial members of all releases must compute the same slots, and earlier releases allow only seven
-        // (`EARLIER_MAX`). So there are more than seven only if N requires it.
+        // The members of a new cluster may run different releases, and must all compute the same slots. Releases before
+        // 0.4.0 allow only seven (`EARLIER_MAX`). So there are more than seven only if N requires it.
         let compatible = wanted.min(ReplicationFactor::EARLIER_MAX.into());
         let total = compatible.max(n.get().into());
 

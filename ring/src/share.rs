@@ -15,10 +15,11 @@ pub(crate) const ROUNDING_TOLERANCE: f64 = 1e-7;
 const BISECTION_STEPS: usize = 80;
 
 /// The allowed sets of replicas: `width` distinct nodes, spread over the zones as evenly as the zone sizes allow
-/// (invariants R1 and R2).
+/// (invariants R1 and R2 in `lib.rs`).
 ///
-/// Let k be the level with Σ min(size, k) ≤ width < Σ min(size, k + 1). Then every zone holds at least min(size, k) and
-/// at most min(size, k + 1) of a partition's replicas. With `width` or more zones, this means at most one in each. Five
+/// Give each zone one replica, then a second one, and so on, passing over zones that have no node left. The *level* k
+/// is the number of such rounds that `width` replicas complete. A zone with `size` nodes then holds from min(size, k)
+/// to min(size, k + 1) of a partition's replicas. With `width` or more zones, this means at most one in each. Five
 /// replicas in zones of 1, 2 and 9 nodes have the level 2, and are split 1 + 2 + 2.
 pub(crate) struct ZoneRules {
     width: usize,
@@ -49,8 +50,8 @@ impl ZoneRules {
         Self { width, zone_of, least: filled_to(level), most: filled_to(level + 1) }
     }
 
-    /// Fixes the number of replicas per partition for each zone whose shares leave no choice. If the shares of a zone
-    /// add up to the most that its bounds allow, or the least, every partition has that number of replicas in the zone.
+    /// Narrows a zone's bounds to one number if its shares leave no choice. For example, if a zone may have 1 or 2
+    /// replicas of each of 64 partitions, and its shares add up to 128, every partition must have 2 there.
     pub(crate) fn tighten(&mut self, shares: &[Share], partitions: usize) {
         let mut totals = vec![0.0; self.zones()];
         for (share, &zone) in shares.iter().zip(&self.zone_of) {
@@ -158,9 +159,8 @@ impl Share {
     }
 }
 
-/// The share of each member in the `partitions` · width replicas (R3). Shares are proportional to weight, but no node
-/// stores a partition twice and no zone leaves its bounds. What a limit cuts off is spread over the other members by
-/// weight.
+/// Divides all replicas of all partitions among the members (R3). Shares are proportional to weight, but no node stores
+/// a partition twice and no zone leaves its bounds. What a limit cuts off is spread over the other members by weight.
 ///
 /// A member's share is its weight times a *scale*. The limits leave no simple formula for the scale, so it is found by
 /// bisection: first for the cluster, which decides the total of each zone, and then within each zone.

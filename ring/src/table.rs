@@ -4,8 +4,8 @@
 //! the members. An *exchange* gives one node's slot to another node. Where there is a choice, the table keeps two costs
 //! low:
 //!
-//! - *Copies*: a node that was not a replica of the partition at the beginning has to copy its data (R5).
-//! - *Neighbours*: two nodes are neighbours if they share a partition. If both fail, some keys lose their quorum (R7).
+//! - *Copies*: a node that was not a replica of the partition at the beginning has to copy its data.
+//! - *Neighbours*: two nodes are neighbours if they share a partition. If both fail, some keys lose their quorum.
 //!
 //! A node's *load* is the number of partitions of which it is a replica, and its *share* is the number that it should
 //! have: a fraction (`exact`), which may be rounded to `floor` or `ceil`. `ZoneRules` says how many replicas a row has
@@ -72,8 +72,8 @@ impl<'a> Table<'a> {
         (self.rules, self.rows)
     }
 
-    /// Removes replicas that the zone rules no longer allow together, the nodes with the greatest surplus first. This
-    /// is only necessary when the bounds of the zones have changed.
+    /// Removes replicas from rows that break the zone rules. The nodes that are furthest above their share go first.
+    /// This is only necessary when the bounds of the zones have changed.
     pub(crate) fn drop_disallowed(&mut self) {
         for partition in 0..self.rows.len() {
             let mut candidates = self.rows[partition].clone();

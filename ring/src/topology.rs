@@ -132,11 +132,11 @@ pub struct Topology {
     next: Option<Arc<Layout>>,
     /// The phase of each partition. Empty while nothing moves.
     phases: Vec<Phase>,
-    /// Partitions that are stuck in `Filled` because a region is unreachable. Buckets with up to the given N have no
-    /// replicas in that region, so for them the partition is already `New` (T11).
+    /// Partitions that are stuck in `Filled` because a region is unreachable, each with an N. Buckets with up to that N
+    /// have no replicas in the region, so for them the partition is already `New` (invariant T11 in `lib.rs`).
     ahead: BTreeMap<PartitionId, ReplicationFactor>,
-    /// For each partition, its fence: the epoch that last changed who serves it. Replicas refuse requests that were
-    /// planned with an earlier epoch.
+    /// For each partition, its fence: the epoch that last changed who serves it. Replicas refuse a request whose
+    /// coordinator chose them from an earlier topology.
     since: Vec<Epoch>,
     /// Who requested the membership change that this decision made. Empty if it made none.
     requested_by: String,
@@ -219,8 +219,8 @@ impl Topology {
 
     /// Returns the same topology with the next epoch. `None` if there is no higher epoch.
     ///
-    /// A node whose disk may have lost votes proposes such a topology, because it may vote again once it knows a newer
-    /// decision.
+    /// A member whose disk may have lost its votes must not vote until there is a newer decision, or it could
+    /// contradict them. It proposes this topology to bring about such a decision.
     pub fn renewed(&self) -> Option<Self> {
         let epoch = self.epoch.next_version()?;
         Some(Self { epoch, requested_by: String::new(), ..self.clone() })

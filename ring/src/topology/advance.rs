@@ -5,8 +5,8 @@
 //! take over.
 //!
 //! A partition moves from its old replicas to its new ones in four [phases](Phase). Each new replica, a *receiver*,
-//! copies the data from old replicas, its *sources*. A receiver and its sources make up a [`IncomingReplica`], which is
-//! unrelated to the handover of a drained node.
+//! copies the data from old replicas, its *sources*. A *handover* here is one receiver with its sources, an
+//! [`IncomingReplica`].
 //!
 //! 1. `Old` becomes `Filling` when the receivers and sources are up, and the receivers have room for another copy.
 //! 2. `Filling` becomes `Filled` when every receiver has a complete copy.
@@ -15,13 +15,8 @@
 //! Reads ask the old replicas up to `Filling`, and the new ones from `Filled` on. In both of these phases, writes need
 //! both sets. A partition's *fence*, `since`, is the epoch that last changed who serves it.
 //!
-//! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`). A member is *normal* unless it is
-//! leaving or was declared lost. Such a member is *released*, which drops it from the topology, once it is no longer a
-//! replica.
-//!
-//! A handover's *essential* sources are usually all of them. The exception is a source in a *later* region, whose
-//! replica slots come after those of the receiver's region. The copy does not wait for it, because buckets with a small
-//! N have no replicas there.
+//! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`). A leaving or lost member is
+//! *released*, which drops it from the topology, once it is no longer a replica. All other members are *normal*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,8 +63,8 @@ pub struct PartitionCopied {
     pub receiver: NodeId,
     /// The partition.
     pub partition: PartitionId,
-    /// The epoch in the partition's [`Placement`](super::Placement) while it was copied. It tells a copy from one for
-    /// an earlier move.
+    /// The epoch in the partition's [`Placement`](super::Placement) while it was copied. It keeps a copy for an earlier
+    /// move from counting for this one.
     pub since: Epoch,
 }
 
@@ -104,7 +99,7 @@ impl Topology {
     /// Computes the topology that the voters should decide on next. Returns `None` if these facts change nothing.
     ///
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
-    /// moves, whose layout is balanced and spread over the zones (R1 to R8).
+    /// moves, whose layout is balanced and spread over the zones.
     pub fn advance(&self, facts: &TopologyFacts) -> Option<Self> {
         // When replica slots move to other regions, the voters follow only after the data. `should_voters_move` says
         // whether that time has come.
@@ -174,8 +169,8 @@ impl Topology {
     /// Carries out the requested changes that are allowed.
     fn apply_requested_changes(&mut self, facts: &TopologyFacts) {
         for change in departures_last(&facts.changes) {
-            // New replica slots wait while a region with slots, or a majority of the future voters, is down. A member
-            // is declared lost only while it is down.
+            // New replica slots need every region with slots, and a majority of the future voters, to be up
+            // (`check_reach`). Declaring a member lost needs that member to be down.
             let is_possible_now = match change {
                 Change::Regions(places) => self.check_reach(places, &facts.down).is_ok(),
                 Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
@@ -203,6 +198,8 @@ impl Topology {
     }
 
     fn try_end_filling(&mut self, partition: PartitionId, facts: &TopologyFacts) {
+        // `essential_handovers` leaves out the sources in a *later* region, whose replica slots come after those of the
+        // receiver's region. The copy does not wait for them, because buckets with a small N have no replicas there.
         let handovers = self.essential_handovers(partition);
 
         // If a source or receiver has gone down, the partition goes back to `Old`. Its writes then no longer depend on
@@ -275,8 +272,9 @@ impl Topology {
                 continue;
             }
 
-            // If half or more of the replicas are lost, quorum requests fail until the move has ended. The usual limit
-            // spares writes a further node, which gains nothing then, so the higher limit applies.
+            // The usual limit exists because writes to a partition in `Filling` go to one more node. But if half or
+            // more of the replicas are lost, quorum requests fail anyway until the move has ended, so the higher limit
+            // applies.
             let is_urgent = facts.factors_in_force.iter().any(|n| self.lacks_majority(partition, *n));
 
             let handovers = self.essential_handovers(partition);
@@ -345,8 +343,9 @@ impl Topology {
             return true;
         }
 
-        // In a resize, the old and the new replicas can be different parts of the same list. The lists then stay equal
-        // although reads switch to other replicas.
+        // Equal lists can still hide a change. In a resize from N = 1 to 3, the list `a b c` stays the same, but at
+        // `Filled` reads switch from `a` to all three. And a partition that enters `ahead` becomes `New` for some
+        // buckets.
         let is_filled = |topology: &Self| topology.phase(partition) == Phase::Filled;
         let is_ahead = |topology: &Self| topology.ahead.contains_key(&partition);
         is_filled(self) != is_filled(previous) || is_ahead(self) != is_ahead(previous)

@@ -6,7 +6,7 @@
 //!
 //! To *give up* a member is to declare it lost, along with its data. A member that *leaves* passes its data on first.
 //!
-//! A member that is neither leaving nor lost is *normal*. `ReplicaSlots` holds the number of replica slots of each region,
+//! A member that is neither leaving nor lost is *normal*. `places` holds the number of replica slots of each region,
 //! and is empty in a cluster without regions.
 
 use std::collections::BTreeSet;
@@ -162,8 +162,8 @@ impl Topology {
         later.check(change)
     }
 
-    /// Refuses to give up a member if one of its partitions would then have lost a majority of its replicas (T8).
-    /// `factors` has the N of every bucket. The members that `earlier` requests give up count as lost too.
+    /// Refuses to give up a member if one of its partitions would then have lost a majority of its replicas. `factors`
+    /// has the N of every bucket. The members that `earlier` requests give up count as lost too.
     pub fn check_majorities<'a>(
         &self,
         earlier: impl IntoIterator<Item = &'a Change>,
@@ -276,8 +276,8 @@ impl Topology {
         match change {
             Change::Regions(places) => self.check_slots_filled(&members, places)?,
             _ if !self.places.is_empty() => self.check_slots_filled(&members, &self.places)?,
-            // If the greatest N is being lowered, the lower N counts here. That change cannot end while a replica is
-            // dead, so the removal must not wait for it.
+            // If the greatest N is being lowered, use the lower N. Otherwise there could be a deadlock: the removal
+            // would be refused until N is lower, and N cannot fall while a replica is dead.
             Change::Remove(_) => self.check_member_count(&members, self.n_after_resize())?,
             _ => self.check_member_count(&members, self.n)?,
         }

@@ -1,4 +1,4 @@
-//! Lets a node replace a lost member while another region is unreachable (T11).
+//! Lets a node replace a lost member while another region is unreachable (invariant T11 in `lib.rs`).
 //!
 //! The new replica of a partition, the *receiver*, copies from all other replicas, its *sources*, because any of them
 //! may have the last copy of a write. Some sources can be in a *later* region: one whose replica slots come after those
@@ -14,7 +14,7 @@
 //!    `Filled` until `us` has installed it too. Otherwise `us` and the lost member, if it is still running, could
 //!    answer a read that misses a write to the new replicas.
 //!
-//! A `IncomingReplica` is a receiver together with its sources. It is unrelated to the handover of a drained node.
+//! A *handover* here is one receiver with its sources, an `IncomingReplica`.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub struct LaterSources {
 }
 
 impl Topology {
-    /// The sources without which a receiver can begin to serve. `None` if it needs all.
+    /// The sources in later regions, for which the receiver need not wait. `None` if it must wait for all sources.
     pub fn later_sources(&self, partition: PartitionId, handover: &IncomingReplica) -> Option<LaterSources> {
         // The receiver needs all sources below cluster version 9 (`ABSENT_REGIONS`), while a bucket's N is changing,
         // and if the move adds or removes a slot or puts one into another region.
@@ -57,7 +57,7 @@ impl Topology {
         Some(LaterSources { nodes, n_without })
     }
 
-    /// The handovers of a partition, each with only the sources that its receiver cannot do without.
+    /// The handovers of a partition, without their sources in later regions.
     pub(super) fn essential_handovers(&self, partition: PartitionId) -> Vec<IncomingReplica> {
         let mut handovers = self.handovers(partition);
         for handover in &mut handovers {

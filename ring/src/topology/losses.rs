@@ -1,4 +1,4 @@
-//! Records which recoveries may have lost acknowledged writes (T12).
+//! Records which recoveries may have lost acknowledged writes (invariant T12 in `lib.rs`).
 //!
 //! A *recovery* (`rondo recover`) declares members lost, along with their data. If they were a majority of a
 //! partition's replicas, they may have been the only ones with some write. Without a record, the key would then look as
@@ -14,7 +14,8 @@ use crate::ClusterVersion;
 use crate::ids::{PartitionId, ReplicationFactor};
 
 /// For N = 1, 2 and so on, the number of the last recovery that gave up a majority of a partition's replicas in buckets
-/// with that N, or 0. Trailing zeros are left out.
+/// with that N, or 0. Trailing zeros are left out. For example, `[2, 0, 1]` means that recovery 2 caused the last loss
+/// for N = 1, and recovery 1 for N = 3.
 pub type Losses = Vec<u16>;
 
 /// How many of a partition's replicas are members that were declared lost.

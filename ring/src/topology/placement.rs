@@ -16,7 +16,7 @@
 //! it.
 //!
 //! The second job of this file is to say who copies from whom in `Filling`. Each new replica, a *receiver*, copies from
-//! one or more old replicas, its *sources*. Together they make up a `IncomingReplica`.
+//! one or more old replicas, its *sources*. A *handover* here is one receiver with its sources, an `IncomingReplica`.
 
 use std::fmt;
 
@@ -29,8 +29,7 @@ use crate::layout::{first_n, without};
 use crate::view::NodeList;
 use rondo_simulation::mutant;
 
-/// A node that becomes a replica, and the nodes whose data it needs. This is unrelated to the handover of a
-/// drained node.
+/// A node that becomes a replica, and the nodes whose data it needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncomingReplica {
     /// The node that becomes a replica. It copies what its sources hold.
@@ -85,7 +84,7 @@ impl Topology {
         }
     }
 
-    /// Returns who copies a partition from whom, for the buckets of every N together.
+    /// Returns the handovers of a partition: who copies it from whom, for the buckets of every N together.
     ///
     /// A receiver can have several sources here, because buckets with different N use different parts of the list of
     /// replicas, and the receiver may replace another node in each part.
@@ -205,8 +204,9 @@ impl<'a> Placement<'a> {
             return true;
         }
 
-        // The write was planned with a topology that the node has not installed yet. A node that reads do not ask may
-        // become a receiver in that topology. A receiver begins by removing what it holds, and would remove this write.
+        // The write was planned with a topology that the node has not installed yet. Only a node in the read set may
+        // accept it. Any other node may turn out to be a receiver in that topology, and a receiver begins by removing
+        // its rows of the partition, which would include this write.
         self.read_set().contains(&node)
     }
 
@@ -216,9 +216,9 @@ impl<'a> Placement<'a> {
     /// gets another slot copies nothing.
     ///
     /// If the number of replicas changes, a quorum after the move need not overlap with one before it. So the receivers
-    /// copy from all old replicas (T9). If the set grows, only the new replicas are receivers, which is enough to
-    /// ensure that no more replicas lack a write than before. If it shrinks, all remaining replicas are receivers. The
-    /// same holds for the replicas in each region (T10).
+    /// copy from all old replicas. If the set grows, only the new replicas are receivers, which is enough to ensure
+    /// that no more replicas lack a write than before. If it shrinks, all remaining replicas are receivers. The same
+    /// holds for the replicas in each region.
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = IncomingReplica> + use<'a> {
         let placement = *self;
         let shrinks = self.shrinks();

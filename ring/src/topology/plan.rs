@@ -98,7 +98,8 @@ impl Topology {
     pub(super) fn plan_moves(&mut self) {
         let previous_goal = self.goal().clone();
 
-        // From `Filled` on, reads ask the new replicas, so this layout says where the data is.
+        // Plan from where the data is: on the new replicas for partitions from `Filled` on, and otherwise on the old
+        // ones.
         let data_layout = self.layout_switching_at(Phase::Filled);
 
         // The moves that have ended become part of `current`.
@@ -138,8 +139,8 @@ impl Topology {
         Arc::new(self.current.mixed(next, self.all_layout_members(), has_switched))
     }
 
-    /// The successor of `layout` for the members that stay, or `layout` itself if nothing changes. A *successor* is a
-    /// balanced layout that differs little from its predecessor.
+    /// A balanced layout for the members that stay, which differs as little as possible from `layout`. Returns `layout`
+    /// itself if nothing changes.
     fn successor_of(&self, layout: &Arc<Layout>) -> Arc<Layout> {
         // Layouts have epochs of their own, apart from the topology's.
         let latest_epoch = layout.epoch().max(self.goal().epoch()).max(self.current.epoch());

@@ -4,8 +4,8 @@
 //! surviving members accept the new topology directly. `gossip` runs that protocol, and calls this file for the result.
 //!
 //! Recoveries are numbered, and the number is in the upper bits of the [`Epoch`]. So a recovered topology replaces
-//! whatever the old voters may still decide. A recovery also raises the fence of every partition to the new epoch, so
-//! the survivors refuse all requests that were planned before it.
+//! whatever the old voters may still decide. A recovery also raises every partition's *fence* (`since`) to the new
+//! epoch, so the survivors refuse all requests whose replicas were chosen from an earlier topology.
 //!
 //! A recovery may find partitions in the middle of a move from old replicas to new ones. In the phase `Old`, only the
 //! old replicas serve a partition. In `Filled`, the new ones have copied it and answer the reads, but writes still need
@@ -100,8 +100,8 @@ impl Topology {
     /// fences. Otherwise a delayed read of the new replicas could miss a write that goes only to the old ones.
     fn revert_moves_that_lose_copies(&mut self) {
         for partition in self.partitions() {
-            // A partition is *ahead* if its move waits only for an unreachable region. Buckets with a small N, which
-            // have no replicas there, have then already stopped writing to the old replicas.
+            // The old replicas have all writes unless the partition is in `ahead`. Such a move waits only for an
+            // unreachable region, and buckets without replicas there have already stopped writing to the old replicas.
             let old_have_all_writes = self.phase(partition) == Phase::Filled && !self.ahead.contains_key(&partition);
 
             let (old, new) = self.old_and_new_replicas(partition);

@@ -1,8 +1,8 @@
 //! The regions of a topology, and the checks that `changes.rs` applies to membership changes that involve them.
 //!
-//! Each region has a number of replica slots in every partition, which the code also calls [`ReplicaSlots`]. A member's
-//! region is the prefix of its zone, as in `eu/a`. Two rules always hold (T10): either all members have a region or
-//! none has, and a region with slots has at least one *normal* member, which is neither leaving nor lost.
+//! Each region has a number of replica slots in every partition, which the code also calls `places` ([`ReplicaSlots`]).
+//! A member's region is the prefix of its zone, as in `eu/a`. Two rules always hold: either all members have a region
+//! or none has, and a region with slots has at least one *normal* member, which is neither leaving nor lost.
 //!
 //! A cluster without regions gets them through its first [`Change::Regions`]. From then on, no member changes its
 //! region.
@@ -186,7 +186,7 @@ impl Topology {
         // Without a majority of the voters that the new slots call for, nothing could be decided any more.
         let can_decide = after.are_final_voters_up(down);
 
-        // The moves could not end without a region that has slots, before or after the change.
+        // The moves need every region that has slots before or after the change, so none of these may be wholly down.
         let mut regions_with_slots = self.places.iter().chain(places.iter()).map(|(region, _)| region);
         let is_region_down = |region: &str| after.members_in(region).all(|member| down.contains(&member.id));
         if can_decide && !regions_with_slots.any(is_region_down) {

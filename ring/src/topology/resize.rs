@@ -12,10 +12,9 @@
 //!
 //! The default N is resized in the same way, and takes along the buckets that were created with it.
 //!
-//! `TopologyFacts` is what members have reported to the voter that computes the next topology. Its `factors` has, for each
-//! bucket that may need a resize, the N with which it was created (`before`) and the requested N (`after`). Its `shed`
-//! has, for each member, the resize for which it has removed its rows. The topology's own `n` is the N of the layout,
-//! which must be enough for every bucket.
+//! `facts` is what members have reported to the voter that computes the next topology. `facts.factors` has, for each
+//! bucket that may need a resize, the N with which it was created (`before`) and the requested N (`after`). The
+//! topology's own `n` is the N of the layout, which must be enough for every bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -159,8 +158,8 @@ impl Topology {
 
     /// The number of members that must remain when a dead member is removed.
     ///
-    /// If a resize lowers the greatest N, the old N does not count. The resize cannot end while a replica is dead, so
-    /// the removal must not wait for its end.
+    /// If a resize lowers the greatest N, this is the new N. With the old N there could be a deadlock: the removal
+    /// would be refused until the resize ends, and the resize cannot end while a replica is dead.
     pub(super) fn n_after_resize(&self) -> ReplicationFactor {
         let widest = self.resized_buckets().filter(|(_, n)| n.before.max(n.after) == self.n);
         widest.map(|(_, n)| n.after).max().unwrap_or(self.n)
@@ -168,7 +167,8 @@ impl Topology {
 
     /// Whether a resize is requested and can begin.
     pub(super) fn is_resize_due(&self, facts: &TopologyFacts) -> bool {
-        // A resize waits for other moves, because their new replicas do not copy from all the old ones, as it requires.
+        // A resize cannot join a move that is under way. It needs each new replica to copy from all old replicas, and
+        // in an ordinary move each copies from only one.
         if self.next.is_some() || self.is_resizing() {
             return false;
         }
@@ -251,6 +251,7 @@ impl Topology {
 
         let lowers_n = self.resized_buckets().any(|(_, n)| n.after < n.before);
         let mut members = self.members.iter().filter(|member| member.role != Role::Lost);
+        // `facts.shed` has, for each member, the last resize for which it has removed its rows.
         let have_all_shed = members.all(|member| facts.shed.get(&member.id) == Some(&resize));
         if lowers_n && !have_all_shed {
             return;

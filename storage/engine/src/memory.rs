@@ -4,8 +4,8 @@
 //! leaves to chance: when a batch finishes ([`MemoryEngine::hold`]), which batch fails ([`MemoryEngine::fail_next`]),
 //! which rows are damaged ([`MemoryEngine::damage_row`]), and what a crash loses ([`MemoryEngine::crash`]).
 //!
-//! Each *batch* of writes has a callback, `done`, which receives its result. To *give up* damage is to let the engine
-//! drop the damaged rows. A *summary* is a short extract of a large value, which some reads accept in its place.
+//! Each *batch* of writes has a callback, `done`, which receives its result. Labels such as E6 refer to the invariants
+//! in `lib.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -37,8 +37,10 @@ pub enum CrashLoss {
 #[derive(Default)]
 pub struct MemoryEngine {
     state: Mutex<MemoryState>,
-    /// The number of write failures so far. A batch that was built before the last one is rejected (E6).
+    /// The number of write failures so far. A caller reads it before building a batch, and submits it with the batch.
+    /// The batch is rejected if a write has failed in between (E6).
     generation: AtomicU64,
+    /// Makes a *summary*: a short extract of a large value, which some reads accept in its place.
     summarize: Mutex<Option<Summarize>>,
 }
 
@@ -133,7 +135,7 @@ impl MemoryEngine {
         self.state.lock().is_short_of_space = is_short;
     }
 
-    /// Makes a row unreadable until it is written again or given up.
+    /// Makes a row unreadable until it is written again, or `give_up` drops it.
     pub fn damage_row(&self, keyspace: Keyspace, key: &[u8]) {
         self.state.lock().damaged.insert((keyspace, Bytes::copy_from_slice(key)));
     }
@@ -167,7 +169,7 @@ impl MemoryEngine {
         let mut state = self.state.lock();
         state.closed = true;
 
-        // A callback that reacts to being dropped would respond on behalf of a dead process, so none is dropped.
+        // Leak the callbacks. Some send a response when they are dropped, which a crashed process could not do.
         for pending in state.queue.drain(..) {
             std::mem::forget(pending.done);
         }
@@ -282,8 +284,8 @@ fn set_or_remove(map: &mut BTreeMap<Bytes, Bytes>, key: &Bytes, value: Option<By
     }
 }
 
-/// Adapts a result for a read from memory. Such a read never touches the disk, so it cannot meet a disk error. It
-/// returns `None` instead, which tells the caller to read from the disk.
+/// Turns an injected read error into `None`, for the `*_from_memory` methods. In the disk engine, those never touch the
+/// disk, and so cannot meet such an error. `None` tells the caller to read from the disk.
 fn unless_disk_refused<T>(result: Result<T, EngineError>) -> Option<Result<T, EngineError>> {
     match result {
         Err(EngineError::Read(_)) => None,

@@ -28,9 +28,9 @@ pub struct EngineOptions {
     pub table_bytes: u64,
     /// Size of a commit log segment. 16 KiB to 1 GiB. The next segment is prepared before it is needed.
     pub log_segment_bytes: u64,
-    /// The memtables are also flushed when half of this size has been written to the log since the last flush. This
-    /// happens when the same keys are written repeatedly. A start reads the log back into memory. At least four
-    /// segments, at most 1 TiB.
+    /// Limits the commit log, which a restart reads back into memory. Repeated writes to the same keys grow the log but
+    /// not the memtables, so these are also flushed once half of this size has been logged since the last flush. At
+    /// least four segments, at most 1 TiB.
     pub log_bytes_max: u64,
     /// Maximum time until a write with `Durability::Interval` is synced to disk. 1 to 60,000 ms.
     pub sync_interval_ms: u64,
@@ -39,12 +39,12 @@ pub struct EngineOptions {
     /// Maximum total size of the keys and values waiting for the writer. A batch beyond it is rejected as busy, unless
     /// the queue is at most half full. 64 KiB to 4 GiB.
     pub queue_bytes: u64,
-    /// Maximum time that a write waits for flushes and compactions that make no progress; ten times as long while one
-    /// is running. After that the process ends: the cluster recovers from a node that is down, but not from one that
-    /// hangs. 100 to 600,000 ms.
+    /// Maximum time that a write waits for flushes and compactions that make no progress. The limit is ten times as
+    /// long while a flush or compaction is running. After that the process ends: the cluster recovers from a node that
+    /// is down, but not from one that hangs. 100 to 600,000 ms.
     pub stall_limit_ms: u64,
-    /// Time without heavy writes after which the engine looks for space that deletes and overwrites have freed. Tables of large
-    /// values do not wait for it, and no table does on a disk that is nearly full. 0 to 3,600,000 ms.
+    /// Time without heavy writes after which the engine looks for space that deletes and overwrites have freed. This
+    /// delay does not apply to tables of large values, or on a disk that is nearly full. 0 to 3,600,000 ms.
     pub reclaim_after_ms: u64,
 }
 
