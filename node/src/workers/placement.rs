@@ -19,8 +19,10 @@ use tokio::runtime::Handle;
 
 use super::spread::{ClockSample, LoadMeter, Spread};
 
-/// How often a worker measures its load even if it has no connections. Without these measurements, the CPU time of its
-/// timers would add up, and the next measurement would mistake the sum for one slow step.
+/// How often a worker measures its load even if it has no connections.
+///
+/// Much CPU time between two measurements counts as a stall, and puts all workers to use. An idle worker still runs
+/// timers, so without these measurements their CPU time would add up and look like a stall.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {

@@ -8,7 +8,7 @@
 //! [`Spread`], which doubles or halves the number in use. Neither reads a clock: `placement.rs` passes the times in.
 //!
 //! A *step* is the work that a worker does between two samples. Samples are taken when connections are polled, so a
-//! long step means that the worker's other connections have had to wait.
+//! slow step means that the worker's other connections have had to wait. One slow step puts all workers to use.
 
 use std::time::Duration;
 
@@ -17,14 +17,17 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// If any one worker's load is above this, the number of workers doubles. The mean load is not used, because it would
 /// hide that a few connections cause all the load.
 const BUSY: f64 = 0.7;
-/// If every worker's load is below this, the number of workers is halved. Two such loads together are not [`BUSY`].
+/// If every worker's load is below this, the number of workers is halved. Twice this load is still below [`BUSY`], so
+/// the number does not double again at once.
 const QUIET: f64 = 0.3;
 /// How long all workers must be quiet before their number is halved.
 const QUIET_FOR: Duration = Duration::from_millis(500);
 /// A step that takes this much CPU time holds up the other connections of its worker noticeably.
 const SLOW_STEP: Duration = Duration::from_millis(10);
-/// After a slow step, all workers stay in use for this many times as long as the step took, up to [`SPREAD_MAX`]. Slow
-/// steps then hold up all connections at once for at most a hundredth of the time.
+/// After a slow step, all workers stay in use for this many times as long as the step took, up to [`SPREAD_MAX`].
+///
+/// For example, a step of 20 ms keeps them in use for 2 s. A further slow step in that time delays only one worker's
+/// share of the connections, so all connections are held up together for at most 20 ms in 2 s.
 const SPREAD_FACTOR: u32 = 100;
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 

@@ -1,7 +1,8 @@
 //! Loads an existing certificate authority (CA), so that `rondo cert` can sign certificates with it.
 //!
 //! The CA may come from `rondo cert` or from another program. rcgen, the library that signs, needs only its name, its
-//! key identifier and its private key. This file builds a stand-in certificate that has the same three.
+//! key identifier and its private key. This file takes the first two from the CA's certificate (`CertificateFields`),
+//! and has rcgen build a self-signed *stand-in* certificate from all three.
 
 use std::path::Path;
 
@@ -60,12 +61,12 @@ pub fn read_authority(file: &Path, key_file: &Path) -> Result<CertifiedIssuer<'s
 
 /// Whether the certificate may sign others.
 fn is_authority(fields: &CertificateFields) -> bool {
-    // Version 1 has no extensions in which it could say so.
+    // An X.509 version 1 certificate has no extensions that could mark it as a CA, so it is accepted without them.
     if fields.is_version_1 {
         return true;
     }
 
-    // The first element of `basicConstraints` is the flag `cA`.
+    // The first element of `basicConstraints` is the flag `cA`, which is true for a CA.
     let Some(extension) = fields.extension(&BASIC_CONSTRAINTS) else { return false };
     let Ok(constraints) = sequence_elements(&extension) else { return false };
     constraints.first() == Some(&yasna::encode_der(&true))
@@ -80,7 +81,7 @@ fn key_identifier(fields: &CertificateFields) -> Option<Vec<u8>> {
 fn matching_key_pair(fields: &CertificateFields, key: &PrivateKeyDer<'_>) -> Option<KeyPair> {
     let algorithm = sequence_elements(&fields.public_key).ok()?.into_iter().next()?;
 
-    // rcgen reads only PKCS #8.
+    // rcgen reads only PKCS #8. The older formats (PKCS #1, SEC1) lack its algorithm field, so use the certificate's.
     let pkcs8 = match key {
         PrivateKeyDer::Pkcs8(_) => key.secret_der().to_vec(),
         _ => wrap_in_pkcs8(&algorithm, key.secret_der()),

@@ -10,7 +10,8 @@ use yasna::{ASN1ErrorKind, ASN1Result, Tag, parse_der};
 
 use crate::TlsError;
 
-/// The context tag of a certificate's version, which is its first field.
+/// The tag of a certificate's version, which is its first field. In DER, a *context tag* is a number that identifies
+/// an optional field.
 const VERSION_TAG: u64 = 0;
 
 /// The context tag of a certificate's extensions, which are its last field.
@@ -108,9 +109,9 @@ fn parse_extensions(optional_fields: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
     sequence_elements(&extensions).ok()
 }
 
-/// When a chain expires, in seconds since 1970: with its first certificate, or earlier with one of its authorities.
+/// When a chain expires, in seconds since 1970: the earliest expiry of its leaf and of the issuers in the chain.
 ///
-/// The chain may contain an expired authority beside a renewed one of the same name. Only the later one counts.
+/// The chain may contain both an expired and a renewed certificate of the same issuer. Only the later expiry counts.
 pub(crate) fn chain_expiry(chain: &[CertificateFields]) -> i64 {
     let Some(leaf) = chain.first() else { return i64::MAX };
 

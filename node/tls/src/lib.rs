@@ -63,9 +63,10 @@ impl ClientPort {
     /// Returns the configuration for a client that offers these protocols in ALPN. The client gets the first protocol
     /// in its own list that the node speaks.
     ///
-    /// Node.js lists HTTP/1.1 first, and needs it: with HTTP/2, its `fetch` never gives up the connection to a frozen
-    /// node.
-    /// Browsers list HTTP/2 first, and need it: with HTTP/1.1, six watches would take all their connections.
+    /// - Node.js lists HTTP/1.1 first, and needs it: with HTTP/2, its `fetch` never gives up the connection to a frozen
+    ///   node.
+    /// - Browsers list HTTP/2 first, and need it: with HTTP/1.1, they open at most six connections to a host, and each
+    ///   watch occupies one.
     pub fn for_offer<'a>(&self, mut protocols: impl Iterator<Item = &'a [u8]>) -> Arc<ServerConfig> {
         match protocols.find(|protocol| [HTTP1, HTTP2].contains(protocol)) {
             Some(HTTP1) => self.http1.clone(),

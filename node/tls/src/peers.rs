@@ -1,8 +1,8 @@
 //! Builds the configurations for mutual TLS between nodes.
 //!
 //! Each side presents a certificate, which an authority that the other side trusts must have signed. The names in the
-//! certificates are not checked, because pods and addresses change. Instead, the handshake of the peer protocol checks
-//! which node is at the other end.
+//! certificates are not checked, because pods and addresses change. Instead, Rondo's own *peer handshake*, which
+//! follows the TLS handshake, checks which node is at the other end.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +23,11 @@ use tokio_rustls::rustls::{
 use crate::fields::{CertificateFields, chain_expiry, latest_issuer_expiry};
 use crate::{Reloaded, TlsError, pem, provider};
 
-/// Nodes use only TLS 1.3. The peer handshake binds its proofs to keying material that is exported from the connection,
-/// and in TLS 1.2 that may be the same on two connections. Both ends are Rondo nodes, so neither needs TLS 1.2.
+/// Nodes use only TLS 1.3.
+///
+/// In the peer handshake, each node proves that it knows the cluster's secret. The proof includes keying material
+/// exported from the TLS connection, so that a man in the middle cannot forward it on another connection. In TLS 1.2,
+/// two connections may export the same material.
 const VERSIONS: [&SupportedProtocolVersion; 1] = [&TLS13];
 
 /// What a node needs for TLS with other nodes.
@@ -65,7 +68,7 @@ impl PeerCertificates {
         let server_verifier =
             Arc::new(AnyNameVerifier { roots, algorithms: provider.signature_verification_algorithms });
 
-        // Other nodes with the same authorities would refuse an invalid chain one after the other, so check it here.
+        // Reject an invalid chain now. Otherwise, the error would show only when peers refuse this node's connections.
         if let Err(error) = verify_own_chain(&chain.certificates, &server_verifier, &*client_verifier) {
             let error = describe_verification_error(&error);
             let why = format!("not valid for the CA in {}: {error}", authorities_file.display());

@@ -2,9 +2,9 @@
 //!
 //! The binary calls [`start`] and [`finish`] once, and the code that handles a request records its work with [`Span`].
 //!
-//! A request is traced if its client records a trace (`traceparent` with the flag 01). Requests without `traceparent`
-//! are sampled at random. Spans wait for their export in a bounded queue, so a collector that is slow or down causes
-//! lost spans, but delays no request.
+//! A request is traced if its W3C `traceparent` header has the flag "sampled". Requests without that header are sampled
+//! at random. Spans wait for their export in a bounded queue, so a collector that is slow or down causes lost spans,
+//! but delays no request.
 
 mod connection;
 mod exporter;

@@ -1,7 +1,8 @@
-//! Finds the sections of a format 1 file.
+//! Finds the named sections in a file of format 1, the storage format of Rondo's first release.
 //!
-//! Tables and lists of tables are archives of the crate `sfa`. An archive has named sections, then a table of contents
-//! that says where each section is, and last a trailer with the offset and the checksum of the table of contents.
+//! That release stored each SSTable, and each list of SSTables, as an *archive* in the format of the crate `sfa`. An
+//! archive has named sections, then a table of contents that says where each section is, and last a trailer with the
+//! offset and the checksum of the table of contents.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

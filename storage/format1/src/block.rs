@@ -1,11 +1,11 @@
-//! Decodes the blocks of which a format 1 table consists.
+//! Decodes the blocks of an SSTable in format 1, the storage format of Rondo's first release.
 //!
 //! A block is a header followed by its content, which is stored plain or compressed with LZ4. The header has two
 //! checksums: one of itself, and one of the stored content. The content is a list of entries, an end mark and a
-//! trailer. An entry is a version of a row, a field of the table's summary or, in the index, the offset of a block.
-//!
-//! A *version* is one write of a row: its key, its sequence number, and a value or a removal. The *summary* is a block
-//! with the table's key range and counts.
+//! trailer. What the entries are depends on the block:
+//! - In a block of rows, each is a *version*: one write of a row, with its key, sequence number, and value or removal.
+//! - In the table's *summary*, each is a field such as the lowest key, encoded like a version.
+//! - In the table's index, each has the offset of a block of rows.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -74,8 +74,8 @@ impl BlockHeader {
             return None;
         }
 
-        // The table's summary says whether blocks are compressed, but the summary may be damaged. The first byte shows
-        // it too, because the tag of an entry is lower than any byte with which LZ4 data begins.
+        // The table's summary says whether blocks are compressed, but it may be damaged, so the first byte decides.
+        // Plain content begins with the tag of an entry (0 or 1), and LZ4 data with a byte of 16 or more.
         let is_plain = *stored.first()? < LZ4_FIRST_BYTE_MIN;
         if is_plain {
             return Some(stored);
@@ -137,6 +137,7 @@ impl Block {
     }
 
     /// Searches this block of the index for the first block of rows that begins after `offset`, and returns its offset.
+    /// A scan uses this to get past a damaged block.
     pub(crate) fn offset_after(&self, offset: u64) -> Option<u64> {
         let mut input = Input(&self.content);
 

@@ -1,7 +1,8 @@
 //! Reads the files that the storage engine of Rondo's first release wrote ("format 1"). A node that starts on such a
 //! directory uses this crate to copy its rows into the present engine.
 //!
-//! Format 1 has a commit log, and for each keyspace a tree of tables written by the library `lsm-tree` 3.1.
+//! Format 1 has a commit log that is divided into files (*segments*), and several *keyspaces*: separate sorted maps.
+//! Each keyspace is a tree of SSTables (*tables*) written by the library `lsm-tree` 3.1.
 //! `docs/internals/formats.md` describes the files. The library itself is not used, because it removes files when it
 //! opens a tree, ends a scan at the first damage, and has 30,000 lines to compile.
 //!
@@ -35,13 +36,14 @@ use log::Log;
 pub use rows::Rows;
 use table::Table;
 
-/// The keyspaces that can be read. The keyspace `names` is not among them, because it is rebuilt from the objects.
+/// The keyspaces that can be read.
+///
+/// A fourth keyspace, `names`, is the index for listings. It is not read, because it is rebuilt from the objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keyspace {
-    /// Row key → envelope.
+    /// Maps a row key to the encoded object (its envelope).
     Objects,
-    /// The *target* is the node for which a hint is kept.
-    /// Target ‖ row key → hint.
+    /// Maps the node for which a hint is kept, followed by the row key, to the hint.
     Hints,
     /// The node's own metadata.
     Meta,
@@ -123,7 +125,7 @@ impl OldEngine {
         Rows::new(&self.tables[keyspace as usize], self.log.versions(keyspace), after, &self.damage)
     }
 
-    /// The highest sequence number of any batch.
+    /// The highest sequence number of any batch of writes, in the log or the tables.
     pub fn last_sequence(&self) -> u64 {
         self.log.last_sequence
     }
@@ -134,8 +136,10 @@ impl OldEngine {
         table_bytes + self.names_bytes + self.log.bytes()
     }
 
-    /// A number that changes if the first release opens the engine again, because that begins a new log segment. An
-    /// interrupted migration continues only if the number is still the same.
+    /// A hash that shows whether the first release has run on this directory again, and may have changed its rows.
+    ///
+    /// Each start of that release begins a new log segment, which changes the hash. An interrupted migration continues
+    /// only if the hash is still the same.
     pub fn fingerprint(&self) -> u64 {
         let numbers = [self.log.last_segment, self.last_sequence(), self.bytes()];
         xxh3_64(numbers.map(u64::to_le_bytes).as_flattened())

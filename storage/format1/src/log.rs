@@ -1,13 +1,12 @@
-//! Reads the commit log of format 1, which has the writes that are in no table yet.
+//! Reads the commit log of format 1, the storage format of Rondo's first release, for the migration to the present one.
+//! It collects the writes that are in no SSTable yet, separately for each *keyspace* (objects, hints and metadata).
 //!
 //! The log is a series of numbered files, the *segments*. A segment has a header and then *records*. Each record holds
 //! batches of writes under one checksum, and each batch has a sequence number.
 //!
-//! Bytes that are no valid record are either damage or a write that a crash cut short. To tell these apart, the reader
-//! works out how much of a segment was durable. The header of the next segment says where this one ends. Failing that,
-//! each record says how much of its segment was on disk when it was written. Invalid bytes in the durable part are
-//! damage, and the records after them are still read. Invalid bytes beyond it are a write that was never acknowledged,
-//! so the log ends there.
+//! Bytes that form no valid record are treated according to whether that part of the segment was durable:
+//! - In the durable part, they are damage. It is noted in `Damage`, and the records after it are still read.
+//! - Beyond it, they are an unacknowledged write that a crash cut short, so the log ends there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -121,6 +120,8 @@ impl Log {
         let next_header = self.read_header(id.wrapping_add(1))?;
         let mut segment = fs::read(&path).map_err(ReadError::at(&path))?;
 
+        // The next segment's header says where this segment ends. Without that header, rely on the records: each says
+        // how much of its segment was on disk when it was written.
         let durable_end = match next_header {
             Some(next) => {
                 segment.truncate(next.previous_end as usize);
@@ -160,7 +161,7 @@ impl Log {
         }
     }
 
-    /// Notes the writes of a record. Returns `None` if it is malformed. The writes before that point still count.
+    /// Adds a record's writes to the index. Returns `None` if it is malformed, but keeps the writes read so far.
     fn replay_record(&mut self, record: &Record, segment: u64) -> Option<()> {
         let mut input = Input(record.batches);
 
@@ -177,7 +178,7 @@ impl Log {
                 let value_len = input.number(4)?;
                 let key = input.take(key_len)?;
 
-                // The rest of the input reaches to the end of the record.
+                // The unread input runs from the value to the end of the record, which gives the value's offset.
                 let offset = record.end - input.0.len() as u64;
                 input.take(value_len)?;
 
@@ -237,7 +238,8 @@ impl<'a> Record<'a> {
         let mut body = Input(input.take(RECORD_FIELDS_BYTES + batches_len)?);
         let end = (segment.len() - input.0.len()) as u64;
 
-        // The seed depends on the segment and the offset, so the old records in a reused file are not valid.
+        // The engine reused the files of old segments. The seed depends on the segment's id and the offset, so records
+        // that are left over from a file's earlier use fail the checksum.
         let seed = id.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ start;
         if xxh3_64_with_seed(body.0, seed) != checksum {
             return None;

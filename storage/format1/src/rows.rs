@@ -1,10 +1,10 @@
-//! Merges the tables and the commit log of one keyspace into its current rows, for the migration to copy.
+//! Merges the SSTables and the commit log of one keyspace, such as the objects or the hints, into its current rows.
+//! The migration from format 1, the storage format of Rondo's first release, copies these rows.
 //!
-//! Each table, and the log, is a *source* of versions in key order. Of all versions of a key, only the one with the
-//! highest sequence number counts. A table is opened only when the merge reaches its first key, so that few files and
-//! blocks are held at a time (W4).
-//!
-//! A *version* is one write of a row: its key, its sequence number, and a value or a removal.
+//! A *version* is one write of a row: its key, its sequence number, and a value or a removal. Each table, and the log,
+//! is a *source* of versions in key order. Of all versions of a key, only the one with the highest sequence number
+//! counts. A table is opened only when the merge reaches its first key, so that few files and blocks are held at a time
+//! (invariant W4 in `lib.rs`).
 
 use std::cmp::Reverse;
 
@@ -20,9 +20,9 @@ pub(crate) type Source<'a> = Box<dyn Iterator<Item = Result<Version, ReadError>>
 pub struct Rows<'a> {
     /// The tables that begin after the current key, in the order of their first keys.
     unopened: &'a [Table],
-    /// There are about as many as the tree has levels.
+    /// The log and the open tables. There are about as many as the LSM tree has levels, so a linear search is enough.
     sources: Vec<OpenSource<'a>>,
-    /// Keys up to this one are skipped. It begins as the caller's bound, and then follows the merge.
+    /// Keys up to and including this one are skipped. At first it is the caller's bound, and then the last merged key.
     after: Bytes,
     /// Where the scans of tables note the damaged blocks that they skip.
     damage: &'a Damage,

@@ -1,4 +1,5 @@
-//! Reads one table (SSTable) of format 1 from beginning to end, and skips its damaged blocks.
+//! Reads one table (SSTable) from beginning to end, and skips its damaged blocks. The table has format 1, the storage
+//! format of Rondo's first release, and is read for the migration to the present format.
 //!
 //! A table has blocks of rows from its first byte on, in key order and with the newest version of a key first. They are
 //! followed by named sections, among them an index of the blocks and a *summary*, which has the table's key range and
@@ -144,7 +145,8 @@ impl TableScan<'_> {
     /// Looks up in the index where the block after a damaged one begins. Searching the file for the next block header
     /// would be unsafe, because a client's value can contain one.
     fn block_after(&self, offset: u64) -> Result<Option<u64>, ReadError> {
-        // A table without the section "index" has all of its index in "tli", the top-level index.
+        // An index with two levels lists the blocks of rows in the section "index". An index with one level lists them
+        // in "tli", the top-level index.
         let mut sections = archive::sections(&self.file)?;
         let mut unread_index = sections.remove("index").or_else(|| sections.remove("tli")).unwrap_or_default();
 

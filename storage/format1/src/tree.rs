@@ -1,6 +1,6 @@
-//! Finds the tables of one keyspace of format 1.
+//! Finds the tables (SSTables) of one keyspace in format 1, the storage format of Rondo's first release.
 //!
-//! Each keyspace is an LSM tree in a directory of its own:
+//! A *keyspace*, such as the objects or the hints, is an LSM tree in a directory of its own:
 //! - `tables/<id>` is a table.
 //! - `v<number>` is a list of the tables that make up the tree.
 //! - `current` has the number and the checksum of the list that is in force.
@@ -14,17 +14,17 @@ use crate::input::{Input, InputFile, ids_in, if_found};
 use crate::table::Table;
 use crate::{Damage, ReadError, archive};
 
-/// What follows the id of a table in the list: the kind of a checksum, the checksum, and an offset of sequence numbers
-/// that is always 0.
+/// The length of the unused fields after each table's id in the list: a checksum type, a checksum, and an offset of
+/// sequence numbers that is always 0.
 const UNUSED_ENTRY_BYTES: u64 = 1 + 16 + 8;
 
-/// Returns the tables in the order of their first keys.
+/// Returns the tables in the order of their first keys. A missing or damaged file is no error: it is noted in `damage`.
 pub(crate) fn open_tables(dir: &Path, damage: &Damage) -> Result<Vec<Table>, ReadError> {
     let ids = match listed_ids(dir)? {
         Some(ids) => ids,
         None => {
-            // Without the list, all files are read. Tables that a merge has replaced do no harm, because each row has
-            // its sequence number.
+            // Without the list, read all table files. They may include tables that a compaction has replaced, but the
+            // outdated rows in those lose to newer ones, which have higher sequence numbers.
             damage.note(dir, "the list of tables is damaged or missing");
             file_ids(dir)?
         }
