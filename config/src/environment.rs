@@ -1,7 +1,7 @@
 //! Maps the name of an environment variable to a setting: `RONDO_STORAGE__CACHE_BYTES` is `storage.cache_bytes`.
 //!
-//! An unknown setting keeps a node from starting (F1). So this file also recognises the variables that begin with
-//! `RONDO_` but are not meant as settings.
+//! An unknown setting keeps a node from starting (invariant F1 in `lib.rs`). So this file also recognises the variables
+//! that begin with `RONDO_` but are not meant as settings.
 
 /// The prefix of all of Rondo's variables.
 const PREFIX: &str = "RONDO_";

@@ -24,7 +24,7 @@ pub enum ConfigError {
         /// The parser's message with the position, over several lines.
         reason: String,
     },
-    /// No setting has this key. Such a key is never ignored (F1).
+    /// No setting has this key. Such a key is never ignored (invariant F1 in `lib.rs`).
     #[error("{origin}: there is no setting {key:?}{}", suggestion_text(.suggestion))]
     Unknown {
         /// Where the key was found.
@@ -34,7 +34,7 @@ pub enum ConfigError {
         /// An existing key with a similar name.
         suggestion: Option<String>,
     },
-    /// The value is not valid for the setting, or conflicts with another setting (F2).
+    /// The value is not valid for the setting, or conflicts with another setting.
     #[error("{origin}: {key} = {value}: {allowed}")]
     Invalid {
         /// Where the value was set.
@@ -56,7 +56,7 @@ fn suggestion_text(suggestion: &Option<String>) -> String {
     }
 }
 
-/// All errors in the configuration, which are reported together (F2), one per line.
+/// All errors in the configuration, which are reported together, one per line.
 #[derive(Debug)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 

@@ -27,7 +27,8 @@ pub struct HttpLimits {
     pub connection_age_ms: u64,
     /// Largest value, 1 byte to 32 MiB.
     pub value_bytes: u64,
-    /// Size of a key's values up to which clients can add siblings, 2 MiB to 192 MiB. See [`Self::siblings_bytes_max`].
+    /// Total size of a key's siblings beyond which clients cannot add more, 2 MiB to 192 MiB. See
+    /// [`Self::siblings_bytes_max`].
     pub siblings_bytes: u64,
     /// Deadline of a request that sets none, 1 ms to `timeout_max_ms`.
     pub timeout_default_ms: u64,
@@ -35,8 +36,8 @@ pub struct HttpLimits {
     pub timeout_max_ms: u64,
     /// Number of object requests in flight, 1 to 1,000,000.
     pub requests_in_flight: u64,
-    /// Bytes held at the same time for uploads, for reads of large values and for large responses, 1 byte to 64 GiB each.
-    /// An upload that is alone is always taken.
+    /// Bytes held at the same time, 1 byte to 64 GiB. The limit applies separately to uploads, to reads of large values
+    /// and to large responses. An upload is always admitted if no other is in flight.
     pub body_bytes_in_flight: u64,
 }
 

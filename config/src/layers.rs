@@ -2,11 +2,10 @@
 //!
 //! The command line collects the [`Sources`] and calls [`Sources::load`]. Loading starts with the default of every
 //! setting, in a flat map from paths to JSON values, and overwrites one value at a time while recording where it was
-//! set. An error does not stop the loading, so that all errors can be reported together (F2).
+//! set. An error does not stop the loading, so that all errors can be reported together (invariant F2 in `lib.rs`).
 //!
 //! A *path* is a setting's name with its section, such as `storage.cache_bytes`. Some defaults depend on the node's
-//! memory, and form a layer of their own below the file. A variable or a flag is an untyped text, so each value that it
-//! could mean (a string, a boolean, a number) is a *candidate*, and the first one that the setting accepts is taken.
+//! memory, and form a layer of their own below the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -78,7 +77,7 @@ pub struct Sources {
     pub memory_bytes: Option<u64>,
 }
 
-/// Valid settings, and where each of them was set (F3).
+/// Valid settings, and where each of them was set.
 #[derive(Debug)]
 pub struct Loaded {
     /// The settings.
@@ -115,7 +114,7 @@ impl Loaded {
 }
 
 impl Sources {
-    /// Combines the sources. Returns either valid settings or all errors (F2).
+    /// Combines the sources. Returns either valid settings or all errors.
     pub fn load(&self) -> Result<Loaded, ConfigErrors> {
         let mut layers = Layers::with_defaults();
         if let Some(memory_bytes) = self.memory_bytes {
@@ -192,8 +191,8 @@ impl Layers {
 
         let mut paths_in_file: BTreeSet<String> = entries.iter().map(|entry| entry.path.clone()).collect();
         for mut entry in entries {
-            // A key may be written with capitals or hyphens, as in `Data-Dir`. But if the file spells one setting in
-            // two ways, one of them is left as it is and reported as unknown, so that neither is silently ignored.
+            // `Data-Dir` is accepted for `data_dir`. But if the file has both, `Data-Dir` keeps its spelling and is
+            // reported as unknown, so that neither value silently overrides the other.
             let canonical = entry.path.to_ascii_lowercase().replace('-', "_");
             let exists = self.schema.contains_key(&canonical) || schema::is_section(&self.schema, &canonical);
             if exists && !paths_in_file.contains(&canonical) {
@@ -225,7 +224,10 @@ impl Layers {
         }
     }
 
-    /// Sets a value from a text. The setting decides which type the text is converted to.
+    /// Sets a value from an untyped text, such as a variable or a flag.
+    ///
+    /// Each value that the text could mean is a *candidate*: `1` could be a string, `true` or a number. The setting
+    /// gets the first candidate that fits its type.
     fn add_text(&mut self, path: &str, text: &str, origin: Origin) {
         if !self.check_key(path, text, &origin) {
             return;

@@ -3,8 +3,7 @@
 //! [`memory_bytes`] finds out how much that is. [`Settings::sized_for`] derives defaults from it while the settings are
 //! loaded, and [`Settings::check_memory`] refuses settings that would leave too little memory for requests.
 //!
-//! In `Settings`, the field `engine` is the section `storage`, and `store` is the section `disk`. The *block cache*
-//! (`cache_bytes`) holds parts of the engine's tables, and `recent_bytes` is the size of the cache of recent values.
+//! The fields `engine` and `store` of `Settings` are the sections `storage` and `disk` of the configuration file.
 
 use rondo_platform::MemoryLimits;
 
@@ -18,8 +17,8 @@ pub const MEMORY_MIN: u64 = 256 * MIB;
 /// By default, a node has at most one worker per this much memory, because each has its own buffers and connections.
 const WORKER_BYTES: u64 = 32 * MIB;
 
-/// The default block cache is the memory divided by this. It can then index about four times as much data as fits in
-/// the memory.
+/// The default size of the *block cache* (`engine.cache_bytes`), which holds blocks of SSTables, is the memory divided
+/// by this. The cache then has room for the index of about four times as much data as fits in the memory.
 const CACHE_SHARE: u64 = 32;
 const CACHE_BYTES_MAX: u64 = 4 << 30;
 /// By default, the siblings of one key may take the memory divided by this.
@@ -49,7 +48,7 @@ pub enum MemoryError {
     /// There is less than [`MEMORY_MIN`].
     #[error("this node may use {} MiB of memory, but needs at least {} MiB", .0 >> 20, MEMORY_MIN >> 20)]
     TooLittle(u64),
-    /// Caches and memtables would leave too little for requests, so the node would refuse them for ever.
+    /// Caches and memtables would leave too little for requests, so the node would always refuse requests.
     #[error(
         "storage.cache_bytes, disk.recent_bytes, storage.queue_bytes and five times storage.memtable_bytes add up to \
          {} MiB; this node may use {} MiB of memory, so at most {} MiB are allowed",
@@ -82,7 +81,8 @@ impl Settings {
         Ok(())
     }
 
-    /// The most memory that these settings allow the caches, the write queue and the memtables to take.
+    /// The most memory that these settings allow for the block cache, the cache of recent values, the write queue and
+    /// the memtables together.
     fn cache_and_memtable_bytes(&self) -> u64 {
         let Self { engine, store, .. } = self;
         let memtables_bytes = engine.memtable_bytes.saturating_mul(MEMTABLES_MAX);
@@ -111,7 +111,7 @@ impl Settings {
         limits.requests_in_flight = scale_down(limits.requests_in_flight, memory_bytes).max(100);
 
         // Each write of a key rewrites all its siblings, and memtables, queues and peers hold several such rows at a
-        // time. So this limit keeps growing with the memory above 1 GiB.
+        // time. So the full default needs far more than 1 GiB, and this limit is a fixed share of the memory instead.
         limits.siblings_bytes = (memory_bytes / SIBLINGS_SHARE).clamp(2 * MIB, limits.siblings_bytes);
 
         // Bodies get only a small share, because a value is copied for the log, the peers and the response.

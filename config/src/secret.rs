@@ -5,7 +5,8 @@
 //! secret is to show another node that this one knows it.
 //!
 //! An editor on Windows may add a byte order mark or CRLF line endings to one node's copy of the file, and the nodes
-//! must still accept each other. So each secret also has a *normalised* form without those additions.
+//! must still accept each other. So each secret also has a *normalised* form without those additions. (Line endings
+//! matter because a secret can have several lines.)
 
 use std::fmt::{self, Write as _};
 use std::fs::{DirBuilder, File};
@@ -81,7 +82,8 @@ impl ClusterSecret {
     pub fn read(path: &Path) -> Result<Self, SecretError> {
         let bytes = read_private_file(path)?;
 
-        // UTF-8 is used exactly as it is written. Only a file in another encoding, such as UTF-16, is converted.
+        // `decoded` is the file converted to UTF-8, without a byte order mark. `text` is the file exactly as written,
+        // and falls back to `decoded` only for another encoding, such as UTF-16.
         let decoded = rondo_text::decode(&bytes).ok();
         let Some(text) = std::str::from_utf8(&bytes).ok().or(decoded.as_deref()) else {
             return Err(SecretError::NotText { path: path.into() });
@@ -159,8 +161,10 @@ impl ClusterSecret {
         as_written.chain(normalised).map(String::as_bytes)
     }
 
-    /// Returns [`all`](Self::all), followed by the forms that another node proves if an editor has added a byte order
-    /// mark or CRLF line endings to its copy of the file. Clients bring contexts and access tokens from such nodes.
+    /// Returns [`all`](Self::all), followed by the secrets with a byte order mark, CRLF line endings or both.
+    ///
+    /// Another node may have its file in such a form. It derives contexts and access tokens from the secret as written,
+    /// and this node must accept those when a client presents them.
     pub fn spellings(&self) -> Vec<Vec<u8>> {
         let mut spellings: Vec<Vec<u8>> = self.all().map(Vec::from).collect();
 

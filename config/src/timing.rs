@@ -10,7 +10,8 @@ use crate::Settings;
 pub(crate) fn notices(settings: &Settings) -> Vec<String> {
     let mut notices = Vec::new();
 
-    // Reaping assumes that no request is still under way after one reap interval.
+    // Reaping assumes that every request ends within one reap interval. Replicas can mistake a write that arrives later
+    // for one that they have already seen and removed.
     let reap_ms = settings.anti_entropy.reap_interval_ms;
     if u64::from(reap_ms) < settings.limits.timeout_max_ms {
         notices.push(format!(
@@ -19,8 +20,9 @@ pub(crate) fn notices(settings: &Settings) -> Vec<String> {
         ));
     }
 
-    // A forwarded write waits `forward_ms` for one replica, and is then sent to another one too. A client is assumed to
-    // wait for at least `CLIENT_PATIENCE_MIN` before it gives up without closing its connection.
+    // A node that forwards a write waits `forward_ms` for one replica, and then sends it to another one too. If the
+    // client has given up by then and written a newer value, that second copy can overwrite it. So the wait must not
+    // exceed `CLIENT_PATIENCE_MIN`, the 2 s for which every client is assumed to wait.
     let forward_ms = settings.coordinator.forward_patience_ms;
     let client_ms = CLIENT_PATIENCE_MIN.as_millis();
     if u128::from(forward_ms) > client_ms {

@@ -4,7 +4,8 @@
 //! health changes, the server replaces the view as a whole.
 //!
 //! While a partition moves, it has two sets of replicas, the old and the new one. Reads use one set, and writes need
-//! both. [`View::placement`] returns these sets, and the methods after it answer common questions about them.
+//! both. [`View::placement`] returns them as the *read set* and the *other set*, and the methods after it answer common
+//! questions about them.
 //!
 //! The argument `n` of these methods is a bucket's N, or a `Replication`: its N before and after a *resize*, which
 //! changes N. A token is the hash of a key.
@@ -128,7 +129,7 @@ impl View {
         self.measurements.stuck.contains(&node)
     }
 
-    /// Whether this node is fit to coordinate writes now. If not, it leaves them to other replicas.
+    /// Whether this node should coordinate writes now. A stalled node leaves them to other replicas.
     pub fn can_write(&self) -> bool {
         !self.is_stalled(self.this)
     }
@@ -143,7 +144,7 @@ impl View {
         self.distances.get(&node).copied().unwrap_or_default()
     }
 
-    /// Whether a node has a [distance](Self::distance).
+    /// Whether a node is far away, as in another data centre.
     pub fn is_far(&self, node: NodeId) -> bool {
         self.distances.contains_key(&node)
     }
@@ -222,8 +223,9 @@ impl View {
         let placement = self.placement(token, n);
         let replicas = placement.read_set().iter().copied();
 
-        // In the phase `Filling`, the new replicas copy the partition, and may already be past this key. A write to a
-        // replica that is about to leave would then not be copied, so only the replicas that stay qualify.
+        // In the phase `Filling`, reads use the old replicas while the new ones copy the partition from them. The copy
+        // may already be past this key, so a write to an old replica that is about to leave would be lost with it. Only
+        // the replicas that are in both sets qualify.
         match placement.other_set() {
             Some(new_replicas) if placement.phase == Phase::Filling => {
                 replicas.filter(|replica| new_replicas.contains(replica)).collect()

@@ -1,5 +1,8 @@
 //! The responses of the administrative routes: membership changes and their plans, the recovery of a cluster that has
 //! lost most of its voters, the event history, and the log of a node.
+//!
+//! A membership change can be *planned* first, which reports what it would move and changes nothing. A *recovery* gives
+//! up the lost members for good, and continues with the survivors, so it can lose data.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -45,8 +45,8 @@ pub type RowId = (u64, u64);
 /// `POST /v1/admin/backup/{partition}`: asks for the next rows of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageRequest {
-    /// The replica that has sent the previous page. With `None`, the node chooses a replica, which first catches up
-    /// with the others.
+    /// The node id of the replica that has sent the previous page. With `None`, the node chooses a replica, which first
+    /// catches up with the others.
     pub source: Option<u128>,
 
     /// The page begins after this row key. If it is empty, the page begins at the start of the partition.
@@ -62,7 +62,8 @@ pub struct PageRequest {
     #[serde(skip)]
     pub without: Vec<String>,
 
-    /// The id of the [`Snapshot`] from which to read linearizable buckets. This is the second appended field.
+    /// The id of the [`Snapshot`] from which to read linearizable buckets, so that no transaction is half included.
+    /// This is the second appended field.
     #[serde(skip)]
     pub snapshot: Option<u64>,
 }
@@ -81,8 +82,8 @@ impl PageRequest {
 
     /// Decodes the request of a client. Returns `None` if it is invalid or exceeds a limit.
     pub fn decode_bounded(bytes: &[u8]) -> Option<Self> {
-        // A decoded row id takes up to eight times the size of its encoding, so the limits are checked first. A list is
-        // encoded with its length in front, so reading `known` as a number gives that length and allocates nothing.
+        // A decoded row id takes up to eight times the size of its encoding, so the limits are checked before `known`
+        // is decoded. A list is encoded with its length in front, so reading `known` as a number gives that length.
         let (_source, after, known_count): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
         if after.len() > Self::AFTER_BYTES_MAX || known_count > Self::KNOWN_MAX {
             return None;
@@ -178,7 +179,7 @@ impl LiveCount {
 }
 
 /// `POST /v1/admin/backup/survey`: asks one replica of each partition to catch up with the others. The response has an
-/// `Option<Surveyed>` for each partition, which is `None` if no replica has caught up.
+/// `Option<PartitionSurvey>` for each partition, which is `None` if no replica has caught up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SurveyRequest {
     /// The partitions.

@@ -97,7 +97,7 @@ checks! {
     /// Hints do not reach a member that is up.
     Hints = "hints", "warning";
 
-    /// Keys keep the intents of transactions that can be neither completed nor undone.
+    /// Keys stay locked by the intents of transactions that can be neither completed nor undone.
     Intents = "intents", "warning";
 
     /// Deleted objects stay on the disks.
@@ -133,13 +133,13 @@ checks! {
     /// A node is building an index.
     Index = "index", "info";
 
-    /// A data directory has the folder of a node that was given up with its data.
+    /// A data directory still has a folder in which the data of a former member was set aside.
     Aside = "aside", "info";
 
     /// The nodes run different releases.
     Releases = "releases", "info";
 
-    /// A group of keys is far larger than its share.
+    /// A group (the keys that share a partition key) is far larger than its share.
     Group = "group", "info";
 }
 

@@ -1,6 +1,7 @@
 //! The plan and the progress of a conversion (`/v1/buckets/{bucket}/conversion`).
 //!
 //! A conversion rewrites the keys of a bucket to change its N or its *kind*, such as the way it resolves conflicts.
+//! One node copies the keys aside, changes the bucket's properties, and writes the keys back in their new form.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

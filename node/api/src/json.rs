@@ -165,7 +165,8 @@ impl Json {
             return false;
         }
 
-        // Only an error stops `each`, so the result for the first item is returned as one. Wrong syntax gives `false`.
+        // `each` visits the items until the visitor returns `Err`. To stop after the first item, `check_first` wraps
+        // its answer in `Err`. The last argument turns wrong syntax into `Err(false)`.
         let mut reader = serde_json::Deserializer::from_slice(&self.0);
         let check_first = |_name: Option<&RawValue>, item: &RawValue| Err(self.slice(item).is_patch_step());
         match Container::Array.each(&mut reader, check_first, |_| false) {

@@ -38,7 +38,7 @@ pub enum ReportRequest {
     /// in seconds since 1970 and its [`RequestCounts`]. From cluster version 7 on.
     History,
 
-    /// Requests the [`Lags`] of the other regions behind the member. Only in a cluster with regions.
+    /// Asks how far each other region is behind the member. The response is [`Lags`]. Only in a cluster with regions.
     Lags,
 
     /// Asks which buckets have data on the member's disk. The response is an `Option<Holdings>`. Only in a cluster with
@@ -58,8 +58,8 @@ pub enum ReportRequest {
     /// Requests the member's busiest keys and access tokens, as a [`Hot`]. Releases up to 0.4.0 send an empty response.
     Hot,
 
-    /// Asks which nodes wrote under these storage instances. The response is a `BTreeMap<u64, String>` with the node
-    /// names that the member knows. Releases up to 0.4.0 send an empty response.
+    /// Asks which nodes these storage instances (the actor ids in vector clocks) belong to. The response is a
+    /// `BTreeMap<u64, String>` with the node names that the member knows. Releases up to 0.4.0 send an empty response.
     Writers(Vec<u64>),
 
     /// Requests the member's problems as a [`ProblemReport`]. From cluster version 11 on.
@@ -143,8 +143,8 @@ pub struct Reach {
     /// The regions that do not respond to this member. Other members may reach them.
     pub silent_regions: Vec<String>,
 
-    /// The partitions that wait for a refill, but in which the member's reads already count towards a quorum for
-    /// buckets with a low N. Each is listed with the greatest such N.
+    /// The partitions whose refill is incomplete, each with the greatest N for which the member's reads already count
+    /// towards a quorum. For example, `7 → 3` means that in partition 7 they count for buckets with an N up to 3.
     pub partly_trusted: BTreeMap<u16, u8>,
 }
 
@@ -246,10 +246,10 @@ pub struct NodeReport {
     /// Partitions that it has to refill.
     pub refill: Backlog,
 
-    /// Nodes with which it is not known to be in sync, of all that share keys with it.
+    /// Anti-entropy: `total` nodes share keys with it, and `left` of them are not known to be in sync with it.
     pub repair: Backlog,
 
-    /// Keys for which anti-entropy has brought it something new, since its start.
+    /// Keys that anti-entropy has repaired on it since its start.
     pub keys_repaired: u64,
 
     /// Rows of deleted and expired objects that it has removed since its start.
@@ -324,7 +324,7 @@ pub enum Seen {
 /// One member's copy of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCopy {
-    /// The stored object, or the hints for the key if there is none.
+    /// The encoded object. A member that stores none sends what its hints hold for the key instead.
     pub envelope: Option<Bytes>,
 
     /// The node that a hint is kept for. If there are several, the first.

@@ -45,7 +45,8 @@ impl<'a> ValueForm<'a> {
     /// Chooses a form that preserves every byte, so that a batch that contains it stores the same value again. The form
     /// has at most about twice the size of the value.
     pub fn exact(value: &'a [u8], content_type: &str) -> Self {
-        // The JSON form loses surrounding white space and line ends, so a value that has them is not treated as JSON.
+        // The JSON form loses surrounding white space and line ends. For a value that has them, an empty content type
+        // keeps `readable` from choosing that form.
         let is_trimmed = value.trim_ascii().len() == value.len();
         let fits_a_line = is_trimmed && !value.contains(&b'\n') && !value.contains(&b'\r');
         let content_type = if fits_a_line { content_type } else { "" };

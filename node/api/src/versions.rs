@@ -1,7 +1,7 @@
 //! The versions of a key: its siblings as a client reads them, and the copy that each replica stores.
 //!
-//! A node writes the versions field by field instead of building these types, so that it holds no second copy of the
-//! values.
+//! These types serve clients and the OpenAPI document. A node writes the same JSON field by field without building
+//! them, so that it holds no second copy of the values.
 //!
 //! [`Content`] parses a JSON value, which rounds numbers that do not fit a double. A reader that needs them exactly
 //! can supply its own type for a version as the parameter `V`.

@@ -2,6 +2,8 @@
 //!
 //! A restore needs the whole *chain*: the backup, its base, that one's base and so on. The new backup is a full one,
 //! and starts a new chain, if the requested base is unusable or if its chain should not grow further.
+//!
+//! Each stored backup is described by its `Manifest`, and `catalogue` lists the backups that are stored so far.
 
 use rondo_api::backup::Gaps;
 
@@ -11,10 +13,13 @@ use crate::{BackupReader, CopyOptions, Error, Manifest, Since, Source, State, St
 /// Maximum length of a chain. Backups without changes do not count.
 const CHAIN_MAX: usize = 31;
 
-/// All backups of a chain have the same partitions. A new chain begins once the data needs this many times as many.
+/// A new chain begins once the size of the data calls for this many times the chain's number of partitions. A backup
+/// splits its files into partitions of its own, and their number cannot change within a chain.
 const GROWTH_MAX: u16 = 4;
 
-/// Returns the base, or `None` if the new backup must copy everything. `gaps` is what the new backup will lack.
+/// Returns the base, or `None` if the new backup must copy everything.
+///
+/// `source` is the cluster, and `gaps` is what the new backup will lack because regions are unreachable.
 pub(crate) async fn choose<S: Source>(
     source: &S,
     verifier: &mut Verifier,
@@ -41,7 +46,8 @@ pub(crate) async fn choose<S: Source>(
         return Ok(None);
     }
 
-    // A backup without changes has no rows and no indexes. It is skipped, so that it does not lengthen the chain.
+    // A backup *shares* a partition that is the same as in its base, and stores no files for it. One that shares all
+    // partitions is skipped, so that it does not lengthen the chain.
     let partitions = 0..manifest.partitions;
     let mut chain = catalogue.chain(&manifest.name)?;
     chain.retain(|backup| partitions.clone().any(|partition| !backup.shares(partition)));
@@ -50,7 +56,8 @@ pub(crate) async fn choose<S: Source>(
 
     let Some(why) = why_chain_ends(manifest, chain_length, options) else { return Ok(Some(base)) };
 
-    // If nothing has changed, the new backup will not count towards the chain, so the full backup can wait.
+    // If nothing has changed, the new backup will not count towards the chain, so the full backup can wait. The survey
+    // finds that out: it fetches each partition's Merkle root from the cluster, to compare with that in the base.
     let survey = Survey::take(source, options, gaps).await?;
     let is_unchanged = partitions.clone().all(|partition| survey.is_unchanged(&base, partition));
     if is_unchanged && chain_length <= CHAIN_MAX {
@@ -86,7 +93,8 @@ async fn why_unusable(
         return Ok(Some("has different encryption settings".into()));
     }
 
-    // The ledger remembers which files were found intact. Each run reads a part of them again, to find later damage.
+    // The verifier skips the files that its ledger lists as intact. Expiring a share of the ledger's entries makes each
+    // run read some of those files again, so that later damage is found.
     verifier.ledger.expire_share(&catalogue.chain(&manifest.name).unwrap_or_default());
 
     let damage = verifier.damage(catalogue, &manifest.name, options.depth).await?;

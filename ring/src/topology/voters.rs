@@ -1,18 +1,18 @@
-//! Chooses the voters: the 1, 3 or 5 members that decide on the next topology (T1).
+//! Chooses the voters: the 1, 3 or 5 members that decide on the next topology (invariant T1 in `lib.rs`).
 //!
 //! They are chosen at bootstrap, and again whenever the members or the regions' replica slots change. Only *normal*
 //! members qualify, which are neither leaving nor lost. Voters are spread over regions and zones, so that one failure
 //! takes as few of them as possible.
 //!
-//! The *final voters* are the ones that the replica slots call for. When the slots move to other regions, the voters
-//! follow only after the data. Otherwise this could happen:
+//! Voters belong in regions that have replica slots, and the best choice there is called the *final voters*. But when
+//! the slots move to other regions, the voters stay behind until the data has moved. Otherwise this could happen:
 //!
 //! 1. The slots move from `eu` to `us`, and so do the voters.
 //! 2. While partitions are copied, their writes need replicas in both regions. Then the link fails.
 //! 3. The voters in `us` cannot tell the old replicas in `eu` to continue alone, so neither region accepts writes.
 //!
-//! `places` holds the regions' replica slots, and is empty in a cluster without regions. `FAULT_TOLERANT` is 3: the
-//! fewest voters or regions that keep a majority after one of them fails.
+//! `self.places` holds the number of replica slots of each region, in order, such as `eu=3 us=2`. It is empty in a
+//! cluster without regions. `FAULT_TOLERANT` is 3: the fewest voters or regions that keep a majority after one fails.
 
 use std::collections::BTreeSet;
 
@@ -23,11 +23,12 @@ use crate::regions::FAULT_TOLERANT;
 /// How suitable a member is as the next voter. The lowest rank wins, and the fields are compared in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct VoterRank {
+    /// How many of the voters picked so far are in the member's region.
     voters_in_region: usize,
     /// The position of the member's region in the order of the replica slots.
     region_position: Option<usize>,
     voters_in_zone: usize,
-    /// False for a present voter, which therefore stays even if it is down.
+    /// False for a current voter. This is compared before `is_down`, so a voter is not replaced just for being down.
     is_new_voter: bool,
     is_down: bool,
     id: NodeId,
@@ -120,8 +121,8 @@ impl Topology {
 
     /// The members among which the final voters are chosen: the normal members of regions that have replica slots.
     fn final_voter_candidates(&self) -> Vec<&TopologyMember> {
-        // With two regions, one has the majority of the voters anyway. Voters in the other would only make it need more
-        // of its own while the link is cut. So the first region has all voters, unless it is too small.
+        // With two regions, the first gets all voters, unless it is too small. One region has the majority anyway, and
+        // a split only weakens it: with 3 + 2 voters, a cut link and one failure among the 3 would stop all decisions.
         let in_first_region = Vec::from_iter(self.normal_members_in(self.places.first()));
         if !self.can_survive_loss_of_region() && in_first_region.len() >= FAULT_TOLERANT {
             return in_first_region;

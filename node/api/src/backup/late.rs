@@ -9,7 +9,7 @@ pub enum Late<'a> {
     /// The body that a response with the status 200 would have had.
     Done(&'a [u8]),
 
-    /// The problem, as JSON.
+    /// The body that an error response would have had: a `Problem` as JSON.
     Failed(&'a [u8]),
 }
 

@@ -1,8 +1,9 @@
 //! The messages of `POST /v1/admin/backup/transactions`, with which a backup finds out whether a transaction has run.
 //!
 //! Each member has a *mark*: a number that changes whenever the member stores an intent of a transaction that writes.
-//! A backup compares the marks from two points in time. If they are unchanged at enough members, no such transaction
-//! has run in between.
+//! (An *intent* is the pending change that a transaction stores beside a key's value.) A backup compares the marks from
+//! two points in time. Every write needs a majority of a key's replicas, so if every majority includes a member whose
+//! mark is unchanged, no transaction has written in between.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use serde::{Deserialize, Serialize};
 /// not support transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarksRequest {
-    /// The change of a hold that each member makes before it reads its mark.
+    /// Whether each member first pauses or resumes its transactions.
     pub hold: Hold,
 
-    /// The members that count for [`Marks::meets_majorities`]. With `None`, all that respond count.
+    /// The node ids of the members that count for [`Marks::meets_majorities`]. With `None`, all that respond count.
     pub among: Option<Vec<u128>>,
 }
 
