@@ -1,7 +1,7 @@
-//! Reloads token files and CA files, which may be replaced while a client runs (K7).
+//! Reloads token files and CA files, which may be replaced while a client runs.
 //!
-//! A file is read again when it is used, so no task is needed and an idle client does nothing. The content cannot tell
-//! whether a file is complete: half a token looks like a token. So the last value that has worked is kept as a
+//! A file is read again when it is used, so no task is needed and an idle client does nothing. A read may find the file
+//! half written, and cannot tell: half a token looks like a token. So the last value that has worked is kept as a
 //! fallback.
 
 pub(crate) mod ca_file;

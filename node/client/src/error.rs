@@ -110,7 +110,8 @@ impl Error {
 
     /// Returns true if the failure is temporary, so that the same call may succeed later.
     pub fn may_pass(&self) -> bool {
-        // The key may have forgotten the first attempt of this write, and would reject each further retry too.
+        // The replicas can no longer tell whether this write's first attempt was applied, and would reject each further
+        // retry too.
         if self.problem_name() == Some("outcome-forgotten") {
             return false;
         }
@@ -203,7 +204,8 @@ impl Error {
         if maybe_applied {
             self.0.maybe_applied = true;
 
-            // The node spoke only of its own attempt. A script that reads `not-applied` would send the write again.
+            // The node's message describes only the last attempt. A script that reads `not-applied` would send the
+            // write again, and might apply it twice.
             self.0.message = self.0.message.replace("outcome: not-applied", "outcome: unknown");
         }
 

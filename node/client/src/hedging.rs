@@ -1,4 +1,5 @@
-//! Decides when a late attempt gets a *hedge*, a second attempt that runs beside it, and which of the two counts.
+//! Decides when a late attempt gets a *hedge*, a second attempt that runs beside it, and which of the two wins this
+//! *race*.
 //!
 //! An attempt is late if it is much slower than similar requests. Hedges must not add much load to a cluster that is
 //! slow as a whole, so they are paid from a *budget*, which responses refill.
@@ -30,8 +31,8 @@ const HEDGE_COST: u32 = 64;
 
 const BUDGET_MAX: u32 = 4 * HEDGE_COST;
 
-/// An *overdraft* is a hedge on an empty budget. The attempt must have been silent for this long, and each node gets
-/// one overdraft in this time.
+/// An *overdraft* is a hedge on an empty budget. The attempt must have been silent for at least this long, and the
+/// attempts at one node get at most one overdraft per interval.
 const OVERDRAFT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a node is avoided after it has lost a race against a hedge.
@@ -59,6 +60,7 @@ impl RequestKind {
     pub(crate) fn of(request: &Request) -> Option<Self> {
         let (route, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
 
+        // Apart from these reads, only a request with `may_overlap` is hedged: its two attempts may safely run at once.
         let is_hedged_read = request.method.is_safe() && HEDGED_READS.iter().any(|prefix| route.starts_with(prefix));
         if !is_hedged_read && !request.may_overlap {
             return None;
@@ -140,8 +142,8 @@ impl Hedging {
         bounded_entry(&mut self.nodes, node).lost_at = Some(now);
     }
 
-    /// Records that a node was faster than the hedge. It is not to blame for the delay, so its hedges cost budget
-    /// again.
+    /// Records that a node was faster than the hedge. It is not to blame for the delay, so hedging its attempts costs
+    /// budget again.
     pub(crate) fn stop_avoiding(&mut self, node: &Endpoint) {
         bounded_entry(&mut self.nodes, node).lost_at = None;
     }
@@ -157,7 +159,8 @@ impl Hedging {
 
     /// Returns whether a late attempt may be hedged, and pays for the hedge if so.
     pub(crate) fn admit(&mut self, late: &LateAttempt<'_>, now: Instant) -> bool {
-        // This hedge is free. Another one has shown that a node or a connection is at fault, and that hedges help.
+        // The hedge is free if the node has recently lost a race. That has shown that this node is slow, and not the
+        // whole cluster.
         if self.is_avoided(late.node, now) {
             return true;
         }

@@ -83,7 +83,8 @@ impl Request {
             return Cow::Borrowed(self);
         }
 
-        // A node ignores such a header if it is empty, so an empty one must not take the place of the client's own.
+        // Remove the caller's empty idempotency headers. A node ignores them, but their presence would keep the client
+        // from adding its own.
         let mut request = self.clone();
         request.headers.retain(|(name, text)| !is_idempotency_header(name) || !text.trim().is_empty());
 

@@ -1,8 +1,8 @@
 //! Finds the replicas of a key, so that a request need not be forwarded (Dynamo, SOSP 2007, section 6.4).
 //!
 //! The *routing table* is the client's copy of the ring. Any node accepts any request, so a stale table costs only a
-//! hop. A request that finds the table old starts a refresh in the background, and never waits for it (K4). An idle
-//! client sends nothing.
+//! hop. A request that finds the table old starts a refresh in the background, and never waits for it. An idle client
+//! sends nothing.
 
 mod endpoints;
 mod member;
@@ -26,7 +26,7 @@ const TABLE_AGE_MAX: Duration = Duration::from_secs(10);
 /// When requests go straight to the replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Routing {
-    /// The default. An endpoint that is not a member may be a proxy, which must not be bypassed (K8).
+    /// The default. An endpoint that is not a member may be a proxy, which must not be bypassed.
     IfEndpointsAreMembers,
 
     Always,
@@ -113,7 +113,8 @@ impl Router {
     }
 }
 
-/// Routing refreshes the table and checks members in background tasks. But a dump can be prepared outside a runtime.
+/// Whether a Tokio runtime is available. Routing needs one for its background tasks, and is skipped without it, as when
+/// a program prepares a dump outside a runtime.
 fn can_spawn_tasks() -> bool {
     Handle::try_current().is_ok()
 }
@@ -123,7 +124,8 @@ async fn refresh(client: Client, old: Option<Arc<RoutingTable>>) {
     let Ok(answer) = client.send(&Request::get("/v1/partitions")).await else { return };
     let Ok(ring) = answer.successful().and_then(|answer| answer.json()) else { return };
 
-    // The ring of a node that is cut off would leave the client no other member to turn to.
+    // A node that is cut off reports most members without an address. Keep the old table, so that the client can still
+    // reach those members.
     if old.is_some() && is_cut_off(&ring) {
         return;
     }
@@ -153,6 +155,8 @@ impl RoutingTable {
     /// Builds the table from a node's ring. Returns `None` if its number of partitions is invalid. A node of an earlier
     /// release sends no addresses, which gives a table without members.
     fn new(ring: Ring, client: &Client, old: Option<&Self>) -> Option<Self> {
+        // `owners` has each partition's replicas. With regions, `local_owners` has those in the responding node's
+        // region.
         let replicas = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };
         let partition_count = replicas.len().try_into().ok()?;
         let partitions = PartitionCount::new(partition_count).ok()?;

@@ -12,8 +12,9 @@ use std::hash::{BuildHasher, RandomState};
 use parking_lot::Mutex;
 use rondo_ring::Token;
 
-/// The number of pools of series. A key stores a receipt for each series that has written it, so it should see few of
-/// them. It therefore always uses the same pool, which has only as many series as its keys have had concurrent writes.
+/// The number of pools into which the series are divided. A key stores a receipt for each series that has written it,
+/// so few series should write it. Each key therefore always uses the same pool, and a pool gets a new series only when
+/// all of its series are in use.
 const POOLS: u64 = 1_024;
 
 /// The extra pool for requests that have no single key.
@@ -45,9 +46,9 @@ impl Series {
 
     /// Makes the current write the last of its series, because it has several attempts.
     ///
-    /// A replica that is cut off may have applied one of them. A later write of the series would let it forget the
-    /// receipt, which shows that its attempt is a duplicate. The attempts still name the series, so that the key can
-    /// forget the previous write.
+    /// A replica that is cut off may have applied one attempt, and the other replicas another. When it returns, only
+    /// the receipt shows that the two are the same write. A later write of the series would let the replicas forget
+    /// that receipt. The attempts still name the series, so that the key can forget the previous write.
     pub(crate) fn end(&mut self) {
         self.has_ended = true;
     }

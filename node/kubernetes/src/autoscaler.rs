@@ -1,9 +1,9 @@
 //! Computes the steps by which an autoscaled StatefulSet grows and shrinks, so that all zones have equally many pods.
 //!
 //! With N = 3 in three zones, each zone stores all data. A fourth and a fifth pod therefore take no load from the pod
-//! that is still alone in its zone. They do lower the average that a HorizontalPodAutoscaler looks at, and its policies
-//! can limit a step but not enlarge it. So the nodes round its steps up to a multiple of the number of zones, and take
-//! the steps down themselves, based on the autoscaler's own measurements.
+//! that is still alone in its zone. But they lower the average load, so a HorizontalPodAutoscaler may stop there, and
+//! it cannot be told to add pods in threes. So the nodes round its steps up to a multiple of the number of zones. They
+//! also scale the set down themselves, based on the autoscaler's measurements.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ pub async fn prepare_release(api: &ApiServer, name: &str) -> Result<(), Kubernet
 }
 
 /// Copies the *declarations*, which are the file `apply.json` that the chart's job applies to the cluster. After a
-/// rollback, a job has to undo them, but by then Helm has replaced the original.
+/// rollback, a job has to undo them. It reads this copy, because Helm has replaced the original by then.
 async fn save_declarations(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
     let config_map = api.get(Kind::ConfigMap, &format!("{name}-apply")).await?.unwrap_or_default();
     let declarations = config_map["data"]["apply.json"].as_str().unwrap_or("{}");
@@ -29,8 +29,9 @@ async fn save_declarations(api: &ApiServer, name: &str) -> Result<(), Kubernetes
 /// Such a field keeps its value if Helm leaves it out, and takes Helm's value without a conflict otherwise. If Helm
 /// left out `replicas` while it owned the field, the set would shrink to one pod.
 ///
-/// The selector guards against a skipped hook. The chart always leaves out both fields together. If Helm still owns
-/// them, the set would lose its selector, so Kubernetes refuses the change.
+/// The selector guards against a skipped hook. When the chart leaves out `replicas`, it leaves out the selector too.
+/// Without the hook, Helm still owns both, so the change would remove the selector. Kubernetes refuses that, and the
+/// set keeps its pods.
 async fn disown_replicas(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
     let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
     let Some(managers) = set["metadata"]["managedFields"].as_array() else { return Ok(()) };

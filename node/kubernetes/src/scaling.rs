@@ -1,8 +1,9 @@
 //! Decides which members leave the cluster when their StatefulSet is scaled down.
 //!
-//! A member is *surplus* if the set no longer includes its pod. Surplus members leave, except for the lowest ones that
-//! are needed to keep N replicas of each key. The decision depends only on the present state of the set and the
-//! cluster, so all pods agree, in whatever order they were told to stop.
+//! A member is *surplus* if the set no longer includes its pod. Surplus members leave, unless they are needed to keep N
+//! replicas of each key. If five pods are scaled to two with N = 3, pods 3 and 4 leave, and pod 2 stays a member. The
+//! decision depends only on the present state of the set and the cluster, so all pods agree, in whatever order they
+//! were told to stop.
 
 use super::{ScaleDown, StatefulSet, StayReason};
 

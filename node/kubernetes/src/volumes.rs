@@ -17,8 +17,8 @@ const DATA: &str = "data";
 /// The JSON Pointer to the size in a claim or a claim template.
 const SIZE_POINTER: &str = "/spec/resources/requests/storage";
 
-/// How often to check whether a deleted set is gone. It keeps its name until the garbage collector has orphaned its
-/// pods.
+/// How many times to check whether a deleted set is gone. It keeps its name until the garbage collector has orphaned
+/// its pods.
 const DELETION_POLLS_MAX: usize = 480;
 
 /// The pause before each of those checks.

@@ -1,7 +1,8 @@
-//! The nodes of the search, and its memory of those that it has visited.
+//! The configurations of the search for a linearizable order, and the set of those that it has visited.
 //!
-//! A *configuration* is the point that some order of the steps has reached. It omits how that point was reached, so
-//! many orders share one configuration, and the search continues from it only once.
+//! The search puts the operations on a key, called *steps*, in order one at a time. A *configuration* is the key's
+//! state, together with the steps that have happened so far. It omits their order, so many orders share one
+//! configuration, and the search continues from it only once.
 
 use std::collections::HashMap;
 
@@ -10,8 +11,8 @@ use smallvec::SmallVec;
 use crate::slots::Slots;
 use crate::step::State;
 
-/// A class of interchangeable *endless* steps: operations without a response that have the same guard and effect. It is
-/// the index of the first of these steps.
+/// A class of interchangeable *endless* steps, which got no response and so may happen at any later time, or never. The
+/// steps of a class have the same condition and effect. The number is the index of the first of them.
 pub(crate) type EndlessKind = u32;
 
 /// Everything that the rest of the search depends on.
@@ -20,7 +21,8 @@ pub(crate) struct Configuration {
     /// The state of the key.
     pub(crate) state: State,
 
-    /// The slots of the steps that have happened, and whose end is still to come.
+    /// The steps that have happened, and whose end is still to come. Each is identified by its *slot*, a small number
+    /// that it holds from its begin to its end.
     pub(crate) done: Slots,
 
     /// The endless steps that have happened.
@@ -52,11 +54,11 @@ impl EndlessCounts {
 /// The configurations that the search has visited.
 ///
 /// Of two configurations that differ only in their endless steps, one is *better* if it has used a subset of the
-/// other's: it can still do all that the other can (M5). Only the best ones are kept.
+/// other's: it can still do all that the other can (rule M5 in `search.rs`). Only the best ones are kept.
 #[derive(Default)]
 pub(crate) struct Visited(HashMap<VisitedKey, SmallVec<EndlessCounts, 1>>);
 
-/// A configuration without its endless steps, and the index of the event that it has reached.
+/// A configuration without its endless steps, and the index of the *event* (a step's begin or end) that it has reached.
 #[derive(PartialEq, Eq, Hash)]
 struct VisitedKey {
     event: usize,

@@ -1,12 +1,13 @@
 //! Narrows a violation down to a few operations that contradict each other.
 //!
 //! `check` calls [`find`] when its search is stuck or has failed. `find` works on *parts*, which are excerpts of the
-//! history that are never stricter than the whole. So a part is *impossible*, that is, it has no valid order, only if
-//! the history is. There are three stages, each of which searches many parts:
+//! history that allow every order that the whole allows. So if a part is *impossible*, that is, it has no valid order,
+//! then so is the history. There are three stages, each of which searches many parts:
 //!
 //! 1. Widen a window around the moment at which the search is stuck, until the part in it is impossible.
 //! 2. Tighten both ends of that window by bisection.
-//! 3. Make as many of its steps optional as the contradiction allows. The remaining steps are the result.
+//! 3. Each operation is a *step*, which is either *certain* (it must happen) or *optional*. Make as many steps optional
+//!    as the contradiction allows. Those that stay certain are the result.
 
 use crate::part::Part;
 use crate::search::{Outcome, Search};
@@ -55,7 +56,8 @@ fn find_window<'a>(
         let from = around.saturating_sub(radius);
         let until = around.saturating_add(radius);
 
-        // The simplified history, which lacks some guards, comes first because it is much easier to search.
+        // The simplified history, which lacks the conditions "exists" and "is not", comes first because it is much
+        // easier to search.
         for history in simplified.into_iter().chain([whole]) {
             // One search may use half of the budget, and gives back what it leaves.
             let mut share = budget / 2;

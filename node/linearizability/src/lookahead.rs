@@ -1,10 +1,12 @@
-//! Answers the search's questions about the steps that begin after a given moment.
+//! Tells the search for a linearizable order what the later operations need, such as whether one of them must still
+//! read a certain value.
 //!
 //! The search uses the answers to skip orders that lead nowhere (the rules M3, M4 and M6 in `search.rs`). They do not
 //! depend on the order of the steps, so they are computed once, before it starts.
 //!
-//! A *step* is an operation, reduced to a guard on the key's state and an effect on it. It is *certain* if it must
-//! happen.
+//! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
+//! *effect* on the state. It is *certain* if it must happen. `now` is the moment that the search has reached, and
+//! *later* means after `now`.
 
 use std::collections::HashMap;
 use std::iter::successors;
@@ -58,7 +60,7 @@ impl Lookahead {
     }
 
     /// Returns true if this step is a certain write without a guard, and no step that begins later can depend on it.
-    /// [`Visibility::finished_from`] has the exact condition.
+    /// The search may then hide it behind another write. [`Visibility::finished_from`] has the exact condition.
     pub(crate) fn is_finished_write(&self, step: usize, now: Moment) -> bool {
         self.visibility.finished_from[step] <= now
     }

@@ -1,11 +1,16 @@
-//! Computes the configurations that the search tries next.
+//! Decides which operations the search for a linearizable order tries next.
+//!
+//! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
+//! *effect*. It is *open* from its begin to its end. A *configuration* is the key's state, and the steps that have
+//! happened.
 //!
 //! The search calls [`successors`] when it reaches the end of a step that has not happened yet, the *ending step*. That
 //! step must happen now, but other open steps may have to come before it. A *move* lets one open step with an effect
 //! happen. The rules M1 to M6 discard most moves; the header of `search.rs` says why each is safe.
 //!
-//! A *witness* of a state is a step without an effect whose guard accepts that state. An *optional* step need not
-//! happen. An *endless* step is an optional one that got no response, and so stays open.
+//! A *witness* of a state is a step without an effect whose guard accepts that state, such as a read of it. A *certain*
+//! step must happen, and an *optional* one need not. An *endless* step is an optional one that got no response, and so
+//! stays open.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +21,8 @@ use crate::step::{Effect, Guard, Moment, State, Step};
 
 /// The steps that have begun and not ended, whether or not they have happened.
 pub(crate) struct OpenSteps {
-    /// The index of the step in each slot. Only steps with an end have a slot.
+    /// The index of the step in each *slot*, a small number that identifies a step while it is open. Endless steps have
+    /// no slot.
     pub(crate) by_slot: Vec<Option<usize>>,
 
     /// The number of endless steps of each kind. Steps of one kind have the same guard and effect.
@@ -48,7 +54,8 @@ struct WaitingStep<'a> {
 
     /// Whether it is a *finished write*: it has no guard, every step that can see its value has begun, and no step with
     /// a guard can replace that value. Such a write *rides along* with any other write without a guard: it happens
-    /// directly before that one, which hides it (M3).
+    /// directly before that one, which hides it (M3). For example, an open `write a` that no read returns can go
+    /// directly before any `write b`, so the search need not try other places for it.
     is_finished_write: bool,
 }
 
@@ -178,7 +185,7 @@ impl<'a> Moves<'a> {
             return false;
         }
 
-        // An optional step may have no later place that the certain step could take.
+        // The two would swap places, but an optional `other` may never happen, which would leave no place for `step`.
         if step.is_certain && !other.step.is_certain {
             return false;
         }
@@ -188,7 +195,8 @@ impl<'a> Moves<'a> {
             return true;
         }
 
-        // If `other` accepts only the current state, the key has that state again at its later place.
+        // If `other` accepts only the current state, the key must have that state wherever `other` would happen later.
+        // So `step` can happen there instead, provided that both lead to the same state.
         let state = self.from.state;
         other.step.guard == Guard::Is(state) && other.step.apply(state) == step.apply(state)
     }

@@ -1,8 +1,11 @@
-//! The input of a search: a whole history, or a smaller or simpler part of it.
+//! Cuts out a smaller or simpler *part* of a key's history, as the input of a search for a linearizable order.
 //!
 //! `contradiction.rs` searches parts to narrow down a violation. A part is never stricter than its history: if the
 //! history is *possible*, that is, if its steps have a valid order, then so is the part. A part without such an order
 //! therefore proves a violation.
+//!
+//! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
+//! *effect*. A *certain* step must happen, and an *optional* one need not.
 
 use std::collections::HashSet;
 
@@ -91,9 +94,9 @@ fn states_after(earlier: &[Step], later: &[Step]) -> Vec<State> {
         }
     }
 
-    // A later addition can also lead from a number that no guard names to one that a guard names. Starting at the
-    // second number covers that, as if the addition had happened before the part. But a step with a broad guard may
-    // need the first number, as does a compare-and-set on the second number that was refused before the addition.
+    // Suppose that the key has 4, which no guard names, and a later `add 1` without a response leads to a read of 5.
+    // Starting at 5 covers that, as if the addition had come before the part. But a compare-and-set on 5 that was
+    // refused before the addition needs the 4. So with broad guards, every written number is a possible start.
     if has_unknown_sums && later.iter().any(Step::has_broad_guard) {
         states.extend(written.into_iter().filter(|state| state.number().is_some()));
     }

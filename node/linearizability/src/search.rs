@@ -37,14 +37,14 @@
 //!   at its end, if a step that begins later can see its state.
 //! - **M5** *Of two configurations that differ only in the endless steps that have happened, the one with fewer is
 //!   enough.* The other endless steps may never happen.
-//! - **M6** *A state that is still required is not left for good.* That is a state that a certain step requires, and to
-//!   which no step can lead back. On a counter that only rises, no step leads back to any lower number. Every addition
-//!   with a response returned its sum, so hardly a choice is left.
+//! - **M6** *A state that is still required is not left for good.* The search does not leave a state if a certain step
+//!   requires it, and no step can lead back to it. On a counter that only rises, no step leads back to any lower
+//!   number. Every addition with a response returned its sum, so hardly a choice is left.
 //!
 //! M1 to M5 are also safe in combination. Among the orders that lead from a configuration to the end of the history,
-//! take one with the fewest effects before the step that ends now, and sort it as in M2. The search tries its first
-//! step that does not ride along. From there, the rest of the order is possible without the steps that rode along, and
-//! it needs fewer effects, so the argument repeats.
+//! take one with the fewest effects before the step that ends now, and sort it as in M2. The search tries the first
+//! step of this order that does not ride along. From there, the rest of the order is possible without the steps that
+//! rode along, and it needs fewer effects, so the argument repeats.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

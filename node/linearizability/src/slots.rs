@@ -1,4 +1,5 @@
-//! A bit set in which the search records which of the open steps have happened.
+//! A bit set in which the search for a linearizable order records which of the operations in progress (*steps*) it has
+//! already placed in the order.
 //!
 //! A *slot* is a small number that a step holds from its begin to its end, and that later steps reuse. The set
 //! therefore grows with the number of concurrent operations, not with the length of the history.

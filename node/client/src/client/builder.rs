@@ -135,7 +135,8 @@ impl Builder {
         Self { routing: Routing::Never, ..self }
     }
 
-    /// Sends a request again only after an attempt has failed or timed out, and not because it is late.
+    /// Sends a request again only after an attempt has failed or timed out. By default, a slow attempt gets a *hedge*:
+    /// a second attempt that runs beside it.
     pub fn without_hedging(self) -> Self {
         Self { is_hedging: false, ..self }
     }

@@ -1,4 +1,4 @@
-//! Verifies the certificates of nodes against the CAs that a file has at the time of the handshake (K7).
+//! Verifies the certificates of nodes against the CAs that a file has at the time of the handshake.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use super::{ReloadingFile, WRITTEN_WITHIN};
 use crate::http::tls::{parse_roots, provider};
 use crate::{Error, Result};
 
-/// A verifier that leaves every decision to the standard one of rustls, and only chooses its roots.
+/// Delegates to the standard verifier of rustls, built from the file's CAs. `current` rereads the file at most once a
+/// second, `reread` does so at once, and `fallback` is the verifier that last accepted a certificate.
 #[derive(Debug)]
 pub(crate) struct CaFile(ReloadingFile<Arc<WebPkiServerVerifier>>);
 

@@ -21,6 +21,7 @@ pub struct TokenFile(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    /// The token in the file. Its *fallback* is the last token that a node has accepted.
     file: ReloadingFile<String>,
     status: Mutex<TokenStatus>,
 }

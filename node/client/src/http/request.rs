@@ -40,7 +40,7 @@ pub struct Request {
     /// Whether two attempts may run at once, as in a hedge, even if the HTTP method is not a safe one.
     pub(crate) may_overlap: bool,
 
-    /// The number of keys for which the response can have values. At least 1.
+    /// The number of keys for which the response can have values, at least 1. It sets the limit on the response's size.
     pub(crate) keys: usize,
 }
 

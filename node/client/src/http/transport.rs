@@ -48,10 +48,11 @@ pub(crate) type OptionalHeader<'a> = (&'a str, Option<&'a str>);
 /// Runs before a connection is opened. An error keeps it from being opened.
 pub(crate) type ConnectGuard = Arc<dyn Fn() -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
 
-/// A pool of HTTP/1.1 connections. Dropping a request closes its connection, which HTTP/2 would keep using.
+/// A pool of HTTP/1.1 connections. Dropping a request closes its connection, so a connection that hangs is not used
+/// again, as it would be with HTTP/2.
 ///
-/// It sends a URI unchanged (K5). An HTTP client that is built on a URL type would resolve `.` and `..`, which are
-/// valid keys.
+/// It sends a URI unchanged. An HTTP client that is built on a URL type would resolve `.` and `..`, which are valid
+/// keys.
 pub(crate) struct Transport {
     pool: Client<Connector, Full<Bytes>>,
     authorities: Authorities,
@@ -92,7 +93,8 @@ impl Transport {
         let has_connected = AtomicBool::new(false);
 
         // After a response, a connection needs a moment to return to the pool. Meanwhile the pool would open a new one
-        // for the next request, and behind a load balancer, that could reach another node. So later connections wait.
+        // for the next request, and behind a load balancer, that could reach another node. So opening a later
+        // connection is delayed, and the request takes the first one if that returns in time.
         self.guarded(Arc::new(move || {
             let must_wait = has_connected.swap(true, Ordering::Relaxed);
             Box::pin(async move {
@@ -193,8 +195,8 @@ fn build_request(
     let uri = format!("{endpoint}{}", request.path);
     let mut builder = http::Request::builder().method(&request.method).uri(uri);
 
-    // A proxy may normalise such a path to that of another key. With the original path in this header, the node notices
-    // that and rejects the request.
+    // A proxy may normalise a path such as `a//b` or `a/./b` to that of another key. With the original path in this
+    // header, the node notices that and rejects the request.
     if let Some(path) = request.path.split('?').next()
         && (path.contains("//") || path.contains("/."))
     {

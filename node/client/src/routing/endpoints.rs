@@ -1,7 +1,7 @@
 //! Finds out whether the client's endpoints are members of the cluster.
 //!
 //! By default, the client sends requests straight to replicas only if they all are. Any other endpoint may be a proxy
-//! that must see every request (K8).
+//! that must see every request.
 
 use std::net::SocketAddr;
 use std::time::Duration;

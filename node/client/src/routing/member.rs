@@ -1,7 +1,7 @@
 //! Sends requests to a member whose address comes from the routing table, and not from the program.
 //!
-//! By the time the client uses such an address, anything can listen there, and it must not get the access token (K3).
-//! So the address has to pass a check before its first use, after a failure, and before each new connection.
+//! By the time the client uses such an address, anything can listen there, and it must not get the access token. So the
+//! address has to pass a check before its first use, after a failure, and before each new connection.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -103,8 +103,8 @@ impl Member {
         }
     }
 
-    /// Sends a request. A response that routing may have caused becomes a temporary error, so that the client asks an
-    /// endpoint instead.
+    /// Sends a request. A 401, or a response that does not confirm the cluster's id, becomes a temporary error. The
+    /// client then asks one of its configured endpoints instead.
     pub(crate) async fn exchange(
         &self,
         request: &Request,
@@ -142,8 +142,9 @@ impl MembershipCheck {
     }
 }
 
-/// Lets a pool open a connection only after a check. An open connection always leads to the same process, but the pool
-/// replaces closed ones without notice.
+/// Lets a pool open a connection only after a check. An open connection needs no further check, because it always leads
+/// to the same process. But the pool replaces a closed one without notice, and another process may have the address by
+/// then.
 fn connect_guard(check: Arc<MembershipCheck>) -> ConnectGuard {
     Arc::new(move || {
         let check = check.clone();
