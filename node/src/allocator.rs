@@ -40,8 +40,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Lets the allocator return single pages. By default it returns only whole huge pages of 2 MiB, so a few live blocks could hold
-/// most of a small node's memory, and the node would keep refusing requests. The variable `MIMALLOC_ALLOW_THP` overrides this.
+/// Lets the allocator return single pages. The variable `MIMALLOC_ALLOW_THP` overrides this.
+///
+/// By default it returns only whole huge pages of 2 MiB. A few live blocks could then pin most of a small node's
+/// memory, and the node would keep refusing requests for lack of memory.
 pub(crate) fn allow_giving_back_small_pages() {
     const MAY_SPLIT_HUGE_PAGES: std::ffi::c_long = 1;
 

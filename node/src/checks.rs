@@ -34,7 +34,7 @@ pub(crate) fn add_exports(server: &Server, metrics: &Metrics, name: &str) {
     server.add_check(move || STDERR.is_stalled().then(|| log_stalled.clone()));
 }
 
-/// Checks that no member with the same keys runs on the same machine as this pod.
+/// Checks that no other replica of this pod's keys runs on the same machine, where one failure would take down both.
 ///
 /// Outside Kubernetes there is no such check, because zones say which nodes fail together.
 pub(crate) fn add_machine(server: &Server) {
@@ -102,8 +102,8 @@ pub(crate) fn add_certificates(
 
 /// Reports each folder that was set aside in the data directory, until an operator removes it.
 ///
-/// Such a folder holds the data of an earlier node that was given up. Folders are set aside only at startup, so it is
-/// enough to list them once.
+/// Such a folder holds the data of a former member that did not pass it on, so it may have the only copy of some
+/// writes. Folders are set aside only at startup, so it is enough to list them once.
 pub(crate) fn add_set_aside(server: &Server, name: &str, data_dir: &Path) {
     for folder in folders_set_aside(data_dir).unwrap_or_default() {
         let folder_name = folder.file_name().unwrap_or_default().display();

@@ -75,6 +75,7 @@ impl<W: Write> Write for EscapingWriter<W> {
         let text = String::from_utf8_lossy(without_newline);
         let shown = match self.format {
             LogFormat::Text => printable(&text),
+            // This variant writes escapes such as `\u001b`, which keep the line valid JSON.
             LogFormat::Json => printable_lines(&text),
         };
 

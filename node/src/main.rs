@@ -33,8 +33,8 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 static IS_NODE: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
-    // A node turns huge pages off before it parses the command line, because the parser would touch several of them.
-    // Other commands leave them on: they run programs, which would inherit the choice.
+    // Huge pages waste a small node's memory. A node turns them off before it parses the command line, because the
+    // parser would already touch several. Other commands leave them on: they run programs, which would inherit that.
     if std::env::args_os().nth(1).is_some_and(|command| command == "server") {
         memory::avoid_huge_pages();
         allocator::allow_giving_back_small_pages();
@@ -44,13 +44,15 @@ fn main() -> ExitCode {
     // A panic ends the process, unless it happens in code that is marked as contained, such as an HTTP handler.
     panics::end_unless_contained(end_after_panic);
 
-    // The command line also gets `fork` from the server. It binds an unused data directory to a new cluster.
+    // The command line needs two functions from the server's side: `run_server`, and `fork`, which assigns the data
+    // directory of a stopped node to a new cluster.
     rondo_cli::main(env!("VERSION_WITH_COMMIT"), rondo_server::fork, run_server)
 }
 
 /// Runs `rondo server` until the node has stopped.
 fn run_server(settings: Settings) -> Result<(), Box<dyn Error>> {
     IS_NODE.store(true, Ordering::Relaxed);
+    // This thread monitors the process's memory, and has the allocator return freed memory to the operating system.
     std::thread::Builder::new().name("memory".into()).spawn(|| memory::watch(allocator::give_back_memory))?;
 
     let result = node::run(settings);

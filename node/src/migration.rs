@@ -2,8 +2,6 @@
 //!
 //! While the migration runs, the node logs its progress, and answers on the client port: liveness probes succeed, and
 //! all other requests get a 503 that shows the progress.
-//!
-//! The *premises* are what the node has taken on its host: its secrets, its data directory and its ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +17,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Migrates the data, or returns at once if it has the current format.
 ///
-/// The process may end at any time during a migration. The next start then resumes it.
+/// `premises` holds the data directory and the ports that the node has opened. The process may end at any time during a
+/// migration. The next start then resumes it.
 pub(crate) async fn run(
     premises: &HostResources,
     settings: &Settings,

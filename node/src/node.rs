@@ -83,7 +83,8 @@ impl Node {
 
         // The premises are the node's secrets, its data directory and its ports.
         let premises = HostResources::take(&settings)?;
-        // A member keeps the name with which it joined. This fails if the directory is a copy of a running member's.
+        // A member keeps the name with which it joined, whatever the settings say. `identify` also fails if the data
+        // directory is a copy of a running member's.
         settings.name = premises.identify(&settings).await?;
 
         // An empty pod must join the cluster that its StatefulSet already has, instead of bootstrapping another.
@@ -105,6 +106,7 @@ impl Node {
         let warning_days = settings.certificate_warning_days;
         let worker_count = usize::from(settings.worker_threads);
 
+        // Through these two closures, the server reads the HTTP layer's statistics about clients.
         let http_for_latencies = http.clone();
         let http_for_requests = http.clone();
         let latencies = Box::new(move || http_for_latencies.latencies());
@@ -116,7 +118,9 @@ impl Node {
         checks::add_exports(&server, &metrics, &name);
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
 
-        // A drain closes connections in stages, each with a signal: `clients`, then `peers`, then `listeners`.
+        // A *drain* is the orderly end of all connections at shutdown. It has three stages, each with a signal:
+        // `clients` (clients are sent away, and the peer port closes), `peers` (their idle connections end), and
+        // `listeners` (the client port closes).
         let drain = DrainSignals::default();
         let make_services = server.worker();
         let http_for_workers = http.clone();
@@ -125,6 +129,7 @@ impl Node {
             (Http::new(Arc::new(service), http_for_workers.clone()), peer_server)
         })?;
 
+        // This task closes the idle connections of clients whenever the node is not ready.
         tokio::spawn(rondo_http::dismiss_idle_clients(server.service(), http.clone()));
         // The agent keeps the node in step with its StatefulSet, and decides when it may stop.
         let pod_agent = pod.map(|pod| PodAgent::start(pod, &server, ca_file));
@@ -139,6 +144,7 @@ impl Node {
             tokio::spawn(identity.follow(|| ()));
         }
 
+        // The peer port closes in the first stage of a drain (`clients`), and the client port in the last.
         let open = OpenConnections::default();
         tokio::spawn(accept_peers(ports.peer, workers.clone(), open.clone(), drain.clients.subscribe()));
         tokio::spawn(accept_clients(ports.client, http, workers.clone(), open.clone(), drain.listeners.subscribe()));
@@ -149,10 +155,10 @@ impl Node {
             () = signals.wait() => true,
             ended = &mut membership => match ended? {
                 MembershipEnd::Left => false,
-                // These two calls replace the process with a new one, and return only if that fails.
-                // A node that was removed while it was away joins again as a new node. An outdated node has found that
-                // its disk is an old copy, and restarts to be refilled.
+                // The node was removed while it was away, so it joins again as a new node. Both `restart_as` calls
+                // replace the process with a new one, and return only if that fails.
                 MembershipEnd::Removed => return Err(server.restart_as_new_node()),
+                // The node has found that its disk is an old copy, so it restarts to be refilled.
                 MembershipEnd::Outdated => return Err(server.restart_as_old_copy()),
             },
         };

@@ -9,9 +9,7 @@
 //! - `isolation` makes the pod unready while it is cut off from the others.
 //! - `rollout` finds broken pods that block a rolling update, and `events` tells the operator about such waits.
 //!
-//! `Pod` has this pod's ordinal, the name of its StatefulSet (`set`) and a client for the API server (`api`). The
-//! *state ConfigMap* is the one in which the pods record their cluster's id and size. A pod is *surplus* if a
-//! scale-down removes its ordinal.
+//! The *state ConfigMap* is where the pods record their cluster's id and size.
 
 mod autoscale;
 mod events;
@@ -48,7 +46,7 @@ pub(crate) fn listen_on_ipv6_if_needed(pod: &Pod, settings: &mut Settings) {
 }
 
 /// Whether the state ConfigMap records that the pods of this StatefulSet have bootstrapped a cluster before. An empty
-/// node must then not bootstrap another (G3).
+/// node must then not bootstrap a second one (invariant G3 of `rondo-gossip`).
 pub(crate) async fn has_cluster(pod: &Pod) -> bool {
     let name = publish::state_config_map_name(pod);
     let has_cluster = match pod.api.get(Kind::ConfigMap, &name).await {
@@ -71,7 +69,9 @@ pub(crate) async fn has_cluster(pod: &Pod) -> bool {
 
 /// Keeps this node in step with its StatefulSet. The background tasks and health checks of a pod share one agent.
 pub(crate) struct PodAgent {
+    /// This pod's `ordinal`, the name of its StatefulSet (`set`), and a client for the API server (`api`).
     pod: Pod,
+    /// The running node. Its `view()` has the members and their liveness, and is `None` until the node has joined.
     service: Service,
     /// The file with the CA certificates for TLS between nodes.
     ca_file: Option<PathBuf>,
@@ -123,7 +123,7 @@ impl PodAgent {
     /// Periodically reads the StatefulSet and publishes the cluster's state.
     async fn keep_polling(self: Arc<Self>) {
         let mut was_failing = false;
-        // Since when the load has been low enough for fewer pods.
+        // The time since which the load has been low enough for a scale-down. `publish` updates it.
         let mut low_load_since = None;
 
         loop {
@@ -162,7 +162,8 @@ impl PodAgent {
 
         let mut members = Vec::new();
         for member in view.topology().members() {
-            // A member of another region cannot fill a replica slot of this region, so it does not count.
+            // Skip members that were declared lost, and those of other regions, which cannot hold this region's
+            // replicas.
             if member.role == Role::Lost || view.region(member.id) != view.region(view.this()) {
                 continue;
             }
@@ -173,6 +174,7 @@ impl PodAgent {
             });
         }
 
+        // The fewest members that this region must keep.
         let members_needed = view.topology().members_needed(view.this());
         Some(Scaling { set, members, members_needed })
     }
@@ -214,7 +216,7 @@ impl PodAgent {
         Some(Problem::PodForbidden { error })
     }
 
-    /// Returns a problem if some members have data but no pod.
+    /// Returns a problem if some members are *stranded*: they are down, and the StatefulSet has no pods for them.
     fn missing_pods(&self) -> Option<Problem> {
         let namespace = self.last_read.lock().clone()?.namespace;
         let (description, remedy) = self.scaling()?.stranded(&namespace, &self.pod.set)?;

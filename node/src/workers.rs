@@ -24,16 +24,17 @@ use placement::Placement;
 
 /// Threads that serve connections until this is dropped. Open connections end with them.
 pub(crate) struct WorkerThreads {
+    /// Runs each connection as a task on one of the workers.
     placement: Arc<Placement>,
     /// Each worker's HTTP server.
     http: Arc<PerWorker<Arc<Http>>>,
-    /// Each worker's server for peers. Each server has limits of its own, so new connections are assigned to all the
-    /// servers in turn, regardless of which worker runs the connection.
+    /// Each worker's server for peers. Each server has limits of its own. To use the capacity of all, even while only
+    /// one worker is active, new connections are assigned to the servers in turn, whichever worker runs them.
     peer_servers: Vec<Arc<PeerServer>>,
     tls: Option<Arc<TlsIdentity>>,
-    /// Whether the connections of clients have to end.
+    /// Becomes true during a shutdown, when the connections of clients have to end.
     drain_clients: watch::Receiver<bool>,
-    /// Whether the connections of peers have to end.
+    /// Becomes true during a shutdown, when the connections of peers have to end.
     drain_peers: watch::Receiver<bool>,
     /// The number that the next connection gets. The number determines the connection's worker.
     next_number: AtomicUsize,
@@ -73,7 +74,8 @@ impl WorkerThreads {
                 http.set(http_server);
                 let _ = peer_server_sender.send(peer_server);
 
-                // Connections run as tasks that `placement` spawns on this runtime.
+                // Measure the load until `WorkerThreads` is dropped. Meanwhile the connections run as tasks that
+                // `placement` spawns on this runtime.
                 tokio::select! {
                     biased;
                     () = placement.keep_measuring() => {}
@@ -102,7 +104,8 @@ impl WorkerThreads {
         }))
     }
 
-    /// Begins to serve a connection to the client port. Its permit counts towards the connection limit.
+    /// Begins to serve a connection to the client port. Until it ends, `permit` counts it towards the connection limit,
+    /// and `counted` makes a shutdown wait for it.
     pub(crate) fn serve_client(&self, stream: TcpStream, permit: ConnectionPermit, counted: CountedConnection) {
         let tls = self.tls.clone();
         let http = self.http.clone();

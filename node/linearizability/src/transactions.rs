@@ -6,9 +6,9 @@
 //! - **Lists**, to which clients append unique numbers. A read shows the order of all appends before it. So the history
 //!   says which transaction must come before which, and it is strictly serializable exactly if that graph has no cycle
 //!   (Kingsbury and Alvaro, "Elle", 2020).
-//! - **Accounts**, to which clients add amounts. Each balance, and the sum of all, must lie between what had certainly
-//!   and what had possibly been added. Transfers add nothing to the sum, so it is exact. This finds fewer anomalies
-//!   than lists do.
+//! - **Accounts**, to which clients add amounts. A balance must include the additions that ended before it was read,
+//!   and may include concurrent ones. A transfer between accounts must not change the sum of all. This finds fewer
+//!   anomalies than lists do.
 //!
 //! ```
 //! use rondo_linearizability::transactions::{Kind, Outcome, Transaction, check};
@@ -38,8 +38,9 @@ const ITEMS_SHOWN_MAX: usize = 4;
 
 /// What a client did and saw in one transaction. Its reads come before its writes.
 ///
-/// A single request is a transaction with one key. If the outcome is unknown, the reads count only once another
-/// transaction has seen one of its appends. A client can therefore record the transaction's conditions as its reads.
+/// A single request is a transaction with one key. If the outcome is unknown, the reads are checked only if another
+/// transaction has seen one of this one's appends, which proves that it happened. A client can therefore record the
+/// transaction's conditions as its reads: if it happened, they were true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// The client's name. It is shown in an anomaly, and means nothing to the checker.

@@ -15,9 +15,9 @@ const TIMELINE_WIDTH: usize = 72;
 /// The largest distance between two consecutive times on the timeline, in characters.
 const SPACING_MAX: usize = 4;
 
-/// Operations of a history that no order explains.
+/// Operations of a history whose responses no sequential order explains.
 ///
-/// Nothing that the other operations did could explain them either. Its text is a timeline with one line for each
+/// The history's other operations cannot explain them either. `Display` writes a timeline with one line for each
 /// operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
@@ -28,7 +28,7 @@ pub struct Violation {
     pub reason: Option<Reason>,
 }
 
-/// An operation of a violation.
+/// One of the operations that a violation shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Culprit {
     /// The index of the operation in the history.
@@ -42,7 +42,8 @@ pub struct Culprit {
 }
 
 impl Violation {
-    /// Describes steps that contradict each other. A step is the search's form of an operation.
+    /// Builds the report from the `steps` that the checker found to contradict each other. A step stands for the
+    /// operation of `history` whose index is its `source`.
     pub(crate) fn new(steps: &[Step], history: &[Operation]) -> Self {
         let culprits = sorted_by_begin(steps.iter().map(|step| step.source), history);
 
@@ -56,6 +57,7 @@ impl Violation {
         let shown = sorted_by_begin(culprits.iter().copied().chain(writers), history);
         let mut violation = Self::unexplained(&shown, history);
 
+        // `explain` looks for a known pattern, such as a stale read, and names the operation whose response is wrong.
         if let Some(explanation) = explain(&culprits, &shown, history) {
             violation.reason = Some(explanation.reason);
             if let Some(culprit) = violation.operations.iter_mut().find(|culprit| culprit.index == explanation.index) {
@@ -132,7 +134,8 @@ fn bars(operations: &[Operation]) -> Vec<String> {
 
     let mut bars = Vec::new();
     for (begin, end) in moments(operations) {
-        // A moment is the rank of a time, counted from 1. A missing end comes after all of them.
+        // `moments` replaces each time with its rank among all begins and ends, counted from 1. A missing end becomes a
+        // number above all ranks.
         let has_end = end as usize <= time_count;
         let begin_column = (begin as usize - 1) * spacing;
         let end_column = if has_end { (end as usize - 1) * spacing } else { time_count * spacing };

@@ -1,10 +1,19 @@
 //! Computes for each write how long the key can keep its value, and which steps can see the value in that time.
 //!
-//! `lookahead.rs` does this once before a search, for the rules M3 and M4 in `search.rs`. A *step* is an operation,
-//! reduced to a guard on the key's state and an effect on it. It is *certain* if it must happen. Only a step with a
-//! guard can see a value.
+//! The linearizability checker searches for an order of a key's operations that explains their responses. With these
+//! facts, computed once beforehand, it skips orders that differ only in where an unseen write stands (M3 and M4 in
+//! `search.rs`). Overestimating what a step can see is safe: the search just skips fewer orders.
 //!
-//! The results may overestimate what a step can see. The search then only skips fewer orders.
+//! A *step* is an operation reduced to a *guard*, the states of the key in which its response is right, and an *effect*
+//! on the state. Only a step with a guard can see a value:
+//!
+//! | operation | guard | effect |
+//! |---|---|---|
+//! | write "a" | `Anything` (no guard) | sets "a" |
+//! | read that returned "a" | `Is` "a" | `Keep` (no effect) |
+//! | successful compare-and-set from "a" to "b" | `Is` "a" | sets "b" |
+//!
+//! A step is *certain* if it is known to have happened. A `Moment` is a position among all begins and ends of steps.
 
 use std::collections::HashMap;
 
@@ -13,13 +22,15 @@ use crate::step::{Effect, Guard, Moment, State, Step};
 
 /// What can depend on each step's value. Every vector has an entry for each step.
 pub(crate) struct Visibility {
-    /// The moment from which a certain write without a guard is *finished*: every step that can see its value has
-    /// begun, and no step with a guard can replace that value, except for its follower. The same must hold for the
-    /// follower, and so on. `Moment::MAX` for a write that is never finished, and for all other steps.
+    /// The moment from which a write is *finished*, which means that no step that begins later can depend on it.
+    ///
+    /// Every step that can see its value must have begun, and no step with a guard may be able to replace the value,
+    /// except for the write's follower (see below). The same must hold for the follower, and so on. Only a certain
+    /// write without a guard can be finished. All other entries are `Moment::MAX`.
     pub(crate) finished_from: Vec<Moment>,
 
-    /// The step's *follower*, which is the next step with an effect in every order. The follower requires and replaces
-    /// a value that only this step writes, as a successful compare-and-set does.
+    /// The index of the step's *follower*: the step with an effect that must come next in every order. If only this
+    /// step writes "a", and exactly one compare-and-set has replaced "a", that compare-and-set is the follower.
     pub(crate) followers: Vec<Option<usize>>,
 
     /// The last begin of a step that can see the state after this step, or 0 if there is none.
@@ -27,6 +38,7 @@ pub(crate) struct Visibility {
 }
 
 impl Visibility {
+    /// `part` is a piece of the history: its steps, sorted by begin, and the states that the key can have before them.
     pub(crate) fn new(part: &Part) -> Self {
         let steps = &part.steps;
         let observers = Observers::new(part);
@@ -44,7 +56,8 @@ impl Visibility {
         visibility
     }
 
-    /// Goes from a write to its follower, and on to the last one. Records these links, and when the write is finished.
+    /// Walks from a write to its follower, to that step's follower, and so on. Fills in `followers` on the way, and the
+    /// write's `finished_from` at the end.
     fn follow_chain(&mut self, write: usize, steps: &[Step], observers: &Observers) {
         let mut finished_from = 0;
         let mut current = write;
@@ -169,8 +182,8 @@ impl Observers {
         self.other_replacers.overlaps(step.begin, until)
     }
 
-    /// Returns the step that must replace this state. There is such a step if the state comes about only once, and if
-    /// exactly one step requires and replaces it, which is certain.
+    /// Returns the step that must replace this state. There is such a step if the state comes about only once, exactly
+    /// one step requires and replaces it, and that step is certain.
     fn follower(&self, state: State, steps: &[Step]) -> Option<usize> {
         if self.origin_counts.get(&state) != Some(&1) {
             return None;
@@ -199,7 +212,7 @@ fn overwrites(steps: &[Step]) -> Vec<Overwrite> {
     overwrites
 }
 
-/// The times during which some steps are open, in the order of their begins.
+/// The times during which some steps are *open* (begun and not ended), in the order of their begins.
 #[derive(Default)]
 struct Intervals(Vec<Interval>);
 

@@ -27,7 +27,7 @@ pub use version::{Content, Expiry, Version};
 /// Maximum number of `siblings` in a line. No bucket allows more.
 pub const SIBLINGS_MAX: usize = 1_000;
 
-/// The fields that a line can have in addition to those of a version.
+/// The fields that a line can have besides `version::FIELDS`, which describe a value and its metadata.
 const FIELDS: &[&str] = &[
     "op",
     "bucket",
@@ -134,7 +134,7 @@ impl Line {
         self.has_op("get")
     }
 
-    /// Whether the line is a write whose result reveals something of the stored value.
+    /// Whether the line is a write whose result reveals something of the stored value, such as the sum of an `add`.
     pub fn reads_as_it_writes(&self) -> bool {
         self.has_op("add") || self.has_op("patch")
     }
@@ -156,11 +156,12 @@ impl Line {
     }
 }
 
-/// Reads the field `key`. A key that exceeds the limit of all text fields gets the same error as any other long key.
+/// Reads the field `key`.
 fn read_key(fields: &Fields) -> Result<String, LineError> {
     const QUOTES_BYTES: usize = 2;
 
     let key = fields.required_text("key");
+    // `Field` here means that the key exceeds the size limit for text fields. Report it like any other overlong key.
     if matches!(key, Err(LineError::Field { .. }))
         && let Some(json) = fields.get("key")
     {
@@ -190,6 +191,7 @@ pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<CheckedValue>, LineErro
 
     match line.operation(NO_LIMIT)? {
         Operation::Put(content) => Ok(vec![check_value(&content, now_us)?]),
+        // A put with `siblings` has several values.
         Operation::Replace(versions) => {
             versions.iter().map(|version| check_value(&version.content(NO_LIMIT)?, now_us)).collect()
         }

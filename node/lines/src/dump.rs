@@ -27,6 +27,8 @@ pub enum JsonSpelling {
 impl JsonSpelling {
     /// Appends the field or fields with a value.
     fn push(self, out: &mut Vec<u8>, value: &[u8], content_type: &str) {
+        // A `ValueForm` is the value in one of the three fields. `exact` picks a field that preserves every byte, and
+        // `readable` picks `value` for JSON even if that loses white space.
         let exact = ValueForm::exact(value, content_type);
         let is_readable_already = matches!(exact, ValueForm::Json(_));
         if self == Self::Exact || is_readable_already {
@@ -49,8 +51,10 @@ impl JsonSpelling {
     }
 }
 
-/// Returns the line that stores the live versions of a key again, or nothing if there are none. `conflict` and
-/// `blind_put` are properties of the key's bucket.
+/// Returns a `put` line with the versions that a read of the key would get, or no bytes if there are none.
+///
+/// Two properties of the key's bucket matter. `conflict` says whether a read gets all siblings or one version, and
+/// `blind_put` whether a put without a context overwrites the key or adds a sibling.
 pub fn dump_line(
     key: &Key,
     object: &Object,
@@ -71,8 +75,8 @@ pub fn dump_line(
     push(&mut out, "key", &key.key());
     out.push(b',');
 
-    // A line with `siblings` always replaces what the key has. A plain put does so only if the bucket lets blind writes
-    // overwrite.
+    // Loading the line must replace what the key has. A line with `siblings` always does. The shorter plain put does so
+    // only if the bucket lets blind writes overwrite.
     match live[..] {
         [only] if blind_put == BlindPut::Overwrite => push_version(&mut out, only, spelling),
         _ => push_siblings(&mut out, &live, spelling),
@@ -82,8 +86,9 @@ pub fn dump_line(
     out
 }
 
-/// Estimates the size of the JSON for these versions and the object around them. Only text with many escapes needs
-/// more. Reserving it matters for large values, because a buffer that grows exists twice for a moment.
+/// Estimates how many bytes to reserve for a JSON object with these versions. Only text with many escapes needs more.
+///
+/// Reserving matters for large values: while a buffer grows, its old and its new allocation both take memory.
 pub fn text_capacity(versions: &[&Sibling]) -> usize {
     /// The allowance for the other fields of each version, and of the object around them.
     const OTHER_FIELDS_BYTES: usize = 1 << 10;
@@ -118,6 +123,7 @@ pub fn push_version(out: &mut Vec<u8>, version: &Sibling, spelling: JsonSpelling
     let value = version.value.as_deref().unwrap_or_default();
     spelling.push(out, value, &content_type(metadata));
 
+    // `HeaderText` becomes a JSON string, or `{"base64":…}` if the bytes are not UTF-8.
     let type_bytes = if metadata.content_type.is_empty() { DEFAULT_TYPE.as_bytes() } else { &metadata.content_type };
     out.push(b',');
     push(out, "content_type", &HeaderText::new(type_bytes));

@@ -63,7 +63,8 @@ fn is_array(body: &Bytes) -> bool {
     let mut lines = non_blank_lines(body);
     let Some(first) = lines.next() else { return false };
 
-    // An array that ends on the first line, and is followed by an object, is a bad line of newline-delimited JSON.
+    // If the first line is `[…]` and the second begins an object, the body is newline-delimited JSON whose first line
+    // is invalid.
     if matches!(first, [b'[', .., b']']) && matches!(lines.next(), Some([b'{', ..])) {
         return false;
     }
@@ -84,8 +85,8 @@ fn split_array(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingErro
 fn split_objects(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingError> {
     let lines: Vec<Bytes> = non_blank_lines(body).take(count_max + 1).map(|line| body.slice_ref(line)).collect();
 
-    // The usual body need not be parsed here. If each line begins with `{` and ends with `}`, no object spans two
-    // lines, because JSON never has `{` right after `}`. A single line could still be several objects.
+    // The fast path needs no parsing. If each line begins with `{` and ends with `}`, no object spans two lines,
+    // because JSON never has `{` right after `}`. A body of one line takes the slow path, as it could be `{…}{…}`.
     let is_in_braces = |line: &Bytes| matches!(line[..], [b'{', .., b'}']);
     if lines.len() > 1 && lines.iter().all(is_in_braces) {
         return Ok(lines);
@@ -97,7 +98,8 @@ fn split_objects(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, FramingEr
         match value {
             Ok(value) if value.get().starts_with('{') => objects.push(body.slice_ref(value.get().as_bytes())),
 
-            // Split by lines instead, so that only the bad line fails.
+            // After a value that is not an object, or a syntax error in newline-delimited JSON, split by lines instead.
+            // Only the bad line then fails.
             Ok(_) => return Ok(lines),
             Err(_) if is_newline_delimited(&lines, objects.first()) => return Ok(lines),
 
@@ -117,6 +119,7 @@ fn is_newline_delimited(lines: &[Bytes], first_object: Option<&Bytes>) -> bool {
         None => lines.first().is_none_or(|line| line != "{"),
     };
 
+    // Whatever the start, a line that is a valid operation by itself is evidence enough.
     starts_like_it || lines.iter().any(|line| Line::parse(line).is_ok())
 }
 

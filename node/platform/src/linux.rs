@@ -64,7 +64,7 @@ fn read_limit(file: &Path) -> Option<u64> {
     text.trim().parse().ok()
 }
 
-/// Returns the directories of a control group and of its parents. In a container, only the outermost one may exist.
+/// Returns the directories of a control group and of its parents. In a container, all but the outermost can be missing.
 ///
 /// `line` is a line of `/proc/self/cgroup`: `ID:CONTROLLERS:PATH`. Returns `None` if the group does not control memory.
 fn group_directories(line: &str, root: &Path) -> Option<Vec<PathBuf>> {
@@ -102,7 +102,7 @@ pub fn open_descriptors() -> Option<usize> {
 
 /// Chooses between small and huge pages for new memory. If an operator has turned huge pages off, they stay off.
 pub fn use_small_pages(are_small: bool) -> io::Result<()> {
-    // After the first call, the kernel's flag may be this function's own setting instead of the operator's.
+    // The operator's choice is read only once, because this function overwrites the kernel flag that holds it.
     static DISABLED_AT_START: OnceLock<bool> = OnceLock::new();
     let were_disabled = *DISABLED_AT_START.get_or_init(|| transparent_huge_pages_are_disabled().unwrap_or(true));
 
@@ -150,8 +150,9 @@ pub fn begin_read(file: &File, offset: u64, len: u64) {
     }
 }
 
-/// Asks the kernel to start writing the file to disk from `offset` on. Pages that are being written stay in the page
-/// cache, and the others leave it. The next sync reports any error.
+/// Asks the kernel to start writing the file to disk from `offset` on. The next sync reports any error.
+///
+/// `DontNeed` starts the write-back of dirty pages. As a side effect, it drops the clean pages from the page cache.
 pub fn begin_write_back(file: &File, offset: u64) {
     let _ = rustix::fs::fadvise(file, offset, None, Advice::DontNeed);
 }

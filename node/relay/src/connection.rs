@@ -1,8 +1,9 @@
-//! Forwards one connection through the relay.
+//! Forwards one connection through the relay, a TCP proxy that simulates the distance between regions on one machine.
 //!
 //! The first bytes tell which server has opened the connection, and so whether it crosses regions. After that, each
 //! direction passes through a queue of chunks. A chunk leaves the queue half a round trip after it was read, or later
-//! if a *cut* (a simulated network partition) separates the two ends.
+//! if a *cut* (a simulated network partition) separates the two ends. A `Site` is one server behind the relay, with its
+//! region.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -108,6 +109,7 @@ impl Route {
     /// Whether one of the cuts separates the two ends.
     fn is_cut(&self, cuts: &BTreeSet<Cut>) -> bool {
         let Some(from) = &self.from else { return !cuts.is_empty() };
+        // A cut names the regions and nodes on one of its sides, so it separates the ends if it names exactly one.
         cuts.iter().any(|cut| from.is_named_by(cut) != self.to.is_named_by(cut))
     }
 

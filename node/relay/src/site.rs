@@ -1,7 +1,8 @@
 //! Describes one server behind the relay: its region, its address, and how to recognise the connections that it opens.
 //!
-//! The id and the address of a node are read from its data directory for each connection. So a node can restart on
-//! another port, or with a new id, without the relay being told.
+//! The relay is a TCP proxy that simulates the distance between regions. For each connection, it reads the id and the
+//! address of a node from the node's data directory. So a node can restart on another port, or with a new id, without
+//! the relay being told.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -62,7 +63,8 @@ impl Site {
     /// Whether more bytes are needed to identify the sender of a connection to this server.
     pub(crate) fn awaits_sender(&self, first_bytes: &[u8]) -> bool {
         match self.server {
-            // A node sends its hello as the body of a POST. Anything else, such as TLS, will not show a node id.
+            // A node sends its hello as the body of a POST, hence the `P`. Anything else, such as TLS, will not show a
+            // node id.
             Server::Node(_) => first_bytes.starts_with(b"P") && sender_id(first_bytes).is_none(),
             Server::Other { .. } => false,
         }

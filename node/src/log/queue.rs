@@ -29,8 +29,9 @@ pub(crate) struct LineQueue {
 struct QueueState {
     /// The lines that the writing thread has not taken yet.
     lines: Vec<u8>,
+    /// The bytes of all lines that were ever queued.
     queued_bytes_total: u64,
-    /// Includes the bytes of failed writes, so the difference from `queued_bytes_total` is what still waits.
+    /// The bytes that were ever written, or whose write failed. The rest of `queued_bytes_total` still waits.
     written_bytes_total: u64,
     /// The number of lines that were lost, because the queue was full or a write failed.
     dropped_total: u64,

@@ -1,18 +1,14 @@
-//! Steers the StatefulSet's HorizontalPodAutoscaler, if it has one. The lowest pod that is up does this on every poll.
+//! Keeps the StatefulSet's HorizontalPodAutoscaler, if it has one, from scaling in ways that harm the cluster.
 //!
-//! The autoscaler knows nothing about the cluster, so the node corrects it in two ways:
+//! Each node's `PodAgent` polls the StatefulSet. Of the pods that are up, the one with the lowest ordinal then calls
+//! `autoscale`. The autoscaler knows nothing about the cluster, so the node corrects it in two ways:
 //!
 //! - It turns scaling up and scaling down off while they would do harm. For example, moving data to a new pod takes CPU
 //!   time, which the autoscaler would mistake for load from clients.
-//! - In some clusters, a single new pod may not relieve the busiest member, but a new pod in every zone does. The node
-//!   then resizes the StatefulSet itself, to the multiple of the number of zones that [`Autoscaler::resize`] chooses.
+//! - It keeps the zones even where one new pod would not help. With N = 3 and three zones, each zone holds all the
+//!   data, so a fourth pod relieves only its own zone. The node then resizes the StatefulSet itself, in steps of 3.
 //!
 //! Kubernetes calls the pods of a StatefulSet its "replicas". This file says *pods*, to avoid confusion.
-//!
-//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. `Scaling` is a snapshot of
-//! that set and of the region's members, and its `members_needed` is the fewest members that the region must keep. A
-//! *move* is the transfer of partitions after a membership change. `api.ensure` gives an existing Kubernetes object the
-//! given fields.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +22,8 @@ use tokio::time::{Instant, sleep};
 
 use super::PodAgent;
 
-/// The CPU time of a move shows in the autoscaler's metrics for this long.
+/// A *move* is the transfer of partitions after a membership change. Its CPU time shows in the autoscaler's metrics for
+/// this long.
 const MOVE_VISIBLE_FOR: Duration = Duration::from_secs(60);
 /// How often a node records that a move is still going on.
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,6 +41,8 @@ impl PodAgent {
 
     /// Tells the autoscaler in which directions it may scale, and resizes the StatefulSet if its zones must stay even.
     ///
+    /// `scaling` is a snapshot of the StatefulSet and of this region's members.
+    ///
     /// The load must stay low for a while before pods are removed. `low_load_since` is when that wait began. The result
     /// is its value for the next call, which is `None` unless the wait continues.
     pub(super) async fn autoscale(
@@ -55,13 +54,14 @@ impl PodAgent {
         let Some(object) = api.get(Kind::HorizontalPodAutoscaler, set).await? else { return Ok(None) };
         let pods = scaling.set.replicas();
 
-        // This is `Some` if the node resizes the StatefulSet itself.
+        // The number of zones if the node resizes the StatefulSet itself, and otherwise `None`.
         let zones = match self.zones_that_grow_together() {
             Some(zones) if self.may_scale().await? => Some(zones),
             _ => None,
         };
 
-        // A move that waits for a member that is down may never end, and the other members then need help most.
+        // Scaling pauses around a move. But growing is allowed while a member is down: the move may then never end, and
+        // the remaining members need help most.
         let has_moved_recently = self.data_moved_at.lock().is_some_and(|at| at.elapsed() < MOVE_VISIBLE_FOR);
         let can_grow = !has_moved_recently || scaling.members.iter().any(|member| member.is_down);
         // `scaling.can_shrink()` requires that enough members would remain, that none is down or leaving, and that the
@@ -69,12 +69,15 @@ impl PodAgent {
         let can_shrink =
             !has_moved_recently && scaling.can_shrink() && self.data_fits_on(scaling, pods.saturating_sub(1)).await;
 
+        // The autoscaler would make the zones uneven, so a node that resizes the set also does all the shrinking.
+        // `api.ensure` sets the given fields of an existing Kubernetes object.
         let autoscaler_may_shrink = can_shrink && zones.is_none();
         let behavior = json!({"scaleUp": policy(can_grow), "scaleDown": policy(autoscaler_may_shrink)});
         api.ensure(Kind::HorizontalPodAutoscaler, set, &json!({"spec": {"behavior": behavior}})).await?;
 
         let Some(zones) = zones else { return Ok(None) };
         let Some(autoscaler) = Autoscaler::read(&object) else { return Ok(None) };
+        // `resize` picks a multiple of `zones` that suits the load, but not below the members that the region needs.
         match autoscaler.resize(pods, zones, scaling.members_needed as u32) {
             Some(Resize::Up(target)) => self.scale_to(target).await?,
             Some(Resize::Down(target)) if can_shrink && self.data_fits_on(scaling, target).await => {
@@ -106,6 +109,7 @@ impl PodAgent {
         let pods = members.filter(|member| self.pod.ordinal_of(&member.name).is_some());
         let zones = BTreeSet::from_iter(pods.map(|member| &member.zone)).len();
 
+        // `in_force` lists every replication factor that some bucket has.
         for n in self.service.buckets().in_force() {
             if let Some(replicas_in_region) = topology.replicas_in(region, n)
                 && must_grow_together(zones, replicas_in_region)

@@ -1,9 +1,7 @@
 //! Tells the operator why a pod or a rollout is waiting, in the log and as a Kubernetes event on the StatefulSet.
 //!
-//! The callers find the same problem on every poll, so the reports are rate-limited.
-//!
-//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. Its `last_read` has that set
-//! as it was last read from the API server. A *rollout* is a rolling update of the set.
+//! The callers are the loops of a node's `PodAgent` that delay a stop, or watch for a blocked rolling update.
+//! They find the same problem on every poll, so the reports are rate-limited.
 
 use std::time::Duration;
 
@@ -47,6 +45,7 @@ impl PodAgent {
         limiter.last = Some(SentReport { message: message.clone(), sent_at: Instant::now() });
         tracing::warn!("{message}");
 
+        // The event is attached to the StatefulSet, so there is none until that has been read from the API server.
         let Some(snapshot) = self.last_read.lock().clone() else { return };
         if let Err(error) = self.pod.warn(&snapshot.set, reason, &message).await {
             tracing::warn!(%error, "cannot record an event");

@@ -8,8 +8,8 @@
 //! 3. If the heartbeat changes, the majority is alive, so the pod is cut off. Otherwise the pod stays ready.
 //!
 //! The heartbeat is in the *state ConfigMap*, in which the pods record facts about their cluster. Its writer is the pod
-//! with the lowest ordinal among those that are up. The methods at the end belong to the `PodAgent`, which keeps a node
-//! in step with its StatefulSet. Its `last_read` is set once it has read that set from the API server.
+//! with the lowest ordinal among those that are up. Each node's `PodAgent` runs `watch_for_isolation` as a background
+//! task.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -114,8 +114,9 @@ impl PodAgent {
                 heartbeat.observe(&state["metadata"]["annotations"][HEARTBEAT]);
                 heartbeat.is_alive()
             }
-            // A pod that once reached the API server, and has now lost it too, has probably lost its network. If the
-            // API server itself is down, a wrong guess does no harm, because nothing can then change the Service.
+            // `last_read` is set if the pod has ever reached the API server. If it has lost that server as well as its
+            // peers, it has probably lost its network. If the API server itself is down, the wrong guess does no harm,
+            // because nothing can then take the pod out of the Service.
             Err(KubernetesError::Unreachable { .. }) => self.last_read.lock().is_some(),
             Ok(None) | Err(_) => false,
         }

@@ -1,15 +1,11 @@
-//! Publishes facts about the cluster to Kubernetes. The lowest pod that is up does this for all, on every poll.
+//! Publishes facts about the cluster to Kubernetes, in two ConfigMaps, and then adjusts the autoscaler.
 //!
-//! It fills in two ConfigMaps, and then steers the autoscaler:
+//! Each node's `PodAgent` calls `publish` whenever it has polled its StatefulSet. Only one pod acts: the one with the
+//! lowest ordinal among those that are up. For a StatefulSet named `SET`, the ConfigMaps are:
 //!
 //! - `SET-state`, the *state ConfigMap*, has the cluster's ID and size. An empty pod learns from it that a cluster
 //!   exists, and the Helm chart reads it, for example to set the disruption budget.
 //! - `SET-ca` has the CA certificates.
-//!
-//! `SET` is the name of the StatefulSet, and the *lowest* pod is the one with the lowest ordinal. The methods belong to
-//! the `PodAgent`, which polls that set. `Scaling` is a snapshot of the set and of the region's members, and its
-//! `members_needed` is the fewest members that the region must keep. `api.ensure` gives an existing Kubernetes object
-//! the given fields.
 
 use rondo_kubernetes::{Kind, KubernetesError, Pod, Scaling};
 use serde_json::{Value, json};
@@ -24,8 +20,8 @@ pub(super) fn state_config_map_name(pod: &Pod) -> String {
     format!("{}-state", pod.set)
 }
 
-/// Ignores the error that the pod may not read an object, because such an object is not meant for the pod. The API
-/// server returns this error whether or not the object exists.
+/// Treats a forbidden read as success. If the pod was given no permission for an object, it is not meant to maintain
+/// that object. The API server returns this error even if the object does not exist.
 fn ignore_forbidden_read(result: Result<(), KubernetesError>) -> Result<(), KubernetesError> {
     match result {
         Err(KubernetesError::Forbidden { verb: "get", .. }) => Ok(()),
@@ -41,12 +37,14 @@ impl PodAgent {
         // A poll that returns early has not seen the load, so the wait for a scale-down then starts again.
         let previous_low_load_since = low_load_since.take();
 
+        // `scaling` is a snapshot of the StatefulSet and of this region's members. There is none before the node joins.
         let Some(scaling) = self.scaling() else { return Ok(()) };
         let Some(cluster) = self.service.cluster_id() else { return Ok(()) };
         if !self.is_lowest_up() {
             return Ok(());
         }
 
+        // `api.ensure` sets the given fields of an existing Kubernetes object.
         let Pod { set, api, .. } = &self.pod;
         let state = self.state_fields(cluster, &scaling);
         ignore_forbidden_read(api.ensure(Kind::ConfigMap, &state_config_map_name(&self.pod), &state).await)?;
@@ -71,7 +69,8 @@ impl PodAgent {
     fn state_fields(&self, cluster: u128, scaling: &Scaling) -> Value {
         let default_n = self.service.buckets().defaults().n.get();
 
-        // A bucket with one or two replicas can spare none. Its user has accepted that, so it does not block drains.
+        // `in_force` lists the N of every bucket. A bucket with N = 1 or 2 can spare no replica. Its user has accepted
+        // that, so it is left out here. Otherwise the disruption budget would let Kubernetes evict no pod at all.
         let factors = self.service.buckets().in_force().into_iter().map(|n| n.get());
         let smallest_n = factors.filter(|n| *n >= FAULT_TOLERANT_N_MIN).fold(default_n, u8::min);
 
@@ -82,6 +81,7 @@ impl PodAgent {
             "cluster": format!("{cluster:032x}"),
             "members": scaling.members.len().to_string(),
             "n": default_n.to_string(),
+            // The fewest members that the region must keep.
             "owners": scaling.members_needed.to_string(),
             "spare": spare_pods.to_string(),
         }})

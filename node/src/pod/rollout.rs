@@ -9,9 +9,7 @@
 //! Deleting the broken pod gives it the new template. That is left to the operator, because no node can know whether
 //! the new template works: a bad one would break a pod that was about to come back by itself.
 //!
-//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. Its `stop_delayed` is set
-//! while the node has been told to stop but must wait, and a health check reads its `rollout_blocked`. `scaling()`
-//! returns a snapshot of the set and of the region's members.
+//! Each node's `PodAgent` runs this as a background task. In the example, pod 2 reports pod 0.
 
 use std::sync::Arc;
 
@@ -22,7 +20,8 @@ use super::events::ReportLimiter;
 use super::{POLL_INTERVAL, PodAgent};
 
 impl PodAgent {
-    /// Periodically looks for broken pods, and reports them in the health check, the log and an event.
+    /// Periodically looks for broken pods, and reports them in the log, in a Kubernetes event, and in
+    /// `rollout_blocked`, which a health check reads.
     pub(super) async fn watch_for_blocked_rollouts(self: Arc<Self>) {
         let mut limiter = ReportLimiter::default();
         loop {
@@ -43,11 +42,13 @@ impl PodAgent {
     /// Returns the names of the lower pods that are broken and still have an old template. Returns none unless a
     /// rollout would be waiting for this pod.
     async fn pods_that_block_the_rollout(&self) -> Vec<String> {
+        // `stop_delayed` is set while the node has been told to stop, but must wait.
         let is_waiting_to_stop = self.stop_delayed.lock().is_some();
         let holds_up_rollout = is_waiting_to_stop || self.service.readiness() != Readiness::Ready;
         if !holds_up_rollout {
             return Vec::new();
         }
+        // This is a snapshot of the StatefulSet and of this region's members.
         let Some(scaling) = self.scaling() else { return Vec::new() };
 
         // Only the lower pods matter, because Kubernetes reaches the higher ones by itself.

@@ -5,10 +5,13 @@
 //! [`Service::drain_if_safe`](rondo_server::Service::drain_if_safe) lets it stop. Either wait is cut short when the
 //! pod's grace period, after which Kubernetes kills it, is about to end.
 //!
-//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. Its `last_read` has the set
-//! as last read, and a health check shows its `stop_delayed`. `scaling()` combines the set with the members, and gives
-//! this pod's `Step`: `Leave` if it gives its data to the others, `Receive` if it must go on serving because surplus
-//! members hand their data to it, and `Stop` if it stops as soon as the cluster can spare it.
+//! While it waits, the node's `PodAgent` keeps reading the StatefulSet into `last_read`. `scaling()` compares that with
+//! the cluster's members, and gives this pod's `Step`:
+//!
+//! - `Leave`: the pod is surplus, and gives its data to the others.
+//! - `Receive`: the pod is surplus, but the cluster needs it to keep N replicas. It must go on serving while other
+//!   surplus members move their data to it.
+//! - `Stop`: the node stays a member, and stops as soon as the cluster can spare it.
 
 use std::time::Duration;
 
@@ -74,6 +77,7 @@ impl PodAgent {
                 }
             }
 
+            // A health check shows `stop_delayed` to the operator. A scale-down that is under way is not a problem.
             if let Some(problem) = self.lack_of_space().await {
                 *self.stop_delayed.lock() = Some(problem.clone());
                 self.report(&mut limiter, "WaitingForSpace", &problem).await;
@@ -87,7 +91,7 @@ impl PodAgent {
     }
 
     /// Whether Kubernetes has withdrawn the pod's access. An uninstall deletes the pod's account, and a forced deletion
-    /// of the pod invalidates its token. The node must not wait then, because nothing could cut the wait short.
+    /// of the pod invalidates its token. The node must not wait then, because it could not learn that its time is up.
     fn has_lost_access(&self, error: &KubernetesError) -> bool {
         let had_access = self.last_read.lock().is_some();
         had_access && matches!(error, KubernetesError::Unauthorized | KubernetesError::Forbidden { .. })
@@ -125,6 +129,7 @@ impl PodAgent {
         };
 
         let this = self.service.node_id();
+        // The role is `Normal` until the voters accept a request to leave, and then `Leaving` while the data moves.
         let role = view.topology().member(this).map(|member| member.role);
 
         match (scaling.step(self.pod.ordinal), role) {
@@ -141,8 +146,8 @@ impl PodAgent {
             }
             // There is nothing to request, so the node waits while the data moves.
             (Step::Leave | Step::Receive, _) => true,
-            // The pod is wanted again, but the voters may still decide on an earlier request to leave. The node waits
-            // for that decision, because only a restart after it cancels the leave.
+            // If the scale-down was undone, the voters may still accept an earlier request to leave. The node waits for
+            // that decision: a restart cancels a leave, but only one that has been decided before.
             (Step::Stop, Some(Role::Normal)) => leave_requested_at.is_some_and(|at| at.elapsed() < DECIDED_WITHIN),
             // The node is no member. If it asked to leave, it has now left, and is delivering its last hints.
             (Step::Stop, None) => leave_requested_at.is_some(),
@@ -170,7 +175,7 @@ impl PodAgent {
 
         let Err(reason) = self.service.drain_if_safe(view.this(), "Kubernetes").await else { return true };
 
-        // No pod is coming back, so the wait could only end with the grace period.
+        // If all pods are stopping, none will come back to make a stop safe. Waiting would waste the grace period.
         if self.are_all_stopping(&view).await {
             tracing::warn!("all pods are stopping; {KEEP_VOLUME}");
             return true;
@@ -191,10 +196,11 @@ impl PodAgent {
         let (of_this_set, elsewhere): (Vec<_>, Vec<_>) =
             others.partition(|member| self.pod.ordinal_of(&member.name).is_some());
 
-        // The only pod of a StatefulSet looks at the members outside it, because otherwise it would never wait.
+        // If this is the set's only pod, it checks the members outside the set. With no members to check, the result
+        // would always be true, and the pod would never wait.
         let others = if of_this_set.is_empty() { elsewhere } else { of_this_set };
 
-        // Each member that responds must report that it is stopping.
+        // Each member that responds must report that it is stopping. Its `findings` are its health check results.
         let findings_by_member = self.service.overview().findings(view).await;
         for member in &others {
             let Some(findings) = findings_by_member.get(&member.id) else { continue };

@@ -16,6 +16,7 @@ pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
     let empty_account = Account::default();
 
     for (index, transaction) in history.iter().enumerate() {
+        // Only a transaction that is known to have succeeded has an end.
         let Some(end) = transaction.end() else { continue };
         let balances = &transaction.balances;
 
@@ -109,6 +110,8 @@ impl Account {
         let certain = self.ended.total_while(|time| time < begin);
         let possible = self.begun.total_while(|time| time <= end);
 
+        // Each concurrent addition may or may not count. If +100 is certain, and +5 and -20 are concurrent, the range
+        // is 80 to 105. `possible` includes the certain additions.
         let lowest = certain.deposited + possible.withdrawn;
         let highest = possible.deposited + certain.withdrawn;
         lowest..=highest

@@ -7,7 +7,7 @@ use super::Transaction;
 /// The largest number of transactions that are shown.
 const ROWS_MAX: usize = 40;
 
-/// Transactions that no order explains. Its text has two lines for each.
+/// Transactions whose results no serial order explains. `Display` writes two lines for each transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     /// What is wrong.
@@ -17,7 +17,7 @@ pub struct Anomaly {
     pub witnesses: Vec<Witness>,
 }
 
-/// A transaction of an anomaly.
+/// One of the transactions that show an anomaly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
     /// The index of the transaction in the history.

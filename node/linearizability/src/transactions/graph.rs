@@ -5,13 +5,15 @@
 
 use std::collections::VecDeque;
 
-/// From how many transactions of the first cycle a shorter one is sought. Each takes a pass over the graph.
+/// Once a cycle is found, up to this many of its transactions are tried as the start of a shorter cycle. Each try takes
+/// a pass over the graph.
 const STARTS_MAX: usize = 16;
 
 /// A directed graph whose edges have a label.
 ///
-/// Its first nodes are the transactions. The others are *junctions*: with a junction, "all of these come before all of
-/// those" takes an edge for each transaction, instead of one for each pair. Junctions alone must form no cycle.
+/// Its first nodes are the transactions. The others are *junctions*, helper nodes that save edges: to put 100
+/// transactions before 100 others takes 200 edges through a junction, instead of 10,000 direct ones. Junctions alone
+/// must form no cycle.
 pub(super) struct Graph<Label> {
     transaction_count: usize,
 
@@ -64,7 +66,8 @@ impl<Label: Copy> Graph<Label> {
 
     /// Finds a cycle by a depth-first search. It does not recurse, because a path can have all transactions.
     fn any_cycle(&self) -> Option<Vec<usize>> {
-        // No edge is followed twice, so a node that was fully explored is left again at once.
+        // For each node, how many of its edges the search has followed. No edge is followed twice, so a node that was
+        // fully explored is left again at once.
         let mut edges_followed = vec![0; self.edges.len()];
         let mut is_on_path = vec![false; self.edges.len()];
 

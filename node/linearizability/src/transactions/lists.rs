@@ -49,7 +49,7 @@ struct List<'a> {
     /// The longest of the reads.
     longest: Read<'a>,
 
-    /// The appenders of the numbers in the longest read, in their order.
+    /// The transactions that appended the numbers of the longest read, in the order of that read.
     order: Vec<usize>,
 
     /// The transactions of `order` as a set.
@@ -114,12 +114,12 @@ fn collect_appenders(history: &[Transaction]) -> Result<Lists<'_>, Anomaly> {
 
 /// Adds the reads of all transactions that have happened to the lists. Returns for each transaction whether it has.
 ///
-/// A transaction with an unknown outcome has happened if one that has happened saw its append. Its own reads then count
-/// too. Otherwise it is left out, which explains at least as much as any other choice.
+/// A transaction with an unknown outcome has happened if its append shows in a read that is known to have happened. Its
+/// own reads then count too. Otherwise it is assumed not to have happened: including it could only add dependencies.
 fn collect_reads<'a>(history: &'a [Transaction], lists: &mut Lists<'a>) -> Result<Vec<bool>, Anomaly> {
     let mut has_happened: Vec<bool> = history.iter().map(|transaction| transaction.end().is_some()).collect();
 
-    // A stack, with the first transaction on top.
+    // The transactions whose reads are still to be added. It is a stack, with the first transaction on top.
     let mut pending: Vec<usize> = (0..history.len()).rev().filter(|&index| has_happened[index]).collect();
     while let Some(reader) = pending.pop() {
         for (key, items) in &history[reader].lists {
@@ -127,6 +127,7 @@ fn collect_reads<'a>(history: &'a [Transaction], lists: &mut Lists<'a>) -> Resul
             let known_count = list.order.len();
             list.add_read(key, Read { reader, items }, history)?;
 
+            // The appends that this read is the first to show prove that their transactions have happened.
             for &appender in &list.order[known_count..] {
                 if !has_happened[appender] {
                     has_happened[appender] = true;
@@ -189,19 +190,20 @@ impl<'a> List<'a> {
 
     /// Adds an edge to the graph for each dependency that this list shows.
     fn add_dependencies(mut self, key: &'a str, has_happened: &[bool], graph: &mut Graph<Dependency<'a>>) {
+        // The transactions that have happened, but whose append to this list no read shows.
         let is_unseen = |appender: &usize| has_happened[*appender] && !self.seen_appenders.contains(appender);
         let mut unseen: Vec<usize> = self.appenders.values().copied().filter(is_unseen).collect();
         unseen.sort_unstable();
 
-        // A transaction that has read the whole list and then appended to it must be the next appender.
+        // If one of them read the whole known list before it appended, its append must come directly after that list.
         let whole_reads = self.reads.iter().filter(|read| read.items.len() == self.order.len());
         let next_appender = whole_reads.filter_map(|read| unseen.binary_search(&read.reader).ok()).min();
         if let Some(position) = next_appender {
             self.order.push(unseen.remove(position));
         }
 
-        // The other appends that no read has shown come last, in any order. A junction, which is a node that is no
-        // transaction, stands for all of them at the end of the order.
+        // The remaining unseen appends come last, in any order. A *junction*, a helper node that is not a transaction,
+        // stands for all of them at the end of `order`.
         let before_unseen = graph.add_junction();
         self.order.push(before_unseen);
         for appender in unseen {
@@ -227,10 +229,10 @@ impl<'a> List<'a> {
     }
 }
 
-/// Adds that each transaction comes after all those that ended before it began.
+/// Adds the edges that put each transaction after all those that ended before it began.
 ///
-/// An edge for each such pair would be too many. Instead, the ends form a chain of junctions in the order of time. Each
-/// transaction leads to its own end, and follows the last end before its begin.
+/// An edge for each such pair would be too many. Instead, each end time gets a junction, and the junctions are chained
+/// in the order of time. A transaction has an edge to its own end, and an edge from the last end before its begin.
 fn add_real_time(history: &[Transaction], graph: &mut Graph<Dependency<'_>>) {
     let mut ends: Vec<(Time, usize)> = Vec::new();
     for (index, transaction) in history.iter().enumerate() {

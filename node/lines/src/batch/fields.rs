@@ -19,7 +19,8 @@ pub(super) struct Fields {
     /// The names and the unparsed values, in the order in which they were sent.
     all: Vec<(String, Json)>,
 
-    /// The `etag` of a put that was copied from a listing. It is removed from `all`, together with the `context`.
+    /// The `etag` of a put that was copied from a listing. It is removed from `all`, together with the `context`, and
+    /// kept here so that a transaction can refuse the line.
     pub(super) ignored_etag: Option<String>,
 }
 
@@ -34,8 +35,8 @@ impl Fields {
             }
         }
 
-        // A hit of a listing is stored like a line of a dump. Its context would be wrong in another bucket, or at a
-        // later time.
+        // A *hit*, one entry in the result of a listing, has the form of a put with an `etag` and a `context`. If it is
+        // sent back, it is stored as a plain put: the context would be wrong in another bucket, or at a later time.
         let ignored_etag = etag_of_listing_hit(&all);
         if ignored_etag.is_some() {
             all.retain(|(name, _)| name != "etag" && name != "context");

@@ -8,7 +8,7 @@ use rondo_api::json::{JSON_PATCH_TYPE, Json, MERGE_PATCH_TYPE};
 
 use super::{Content, Line, LineError, SIBLINGS_MAX, Version, version};
 
-/// The fields that only some operations have, each with these operations.
+/// The fields that are restricted to certain operations, each with the operations that allow it.
 const OPS_OF_FIELDS: [(&str, &[&str]); 6] = [
     ("field", &["get", "add"]),
     ("keep_ttl", &["patch", "add"]),
@@ -27,7 +27,7 @@ pub enum Operation {
     /// Stores one version.
     Put(Content),
 
-    /// Replaces all versions of the key with these, which are not checked yet.
+    /// Replaces all versions of the key with the `siblings` of a put, which are not parsed yet.
     Replace(Vec<Version>),
 
     /// Applies this JSON Merge Patch.
@@ -63,8 +63,8 @@ impl Line {
         const CONDITIONS: &[&str] = &["if_match", "if_none_match", "if_fields", "context"];
         let fields = &self.fields;
 
-        // A batch ignores the `etag` of a put. In a transaction, a client that sends back what it has read expects a
-        // condition. Without one, the put would replace the writes of others.
+        // A put that was copied from a listing has an `etag`, which a batch ignores. In a transaction, the client would
+        // expect it to act as a condition. Ignoring it would silently overwrite what others have written since.
         if let Some(etag) = &fields.ignored_etag {
             return Err(LineError::field("etag", etag, "if_match instead, which makes the write conditional"));
         }
@@ -141,6 +141,7 @@ impl Line {
         let amount = self.fields.get("add").ok_or_else(|| LineError::Malformed("missing field `add`".into()))?;
         let min = self.fields.get("min").map(Json::shown);
         let max = self.fields.get("max").map(Json::shown);
+        // `shown` returns the text of a JSON value without quotes, so `5` and `"5"` give the same amount.
         Ok(Operation::Add(Addition { amount: amount.shown(), min, max }))
     }
 
@@ -163,8 +164,8 @@ impl Line {
     fn merge_patch(&self, patch: &Json, bytes_max: usize) -> Result<Operation, LineError> {
         self.check_patch(patch, MERGE_PATCH_TYPE, bytes_max)?;
 
-        // As a merge patch, the steps of a JSON Patch would replace the whole value. The client has probably chosen the
-        // wrong field, unless it confirms its choice with the content type.
+        // A JSON Patch is an array, and a merge patch that is an array replaces the whole value. So a client that sends
+        // a JSON Patch in `value` has probably chosen the wrong field, unless it confirms that with the content type.
         let is_confirmed = self.fields.get("content_type").is_some();
         if !is_confirmed && patch.looks_like_json_patch() {
             let allowed = format!(

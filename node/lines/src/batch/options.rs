@@ -1,7 +1,8 @@
 //! Reads the options of a line of a batch or a transaction: quorums, TTL, context and conditions.
 //!
 //! Most options become the text that a plain request would have in a header, so that the node can parse both kinds of
-//! request with the same code.
+//! request with the same code. `self.fields` holds the line's JSON fields, still unparsed. Its `refuse` fails if the
+//! line has any of the listed fields, and the last argument completes the error message.
 
 use rondo_api::json::TEXT_BYTES_MAX;
 use rondo_storage::store::Condition;
@@ -23,6 +24,7 @@ pub struct Options {
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
     pub if_fields: Vec<FieldTest>,
+    /// The field inside a JSON value that a `get` reads, or that an `add` changes.
     pub field: Option<String>,
     pub keep_ttl: bool,
 }
@@ -60,6 +62,7 @@ impl Line {
         }
         self.fields.refuse(&[&["if_match", "if_none_match"]], "or if_fields, not both")?;
 
+        // Anything but an object within the limits gives no members, and so ends in the error below.
         let members = json.fields_within(Condition::FIELDS_MAX, POINTER_BYTES_MAX).unwrap_or_default();
         let tests: Option<Vec<_>> =
             members.iter().map(|(pointer, expected)| FieldTest::new(pointer, &[expected.raw()])).collect();

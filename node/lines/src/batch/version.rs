@@ -1,8 +1,8 @@
 //! Reads the version that a `put` line of a batch stores: its value, its metadata and its expiry.
 //!
-//! The fields are in the line itself, or in each of its `siblings`. A dump writes the same fields. The value is in one
-//! of three: `value` for JSON, `text` for a string, or `base64` for any bytes. The metadata must be valid as HTTP
-//! headers, because a GET returns it that way.
+//! These JSON fields are in the line itself, or in each item of its `siblings` if it stores several versions. A dump
+//! writes the same fields. The value is in one of three fields: `value` for JSON, `text` for a string, or `base64` for
+//! any bytes. The metadata must be valid as HTTP headers, because a GET returns it that way.
 
 use std::collections::BTreeMap;
 
@@ -186,6 +186,7 @@ fn read_user_metadata(meta: &Json) -> Result<Vec<(Bytes, Bytes)>, LineError> {
 
 /// Reads the value of a header: a string, or `{"base64":…}` if it is not UTF-8. Returns `None` if it is too long.
 fn read_header_value(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
+    // A string has no members, so it takes the second branch.
     let members = json.fields().unwrap_or_default();
     let value = match members.iter().find(|(name, _)| name == "base64") {
         Some((_, encoded)) => read_base64(field, encoded, bytes_max)?,
@@ -219,7 +220,7 @@ fn read_base64(field: &'static str, json: &Json, bytes_max: usize) -> Result<Opt
         return Err(LineError::field(field, &json.shown(), "base64 with padding (RFC 4648, section 4)"));
     };
 
-    // Base64 encodes three bytes at a time, so the first limit can let two bytes too many pass.
+    // Base64 encodes three bytes at a time, so the limit on the encoded text can let up to two extra bytes pass.
     if bytes.len() > bytes_max {
         return Ok(None);
     }

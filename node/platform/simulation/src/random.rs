@@ -1,7 +1,7 @@
 //! Pseudorandom numbers for everything that must be repeatable, such as a simulated run. They are predictable, so they
 //! are not suitable for secrets.
 //!
-//! The seed of a failed run reproduces the failure only while these methods draw the same numbers in the same order.
+//! Changing how a method draws its numbers changes every run, so known seeds would stop reproducing their failures.
 
 use std::time::Duration;
 

@@ -42,7 +42,7 @@ impl fmt::Display for TextError {
 
 impl std::error::Error for TextError {}
 
-/// Decodes a whole text in UTF-8 or UTF-16. UTF-8 is borrowed, and UTF-16 grows by half at most.
+/// Decodes a whole text in UTF-8 or UTF-16. UTF-8 is not copied. For UTF-16, the result is at most 1.5 times as large.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     let (encoding, bytes) = Encoding::detect(bytes)?;
     match encoding {

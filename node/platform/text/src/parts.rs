@@ -39,6 +39,7 @@ impl Container {
             },
         };
 
+        // After a refusal, the deserialiser's error is only a placeholder, which is replaced with the caller's below.
         let read = match self {
             Self::Object => reader.deserialize_map(visitor),
             Self::Array => reader.deserialize_seq(visitor),
