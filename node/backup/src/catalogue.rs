@@ -2,7 +2,7 @@
 //!
 //! A backup is complete once it has its *manifest*, the file that lists all others. An incremental backup *builds on*
 //! an earlier one. Following these links gives its *chain*, which ends with a full backup. `retention.rs` decides which
-//! backups may be removed. This catalogue is unrelated to the cluster's catalogue of buckets and access tokens.
+//! backups may be removed. This list is unrelated to the cluster's catalogue of buckets and access tokens.
 
 mod retention;
 
@@ -33,7 +33,8 @@ pub enum State {
     /// The backup has a manifest. Only a [`Verifier`](crate::Verifier) can tell whether it is intact.
     Complete(Box<Manifest>),
 
-    /// The backup has no manifest. It is running, or was interrupted. `None`: its plan cannot be read.
+    /// The backup has no manifest: it is running, or was interrupted. The *plan* has the options that it wrote at its
+    /// start, and is `None` if that file cannot be read.
     Interrupted(Option<Plan>),
 
     /// The manifest is damaged or lost, or a later release has written it.
@@ -57,7 +58,7 @@ impl StoredBackups {
         Self::read_with_ledger(target, listing, &Ledger::default()).await
     }
 
-    /// Takes manifests from the ledger, which caches what earlier runs have read, and reads only the others.
+    /// Like `read`, but skips reading the manifests that are cached in the *ledger*, a file beside the backups.
     pub(crate) async fn read_with_ledger(
         target: Arc<Target>,
         listing: TargetListing,
@@ -154,8 +155,9 @@ impl StoredBackups {
         self.target.full_path(&format!("{name}/{}", manifest::FILE))
     }
 
-    /// Returns as much of a damaged [`chain`](Self::chain) as can be read. A damaged manifest is replaced by its copy,
-    /// and the chain ends where both are lost.
+    /// Returns as much of a damaged [`chain`](Self::chain) as can be read.
+    ///
+    /// Each backup stores a copy of its manifest, which replaces a damaged one. The chain ends where both are lost.
     pub async fn readable_chain(&self, name: &BackupName) -> Vec<Manifest> {
         let mut chain = Vec::new();
         let mut next = Some(name.clone());
@@ -184,8 +186,8 @@ impl StoredBackups {
             return None;
         }
 
-        // A full backup chooses its number of partitions by the size of the data, which may have grown since. So the
-        // plans may differ in that number.
+        // A full backup divides its files into partitions of its own, whose number depends on the size of the data. The
+        // data may have grown since the interruption, so the plans may differ in that number.
         let partitions = if wanted.builds_on.is_some() { wanted.partitions } else { plan.partitions };
         let is_same_plan = *plan == Plan { partitions, ..wanted.clone() };
         is_same_plan.then_some((name, partitions))

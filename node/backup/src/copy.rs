@@ -49,7 +49,7 @@ pub struct CopyOptions {
     /// 3, so the backup may leave out unchanged partitions, and choose its own number of partitions.
     pub has_surveys: bool,
 
-    /// The approximate size of the cluster's data, if it is known.
+    /// The approximate size of the cluster's data, if it is known. It determines the backup's number of partitions.
     pub size: Option<LiveCount>,
 
     /// Whether the last backup in the target may be of another cluster.
@@ -64,7 +64,7 @@ pub struct CopyOptions {
     /// The public keys to encrypt to. `None`: nothing is encrypted.
     pub encrypt_to: Option<Recipients>,
 
-    /// The maximum rate. `None`: the copy pauses for as long as it works.
+    /// The maximum rate. `None`: after each request, the copy pauses for as long as the request took.
     pub mib_per_second: Option<u32>,
 }
 
@@ -78,8 +78,12 @@ pub enum Since {
     Named(BackupName),
 }
 
-/// Makes a backup in the target of the verifier.
+/// Makes a backup of `source`, the cluster.
+///
+/// It goes to the verifier's *target*, the directory or S3 prefix that holds the backups. The verifier lists the
+/// earlier backups there, and checks the base for damage.
 pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyOptions) -> Result<Manifest, S::Error> {
+    // The definitions are the bucket properties, the access tokens and the gaps.
     let mut definitions = source.definitions().await?;
     let gaps = definitions.gaps.clone().unwrap_or_default();
     let catalogue = verifier.catalogue().await?;
@@ -98,11 +102,14 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     let needs_snapshot = witness.has_seen_any() && !gaps.lacks_buckets();
     let snapshot = if needs_snapshot { snapshot::take(source).await? } else { None };
     if snapshot.is_none() {
+        // Wait briefly for running transactions to end, so that the backup can be consistent without a snapshot.
         witness.settle(source).await?;
     }
 
     source.copied(writer.live());
     let is_continued = writer.missing().len() < usize::from(writer.partitions());
+    // A partition that has not changed is *shared* with the base. These counts begin as the base's totals, and the
+    // workers subtract each partition that has changed.
     let shared_counts = Mutex::new(base_manifest.map(counts_by_bucket).unwrap_or_default());
     let page_flags = PageFlags::default();
 
@@ -152,8 +159,10 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     Ok(manifest)
 }
 
-/// Refuses a target that is not for this cluster's backups. A target belongs to the cluster of its last backup, because
-/// pruning would let the backups of another cluster replace that cluster's.
+/// Refuses a target that is not for this cluster's backups.
+///
+/// A target belongs to the cluster that made its last backup. If a second cluster wrote there too, its new backups
+/// would make `--keep` remove those of the first.
 async fn check_target<S: Source>(
     source: &S,
     target: &Target,
@@ -215,7 +224,8 @@ async fn begin_or_continue(
     // This number tells the files of this run from those of other runs that write the same backup.
     let run = getrandom::u64().map_err(|error| refused(format!("cannot get random numbers: {error}")))?;
 
-    // With transactions, the partitions of the interrupted run are from another snapshot, and could split one.
+    // Continue only if the cluster has no transactions. The interrupted run copied its partitions from another
+    // snapshot, so mixing them with this run's could leave half of a transaction in the backup.
     let may_continue = !witness.has_seen_any();
     if may_continue
         && let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
@@ -314,7 +324,7 @@ struct TransactionEvidence {
     /// Whether all keys of linearizable buckets came from one snapshot.
     is_from_snapshot: bool,
 
-    /// Whether a row had the committed primary intent of a transaction.
+    /// Whether a copied row had a committed *primary*: the intent that records its transaction's decision.
     has_copied_commit: bool,
 
     /// Whether an earlier run has copied some of the partitions.
@@ -332,7 +342,7 @@ impl TransactionEvidence {
             return Some(Transactions::Whole);
         }
 
-        // The other keys of that transaction may have been copied without their new versions.
+        // A transaction had committed but not finished, so its other keys may have been copied with their old values.
         if self.has_copied_commit {
             return Some(Transactions::MaybeSplit);
         }

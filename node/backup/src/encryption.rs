@@ -108,7 +108,7 @@ impl Identities {
 
     /// Decrypts a file that these keys [can decrypt](Self::can_decrypt). `file` is its name in errors.
     pub(crate) async fn decrypt(&self, file: String, encrypted: ByteStream) -> Result<ByteStream, Error> {
-        // The buffer goes on polling the stream after its end.
+        // The stream is fused, because `SharedBuffer::fill` polls it again after its end.
         let mut encrypted = encrypted.fuse().boxed();
         let buffer = SharedBuffer::default();
         buffer.fill(&mut encrypted).await?;

@@ -1,4 +1,5 @@
-//! Computes the size and checksum of a file while it is written, and verifies them while it is read (B2).
+//! Computes the size and checksum of a backup's file while it is written, and verifies them while it is read
+//! (invariant B2 in `lib.rs`).
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,10 +1,13 @@
-//! The index file of a partition, which lists all rows that the partition had, in whichever backup they are stored.
+//! Encodes and decodes the *index* that a backup stores for a partition: the list of all rows that the partition had.
+//!
+//! An incremental backup stores only the rows that earlier backups lack, but its index lists the others too. A restore
+//! takes only the listed rows from the earlier backups, so deleted keys do not come back.
 //!
 //! | bytes | content (numbers are little-endian) |
 //! |---|---|
 //! | 12 | [`MAGIC`] |
 //! | 4, … | the length of the [`Summary`], and its JSON |
-//! | 8, 8 | for each row, its id: its token, and the digest of its envelope |
+//! | 8, 8 | for each row, its id: the token of its key, and the checksum (digest) of its encoded object |
 //! | 16 | the XXH3 checksum of everything before |
 
 use std::collections::BTreeMap;
@@ -35,12 +38,13 @@ pub(crate) struct Summary {
     /// The number and size of the live values in all rows, by bucket.
     pub(crate) buckets: BTreeMap<String, LiveCount>,
 
-    /// The Merkle root of the rows: the XOR of the digests of the pages in which they arrived. `None` if a page had no
-    /// usable digest.
+    /// The Merkle root of the rows, by which a later backup recognises that the partition is unchanged. It is the XOR
+    /// of the digests of the responses in which the rows arrived, or `None` if one of those had no usable digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<u64>,
 
-    /// Whether a new row has a version that a conditional restore wrote.
+    /// Whether a new row has a version that a conditional restore wrote. Older releases cannot decode such a version,
+    /// so the backup then gets a later format number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_restored: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! A new backup must not build on a damaged one, but reading all earlier data in every run would cost too much. With
 //! the ledger, the `Verifier` reads a file completely once, and records a checksum for each *slice* of it. Each later
-//! run reads only a *share* of the data again: the slices that have gone unchecked for longest.
+//! run reads only a *share* of the data again, about 1/40: the slices that have gone unchecked for longest.
 //!
 //! The ledger only saves work. Without it, everything is read again.
 
@@ -79,7 +79,8 @@ struct ShareCandidate<'a> {
     bytes: u64,
 }
 
-/// The bytes that a run reads again if it builds on this backup. This is also the size of the backup's slices.
+/// The size of a share: how many bytes a run reads again if it builds on this backup. The backup's slices have this
+/// size too.
 pub(crate) fn share_bytes(manifest: &Manifest) -> u64 {
     let data_bytes = estimated_row_bytes(manifest.live()).max(manifest.stored_bytes());
     (data_bytes / SHARES).max(SHARE_BYTES_MIN)
@@ -161,7 +162,9 @@ impl Ledger {
         }
     }
 
-    /// Makes the next share of a chain's slices due. `chain` is a backup, followed by those that it builds on.
+    /// Marks one share of slices to be read again: those that have gone unchecked for longest.
+    ///
+    /// `chain` is a backup, followed by the earlier ones that it builds on.
     pub(crate) fn expire_share(&mut self, chain: &[Manifest]) {
         let mut candidates = self.share_candidates(chain);
         candidates.sort_unstable();
@@ -186,7 +189,7 @@ impl Ledger {
             let backup = &manifest.name;
             let slice_bytes = share_bytes(manifest);
 
-            // The last size stands for the manifest itself.
+            // The appended 0 stands for the manifest itself, which counts as the last file.
             let file_sizes = manifest.files.values().map(|file| file.bytes).chain([0]);
 
             for (file, file_bytes) in file_sizes.enumerate() {

@@ -3,7 +3,8 @@
 //!
 //! A [`Target`] holds many backups, each in a directory with its [`BackupName`]. A backup copies *rows*: keys with all
 //! their versions, as the nodes store them. It can *build on* an earlier backup, its *base*, and then stores only the
-//! rows that the base lacks. A backup, its base, that one's base and so on form a *chain*.
+//! rows that the base lacks. A backup, its base, that one's base and so on form a *chain*. A backup's *manifest* lists
+//! its files with their checksums.
 //!
 //! A backup has partitions of its own: equal ranges of tokens, as many as its data needs. Each covers one or more of
 //! the cluster's partitions, and has a file with the new rows and an *index* that lists all rows. A partition in which
@@ -28,7 +29,8 @@
 //!   cluster's present rows.
 //! - **B6** A backup that was made without a region or a lost bucket says what it lacks, and never replaces a backup
 //!   that lacks less.
-//! - **B7** A backup from after a recovery never replaces one from before it, unless the operator says so.
+//! - **B7** A backup from after a recovery never replaces one from before it, unless the operator says so. In a
+//!   *recovery* (`rondo recover`), the cluster gives up on lost nodes and their data.
 //! - **B8** A backup of a cluster that has seen transactions says whether it may have half of one.
 //! - **B9** In such a cluster, the keys of linearizable buckets are copied from a snapshot. Transactions pause only
 //!   while it is taken.

@@ -1,7 +1,9 @@
 //! The manifest of a backup: the JSON file that lists its buckets and its other files.
 //!
 //! The manifest is written last, so a backup is complete exactly if it has one (B1). It has the checksums of the other
-//! files, and is *sealed*: wrapped in an object that has its own checksum (B2).
+//! files, and is *sealed*: wrapped in an object that has its own checksum (B2). B1 to B8 are invariants in `lib.rs`.
+//!
+//! For each partition, a backup has up to two files: the rows that earlier backups lack, and an *index* of all rows.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +20,10 @@ use crate::plan::PartitionFile;
 
 // A backup gets the oldest format that can describe it, so that earlier releases can read it if possible.
 
-/// The format without encryption, for a cluster that can still go back to a release without [`SHARING_FORMAT`].
+/// The unencrypted format. It is written while the cluster can still roll back to a release without [`SHARING_FORMAT`].
 pub(crate) const PLAIN_FORMAT: u32 = 1;
 
-/// The format with encryption, for such a cluster.
+/// The encrypted counterpart of `PLAIN_FORMAT`.
 pub(crate) const ENCRYPTED_FORMAT: u32 = 2;
 
 /// The first format in which a backup can leave out unchanged partitions.
@@ -42,7 +44,8 @@ pub(crate) const FILE: &str = "manifest.json";
 /// The name of a file with the same bytes, so that damage to one file does not cost the whole backup.
 pub(crate) const COPY: &str = "manifest.copy";
 
-/// The start of the name of the file with the access tokens. The number of the run that wrote it follows.
+/// The start of the name of the file with the access tokens. The rest is the random number of the *run* that wrote it.
+/// An interrupted backup can be written by several runs.
 pub(crate) const TOKENS_PREFIX: &str = "tokens.";
 
 /// Maximum size of a manifest. It is enough for 65,536 partitions and 100,000 buckets.
@@ -88,7 +91,8 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Gaps::is_empty")]
     pub gaps: Gaps,
 
-    /// The number of recoveries that the cluster had gone through when the backup ended (B7).
+    /// How often the cluster had given up on lost nodes (`rondo recover`) when the backup ended. Backups from before a
+    /// recovery are kept, because they may have keys that it lost (B7).
     #[serde(default)]
     pub recoveries: u16,
 
@@ -113,7 +117,7 @@ impl BackupBucket {
     pub fn own_properties(properties: &Map<String, Value>, defaults: &Map<String, Value>) -> Map<String, Value> {
         let differs = |name: &str| properties.get(name).is_some_and(|value| defaults.get(name) != Some(value));
 
-        // A cluster with another default N might refuse R or W by themselves.
+        // Keep N with R or W. Otherwise, a restore of W=4 into a cluster whose default is N=3 would be refused.
         let needs_n = differs("r") || differs("w");
 
         let mut own = Map::new();
@@ -187,8 +191,8 @@ impl Manifest {
 
     /// Returns the name, size and checksum of a partition's file, if the backup has it.
     pub(crate) fn file(&self, partition: u16, kind: PartitionFile) -> Option<(&str, FileInfo)> {
-        // A name consists of partition, run and kind, and the run is not known here. Starting from run 0, the file is
-        // among the next two, because a partition has at most two files.
+        // Names have the form `p<partition>.<run>.<kind>`, and the run is not known here. So search the sorted names
+        // from run 0 on. The file is among the next two, because a partition has at most two files.
         for (name, info) in self.files.range(kind.name(partition, 0)..).take(2) {
             if kind.parse(name).is_some_and(|(found, _run)| found == partition) {
                 return Some((name, *info));

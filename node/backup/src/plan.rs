@@ -1,4 +1,4 @@
-//! The plan of a backup, and the names of its partitions' files.
+//! The *plan* of a backup, which records the options with which it began, and the names of its partitions' files.
 //!
 //! A *run* is one execution of [`copy`](crate::copy()), identified by a random number. It writes the plan before any
 //! other file, so that a later run can continue the backup if this one is interrupted.

@@ -2,7 +2,8 @@
 //!
 //! The rows of an incremental backup are spread over its *chain*: the backup itself, and the earlier ones that it
 //! builds on. For each partition, an *index* lists the rows that belong to the backup. The reader goes through the
-//! partition's files in the whole chain, and returns only those rows (B3).
+//! partition's files in the whole chain, and returns only the listed rows, so that deleted keys do not come back
+//! (invariant B3 in `lib.rs`).
 //!
 //! Each row is checked by itself: its token is the hash of its key, and its envelope has a checksum. So the intact rows
 //! of a damaged file can be used.
@@ -29,7 +30,7 @@ use crate::target::Target;
 pub struct BackupReader {
     target: Arc<Target>,
 
-    /// The backup, followed by those that it builds on.
+    /// The manifests of the backup and of those that it builds on, newest first. A manifest lists a backup's files.
     chain: Vec<Manifest>,
 
     /// The private keys for an encrypted backup.
@@ -79,7 +80,7 @@ struct ListedRow {
 }
 
 impl BackupReader {
-    /// `chain` comes from [`Catalogue::chain`](crate::Catalogue::chain).
+    /// `chain` comes from `StoredBackups::chain`.
     pub fn new(target: Arc<Target>, chain: Vec<Manifest>) -> Self {
         assert!(!chain.is_empty(), "invariant: a chain has a backup");
         Self { target, chain, identities: Identities::default() }
@@ -100,7 +101,7 @@ impl BackupReader {
         &self.chain[0]
     }
 
-    /// The ids of the rows that a partition had, sorted.
+    /// The ids of the rows that a partition had, sorted. An id is the row's token and the digest of its envelope.
     pub async fn ids(&self, partition: u16) -> Result<Vec<RowId>, Error> {
         Ok(self.index(partition).await?.ids)
     }
@@ -117,7 +118,7 @@ impl BackupReader {
         &self.chain_for(partition)[0]
     }
 
-    /// The Merkle root of a partition's rows, if it is known (B5).
+    /// The Merkle root of a partition's rows, if it is known. The next backup uses it to detect changes (B5).
     pub(crate) fn digest(&self, partition: u16) -> Option<u64> {
         self.backup_with_index(partition).digests.get(&partition).copied()
     }

@@ -1,4 +1,4 @@
-//! Writes and reads the file with a partition's rows.
+//! Writes and reads the file in which a backup stores a partition's rows.
 //!
 //! A row is an entry as a node stores it: a *row key* (token, bucket and key), and an *envelope* with the versions.
 //!

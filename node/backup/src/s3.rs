@@ -21,8 +21,8 @@ const RETRIES_MAX: usize = 8;
 /// How long the server may send nothing. A download has no other timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same for an upload, during which the server is silent. Four parts of 8 MiB share the link, so this is enough for
-/// 1 Mbit/s.
+/// How long the server may send nothing during an upload. It responds only once it has a whole part. Up to four parts
+/// of 8 MiB are sent at the same time, which takes 270 s at 1 Mbit/s.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Longest `BUCKET/PREFIX` or URL, in bytes. No key in S3 is longer.

@@ -1,4 +1,5 @@
-//! Gets a snapshot of the linearizable buckets from the cluster, and keeps it for as long as the copy takes (B9).
+//! Gets a snapshot of the linearizable buckets from the cluster, and keeps it while a backup copies them (invariant B9
+//! in `lib.rs`).
 //!
 //! The snapshot shows a moment at which no transaction was half done. The members hold it, and release it by themselves
 //! unless it is renewed, because the backup may have died.

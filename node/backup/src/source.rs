@@ -23,8 +23,8 @@ pub trait Source {
     /// Returns an encoded [`Page`] of one of the cluster's partitions. Several workers call this at the same time, and
     /// `reader` is the caller's number.
     ///
-    /// After a failure, an implementation retries without the request's `source`, the replica that sent the previous
-    /// page. Another replica then continues after that page.
+    /// `request.source` names the replica that sent the previous page. After a failure, an implementation retries
+    /// without it, so that another replica can continue after that page.
     fn page(
         &self,
         reader: usize,
@@ -87,8 +87,10 @@ impl<S: Source> PageFetcher<'_, S> {
     }
 }
 
-/// Returns the known rows to list in the request for the rows after the row key `after`. If they do not all fit, it
-/// also returns the last token that the list covers, at which the page must end.
+/// Selects the known rows to list in the request for the page that begins after the row key `after`.
+///
+/// If they do not all fit, this also returns the last listed token. The page must end there, because beyond it the
+/// replica cannot tell which rows are known.
 fn known_rows_after(known: &[RowId], after: &[u8]) -> (Vec<RowId>, Option<u64>) {
     // A row key begins with its token. For the first page, `after` is empty.
     let first_token = after.first_chunk().map_or(0, |token| u64::from_be_bytes(*token));

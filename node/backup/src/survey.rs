@@ -2,7 +2,7 @@
 //!
 //! In a *survey*, one replica of each of the cluster's partitions catches up with the others, and reports its *digest*:
 //! the Merkle root of its rows. A backup has partitions of its own, each of which covers the same number of the
-//! cluster's. The digest of one is the XOR of the digests of those that it covers.
+//! cluster's. The digest of a backup partition is the XOR of the digests of the cluster partitions that it covers.
 
 use std::ops::Range;
 
@@ -35,7 +35,9 @@ pub(crate) fn estimated_row_bytes(live: LiveCount) -> u64 {
 
 impl CopyOptions {
     /// The number of partitions that suits the size of the data, a power of two. `None` if the size is unknown, or if
-    /// the backup must have the cluster's partitions.
+    /// the cluster version has no surveys yet: the backup then has the cluster's partitions.
+    ///
+    /// For example, 300 KiB get 2 partitions, 50 MiB get 4, and 1 GiB gets 64.
     pub(crate) fn fitting_partitions(&self) -> Option<u16> {
         if !self.has_surveys {
             return None;
@@ -83,9 +85,9 @@ impl Survey {
         Ok(Self(results))
     }
 
-    /// Forgets the results that may not be true of this snapshot of the linearizable buckets.
+    /// Discards the results that may not describe the snapshot from which the linearizable buckets are copied.
     pub(crate) fn limit_to(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
-        // Without some regions, a replica may have caught up with too few others.
+        // With regions unreachable, a replica may have caught up with too few others to have the snapshot's rows.
         if !gaps.absent_regions.is_empty() {
             self.0.fill(None);
             return;

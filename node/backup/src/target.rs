@@ -31,8 +31,10 @@ const PIECE_BYTES: usize = 4 << 20;
 /// The directory that ext4 creates at the root of a disk.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The files that make a backup complete, in the order of their removal (B1). The copy goes first, because a copy
-/// without its manifest would look like a damaged backup.
+/// The files that make a backup complete: its *manifest*, which lists all other files, and a copy of the manifest.
+///
+/// They are removed before the other files, so that a half-removed backup never looks complete (invariant B1 in
+/// `lib.rs`). The copy goes first, because a copy without its manifest would look like a damaged backup.
 const MANIFEST_FILES: [&str; 2] = [manifest::COPY, manifest::FILE];
 
 /// A directory or an S3 prefix. A file appears there once it is complete and durable.
@@ -132,7 +134,8 @@ impl Target {
         sizes.try_collect().await.map_err(|error| Error::storage(self.full_path(&backup.to_string()), error))
     }
 
-    /// For each backup that has files, a hash of their names, sizes, times and ETags.
+    /// For each backup that has files, a hash of their names, sizes, times and ETags. It shows whether the backup has
+    /// changed since it was last checked.
     pub(crate) async fn fingerprints(&self, listing: &TargetListing) -> Result<BTreeMap<BackupName, u64>, Error> {
         // In S3, one listing of the whole target saves a request for each backup. But if the target has other content
         // too, that listing could be very long.
@@ -272,17 +275,17 @@ impl Target {
         let already_exists = matches!(error, object_store::Error::AlreadyExists { .. });
 
         match self.read(path, bytes.len() as u64).await {
-            // The file is this writer's own if the request succeeded, and was then retried.
+            // Equal content means that the file is this writer's own: the request succeeded, and only its retry failed.
             Ok(found) => Ok(found == bytes),
 
-            // The file is longer than this writer's.
+            // The file is longer than `bytes`, so it is another writer's.
             Err(Error::Damaged { .. }) => Ok(false),
 
             // Another writer's file is still being written.
             Err(Error::Missing { .. }) if already_exists => Ok(false),
 
-            // A conditional write needs hard links on a disk, or support in an S3 server. Without them, a plain write
-            // has to do.
+            // The conditional write failed although there is no file. It needs hard links on a disk, or support in an
+            // S3 server, so fall back to a plain write.
             Err(Error::Missing { .. }) => {
                 self.write(path, bytes).await?;
                 Ok(true)

@@ -11,7 +11,7 @@ const BYTES_PER_MIB: u32 = 1 << 20;
 
 /// Computes the pauses of a backup's workers.
 pub(crate) struct Throttle {
-    /// The rate that the user has set for all workers together. `None`: each worker pauses for as long as it works.
+    /// The rate that the user has set for all workers together. `None`: a worker pauses for as long as its page took.
     bytes_per_second: Option<f64>,
 
     /// When the bytes copied so far would have arrived at that rate.

@@ -1,18 +1,19 @@
-//! Finds out whether any transaction has run during a copy. If none has, the backup is consistent even without a
-//! snapshot (B8).
+//! Finds out whether any transaction has run while a backup copied the rows. If none has, the backup cannot contain
+//! half of one, even though it was not made from a snapshot (invariant B8 in `lib.rs`).
 //!
 //! Each member has a *mark*, a number that changes whenever it stores an intent of a transaction that writes. A member
 //! is *quiet* if it has no such intent and coordinates no such transaction. The marks are read before and after the
 //! copy.
 //!
-//! The proof comes from the members that respond both times. If every majority of replicas includes one of them, then
-//! one of them stores the commit of each transaction, in the transaction's primary intent:
+//! A transaction commits when a majority of replicas store that decision in its *primary* intent. The primary is
+//! released last, after all other keys have their new versions. Suppose that every majority includes a member that
+//! responds to both reads (`Marks::meets_majorities`). Then one such member stores each commit, at one of three times:
 //!
-//! | that member stores the commit | what the backup has of the transaction |
-//! |---|---|
-//! | before its first response | Everything. The member is quiet, so the primary was released, and a majority had each new version before the copy. |
-//! | between its responses | Unknown, but the member's mark has changed. |
-//! | after its last response | Nothing, unless the primary was copied from a faster replica. That row shows the commit, and `copy.rs` notices it. |
+//! - Before its first response. If the member was quiet, the primary was already released, so the backup has all of the
+//!   transaction.
+//! - Between its responses. Its mark has then changed, and the backup counts as possibly inconsistent.
+//! - After its last response. The backup has none of the transaction, unless it copied the primary from a faster
+//!   replica. That row shows the commit, and `copy.rs` notices it.
 
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ impl TransactionWitness {
 
     /// Reads the marks after the copy.
     pub(crate) async fn end<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
-        // Only the members that responded the first time count for `meets_majorities`.
+        // Have `meets_majorities` computed only over the members that also responded the first time.
         let among = self.before.as_ref().map(|marks| marks.of_members.keys().copied().collect());
         self.after = source.marks(MarksRequest { among, ..MarksRequest::default() }).await?;
         Ok(())
@@ -108,7 +109,7 @@ fn is_every_member_unchanged(before: &Marks, after: &Marks) -> bool {
         return false;
     }
 
-    // A member that has joined must have no mark.
+    // Each mark must be the same as before. A member that has joined since must have none: it has stored no intent.
     let earlier_mark = |member| before.of_members.get(member).copied().flatten();
     after.of_members.iter().all(|(member, mark)| earlier_mark(member) == *mark)
 }

@@ -1,4 +1,4 @@
-//! Checks that backups are intact, and removes old ones only if those that stay are intact (B4).
+//! Checks that backups are intact, and removes old ones only if those that stay are intact (invariant B4 in `lib.rs`).
 //!
 //! A check compares files with the sizes and checksums in the backup's manifest, so it needs no private key. The
 //! *ledger*, a file beside the backups, records what earlier runs have checked. It divides each file into *slices*,
@@ -36,7 +36,10 @@ pub enum Depth {
     Content,
 }
 
-/// Checks the backups of a target. It reads each one once, however many build on it.
+/// Checks the backups in a *target*, a directory or an S3 prefix.
+///
+/// An incremental backup *builds on* earlier ones, which are checked with it. Each backup is read only once, however
+/// many build on it.
 pub struct Verifier {
     pub(crate) target: Arc<Target>,
 
@@ -218,8 +221,10 @@ impl Verifier {
         Ok(damage)
     }
 
-    /// Removes the backups before the last `keep` intact ones, except those that others build on. If there is something
-    /// to remove, damage to the newest backup is an error.
+    /// Removes the backups before the last `keep` intact ones, except those that are still needed.
+    ///
+    /// `catalogue` decides which backups are kept, and which are *expendable*. If any is expendable but the newest
+    /// backup is damaged, this fails and removes nothing.
     pub async fn prune(&mut self, catalogue: &StoredBackups, mut keep: usize) -> Result<Pruned, Error> {
         let now = Timestamp::now();
         let mut warnings = warn_of_unreadable(catalogue);
@@ -264,7 +269,8 @@ fn warn_of_unreadable(catalogue: &StoredBackups) -> Vec<String> {
 
 /// Returns warnings that explain why backups stay although they are not among the last `keep`.
 fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> {
-    // The cluster's recoveries divide the backups into periods. Everything here is ordered newest first.
+    // In a *recovery*, the cluster gives up on lost nodes and their data. So each period between two recoveries keeps
+    // backups of its own. Periods and backups are ordered newest first.
     let mut periods = catalogue.kept_by_period(keep).into_iter();
     let since_recovery = periods.next().unwrap_or_default();
     let before_recovery: Vec<_> = periods.flatten().collect();

@@ -2,10 +2,12 @@
 //!
 //! The files are written in this order:
 //!
-//! 1. The *plan*, which says what kind of backup this is, and which *run* (one execution, with a random number) writes
-//!    it. A later run can continue the backup by putting its own number there. The earlier run sees that, and stops.
-//! 2. For each partition, the rows that the earlier backup lacks, and then an *index* that lists all rows.
-//! 3. The access tokens, and the *manifest*, which lists the files and makes the backup complete (B1).
+//! 1. The *plan*, which has the backup's options and says which *run* (one execution, with a random number) writes it.
+//!    A later run can continue the backup by putting its own number there. The earlier run sees that, and stops.
+//! 2. For each partition, its rows, and then an *index* that lists them. An incremental backup leaves out the rows that
+//!    its *base*, an earlier backup, already has, but still lists them in the index.
+//! 3. The access tokens, and the *manifest*, which lists the files and makes the backup complete (invariant B1 in
+//!    `lib.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -214,8 +216,8 @@ impl BackupWriter {
         }
         manifest.format = self.format_for_content(&manifest);
 
-        // If the manifest listed the buckets that the backup lacks, a restore would create them, and they would look
-        // empty.
+        // `gaps.buckets` could not be copied, because their replicas were unreachable. If the manifest listed them, a
+        // restore would create them, and they would look empty.
         manifest.buckets.retain(|name, _| !manifest.gaps.buckets.contains(name));
 
         self.target.remove_unfinished_files(&self.name);
@@ -255,18 +257,18 @@ impl BackupWriter {
 
     /// Returns the manifest's format, or a later one if earlier releases would misread the content of the backup.
     fn format_for_content(&self, manifest: &Manifest) -> u32 {
-        // They would report a version that a conditional restore wrote as damaged. Only the backup's own rows count: a
-        // release that cannot read the base cannot read this backup either.
+        // Earlier releases would report a version that a conditional restore wrote as damaged. The base's rows need no
+        // check: a release that cannot read the base cannot read this backup either.
         if self.completed.lock().values().any(|partition| partition.summary.has_restored) {
             return manifest::RESTORED_FORMAT;
         }
 
-        // They would not warn that a restore may bring back half of a transaction.
+        // Earlier releases would not warn that a restore may bring back half of a transaction.
         if manifest.transactions.is_some() {
             return manifest::TRANSACTIONS_FORMAT;
         }
 
-        // They would report the rows of a grouped bucket as damaged.
+        // Earlier releases would report the rows of a grouped bucket as damaged.
         if manifest.buckets.keys().any(|name| KeyGroup::applies_to(name)) {
             return manifest::TRANSACTIONS_FORMAT;
         }
@@ -326,8 +328,9 @@ impl PartitionWriter {
     pub async fn add(&mut self, page: Page) -> Result<(), Error> {
         let summary = &mut self.index.summary;
 
-        // Without a digest, no later backup can leave this partition out as unchanged. That is intended if a row shows
-        // the commit of an unfinished transaction: such a backup would have the row without learning of the commit.
+        // A later backup skips this partition if its digest, the XOR of its pages' digests, is unchanged. Store no
+        // digest if a row shows a committed but unfinished transaction. The later backup would inherit that row unread,
+        // and so would not report that it may contain half of a transaction.
         summary.digest = match (summary.digest, page.digest) {
             (Some(so_far), Some(of_page)) if !page.has_commit => Some(so_far ^ of_page),
             _ => None,

@@ -1,6 +1,7 @@
 //! Decides which backups `--keep` retains, and which may be removed. `Verifier::prune` does the removing.
 //!
-//! A newer backup does not always replace an older one:
+//! `--keep N` retains the last N backups, and the earlier ones that these incremental backups *build on*. It may retain
+//! more, because a newer backup does not always replace an older one (B6 to B8 are invariants in `lib.rs`):
 //!
 //! - It may have *gaps*: it lacks buckets, or the latest writes of a region that was unreachable (B6).
 //! - It may contain half of a transaction (B8).
@@ -28,7 +29,7 @@ impl StoredBackups {
         Some(&manifest.name)
     }
 
-    /// Lets later backups replace those from before a recovery. Only this catalogue changes, not the files.
+    /// Lets later backups replace those from before a recovery. This changes only the manifests in memory.
     pub fn ignore_recoveries(&mut self) {
         for state in self.backups.values_mut() {
             if let State::Complete(manifest) = state {
@@ -43,7 +44,8 @@ impl StoredBackups {
     fn periods(&self) -> Vec<Vec<&Manifest>> {
         let newest_first: Vec<_> = self.complete().rev().collect();
 
-        // Only a rising count is a recovery. The count falls if another cluster takes over the target.
+        // Each manifest counts the cluster's recoveries so far, so a period lasts while the count does not rise. A
+        // falling count is no recovery: another cluster has taken over the backup location.
         let periods = newest_first.chunk_by(|later, earlier| later.recoveries <= earlier.recoveries);
         periods.map(|period| period.to_vec()).collect()
     }
@@ -65,13 +67,15 @@ impl StoredBackups {
         // An incomplete backup is abandoned only once a complete one has followed, and it is too old to be continued.
         let may_finish = |name: &BackupName| *name > latest.name || is_recent(name, now);
 
+        // A backup's *base* is the one that it builds on. An incomplete backup that may finish still needs its base,
+        // which is named in its *plan*, the first file that it writes.
         let mut needed: Vec<&BackupName> = self.kept(keep).into_iter().map(|manifest| &manifest.name).collect();
         let mut last_with_unknown_base = None;
         for (name, state) in &self.backups {
             match state {
                 State::Interrupted(Some(plan)) if may_finish(name) => needed.extend(&plan.builds_on),
                 State::Interrupted(None) if may_finish(name) => last_with_unknown_base = Some(name),
-                // It may be an intact backup of a later release.
+                // An unreadable manifest may belong to an intact backup that a later release has written.
                 State::Unreadable(_) => last_with_unknown_base = Some(name),
                 State::Complete(_) | State::Interrupted(_) => {}
             }

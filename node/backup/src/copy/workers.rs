@@ -1,9 +1,9 @@
 //! Copies the rows of a backup's partitions from the cluster, several partitions at a time.
 //!
-//! Each partition of the backup covers one or more of the cluster's, and each of those arrives in *pages* of rows. If
-//! the backup has a *base*, an earlier backup that it builds on, two things are saved. A partition that has not changed
-//! is *shared* with the base, and not copied at all. In other partitions, the rows that the base has are *known*, and
-//! only their ids are sent.
+//! Each partition of the backup covers one or more of the cluster's, and each of those arrives in *pages* of rows. An
+//! incremental backup builds on an earlier one, its *base*, which saves work in two ways:
+//! - A partition that has not changed is *shared* with the base, and not copied at all.
+//! - In a changed partition, the base's *index* lists the rows that are already *known*. Replicas send only their ids.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,7 +88,7 @@ impl Workers<'_> {
                 return Ok(());
             }
 
-            // This also applies to a partition that an interrupted run has completed, because it is not shared either.
+            // The partition is not shared, so subtract its counts, even if an interrupted run has already copied it.
             let Index { summary, ids } = self.read_base_index(base, partition).await?;
             self.subtract_from_shared(summary.buckets);
             known = ids;
@@ -114,8 +114,8 @@ impl Workers<'_> {
     async fn read_base_index(&self, base: &BackupReader, partition: u16) -> Result<Index, Error> {
         let index = base.index(partition).await;
 
-        // The verifier's record of earlier checks has missed this damage. The next run must check the base completely,
-        // or it would choose the same base and fail again.
+        // The *ledger*, the verifier's record of earlier checks, lists this damaged file as intact. Discard it, so that
+        // the next run checks the base completely. That run would otherwise choose the same base and fail again.
         if index.as_ref().is_err_and(Error::is_damage) {
             self.verifier.discard_ledger().await;
         }

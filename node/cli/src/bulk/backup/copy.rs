@@ -127,7 +127,8 @@ async fn finish(
 
 /// Reads an incremental backup back, and applies `--keep`. Returns the number of backups that were removed.
 async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manifest) -> Result<usize, Error> {
-    // The next incremental backup does not have to read the files that this one has checked.
+    // Reading the new files back now saves the next incremental backup from checking them: the verifier stores its
+    // results beside the backups.
     let reads_back = args.since.is_some() && args.check.depth() > Depth::Sizes;
     if !reads_back && args.keep.is_none() {
         return Ok(0);
@@ -162,7 +163,8 @@ async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manife
     Ok(removed)
 }
 
-/// Prints what the stored backup lacks and whether it is consistent, and chooses the exit code.
+/// Prints what the stored backup lacks and whether it is *consistent*, that is, has no half of a transaction. Also
+/// chooses the exit code.
 fn check_gaps_and_consistency(args: &BackupArgs, manifest: &Manifest) -> Result<(), Failure> {
     if let Some(sentence) = manifest.of_transactions() {
         say(&sentence);

@@ -1,4 +1,6 @@
 //! `rondo backup ls`: lists the backups in a folder, and checks each for damage.
+//!
+//! A backup's *manifest* is written last, and lists the sizes and checksums of its other files.
 
 use jiff::Timestamp;
 use rondo_backup::{BackupName, Depth, Manifest, State, StoredBackups, Verifier};

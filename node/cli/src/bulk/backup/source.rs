@@ -8,8 +8,8 @@
 //! - a *snapshot* of the linearizable buckets;
 //! - *definitions*: the bucket properties and the access tokens.
 //!
-//! Pages are at `/v1/admin/backup/{partition}`. So a release that lacks one of the other endpoints takes its name for a
-//! partition number, and responds with 400 or 405 instead of 404.
+//! Pages are at `/v1/admin/backup/{partition}`. An earlier release that lacks an endpoint such as `…/backup/snapshot`
+//! therefore treats the request as one for a page, and responds with 400 or 405 instead of 404.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -111,8 +111,8 @@ impl<'a> ClusterSource<'a> {
 
 /// Turns a late response into the response that a quicker node would have sent.
 ///
-/// A node that needs long responds with 202, sends filler bytes to show that it is still working, and ends the body
-/// with the result or the error.
+/// A node that needs a long time sends a *late response*, which the `Prefer` header allows: the status 202, filler
+/// bytes to show that it is still working, and at last the result or the error.
 fn unwrap_late_response(response: Answer) -> Result<Answer, Error> {
     if response.status != StatusCode::ACCEPTED {
         return Ok(response);
