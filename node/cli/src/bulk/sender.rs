@@ -1,8 +1,8 @@
 //! Writes the items of a load or a restore in batches, several batches at a time.
 //!
 //! The hash of its key assigns each item to a *lane*, which prefers one node and has one batch in flight. So the writes
-//! of a key keep their order, and go to the same node. With W=1, another node might not have seen the key's previous
-//! write, and would store the next one as its sibling.
+//! of a key keep their order, and go to the same node. That matters with W=1, where another node might not have seen
+//! the key's previous write, and would store the next one as its sibling.
 //!
 //! A lane never waits for a batch to fill. It sends what has arrived during its last request, so input from a slow pipe
 //! is written without delay.
@@ -34,8 +34,8 @@ const BATCH_GROWTH_FACTOR: usize = 16;
 /// Maximum size of the items that are queued or in flight, in all lanes together.
 const PENDING_BYTES_MAX: u64 = 32 << 20;
 
-/// Maximum number of those items. It limits how long a batch takes on a slow cluster, because the nodes recognise a
-/// retry only for a limited time.
+/// Maximum number of those items. It limits how long a batch takes on a slow cluster. A batch must not take long,
+/// because the nodes recognise a retry only for a limited time, and would apply a later one again.
 const PENDING_ITEMS_MAX: u64 = 4_096;
 
 /// Every item counts as at least this large, so that the limit on pending bytes also enforces [`PENDING_ITEMS_MAX`].

@@ -1,7 +1,8 @@
 //! `rondo apply`: makes the cluster's buckets and access tokens match a file. Others stay as they are.
 //!
-//! The command parses the file (`apply/file.rs`), turns each entry into a [`Goal`], and sends the goals to the cluster
-//! one by one (`apply/goal.rs`). It can be run again safely, and the Helm chart runs it in a hook.
+//! The command parses the file (`apply/file.rs`) into a [`Goal`] for each entry: the state that one bucket or token
+//! should have. It sends the goals to the cluster one by one (`apply/goal.rs`). It can be run again safely, and the
+//! Helm chart runs it in a hook.
 
 mod file;
 mod goal;
@@ -109,6 +110,7 @@ async fn apply_file(args: &ApplyArgs, results: &mut Vec<EntryResult>) -> Result<
     for (name, goal) in goals {
         let kind = if goal.is_bucket() { "bucket" } else { "token" };
 
+        // Send the goal to the cluster. `None` means that it needs a finished upgrade, and `--during-upgrade` skips it.
         let applied = match args.during_upgrade.apply(&goal, &name, &args.target).await {
             Ok(Some(applied)) => applied,
             Ok(None) => {
@@ -123,8 +125,8 @@ async fn apply_file(args: &ApplyArgs, results: &mut Vec<EntryResult>) -> Result<
             }
 
             Err(failure) => {
-                // A failed run prints no results, and the next run finds these indexes gone. So this is the only chance
-                // to report them.
+                // Report the indexes that earlier goals have dropped. A failed run prints no results, and the next run
+                // finds these indexes gone, so this is the only chance.
                 for line in &dropped_index_lines {
                     say(line);
                 }

@@ -28,6 +28,7 @@ pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
     match command {
         BucketCommand::Ls(target) => ls(target).await,
         BucketCommand::Get { bucket, target } => send_and_print(target, request(Method::GET, bucket)).await,
+        // `space` is the flag `--ignore-space`, which `applied_to` passes on to the node.
         BucketCommand::Set { bucket, properties, space, target } => {
             let body = parse_properties(properties)?.to_string();
             let request = request(Method::PUT, bucket).header("Content-Type", "application/json").body(body);

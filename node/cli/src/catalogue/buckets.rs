@@ -54,8 +54,10 @@ impl Buckets {
         bucket.properties.iter().filter(|(name, value)| self.defaults.get(*name) != Some(*value))
     }
 
-    /// Returns the properties that differ from the cluster's defaults, for each bucket that has any. R and W come with
-    /// their N, because a cluster with another default N might refuse them otherwise.
+    /// Returns the properties that differ from the cluster's defaults, for each bucket that has any.
+    ///
+    /// N is included whenever R or W is. Otherwise a cluster with a lower default N might refuse them, as with W=5 and
+    /// N=3.
     pub(crate) fn own_properties(&self) -> BTreeMap<String, Map<String, Value>> {
         let mut by_bucket = BTreeMap::new();
 

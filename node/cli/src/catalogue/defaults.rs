@@ -1,6 +1,7 @@
 //! `rondo bucket defaults` and `rondo spread`, which change the default N, R and W of the cluster's buckets.
 //!
-//! Such a change can copy much data. So both commands first show a plan from a node, and ask for confirmation.
+//! `rondo bucket defaults` sets given values. `rondo spread` lets the node choose them, so that buckets get replicas in
+//! all regions. Such a change can copy much data, so both commands first show a plan and ask for confirmation.
 
 use std::time::Duration;
 
@@ -64,6 +65,7 @@ pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOption
         });
     }
 
+    // Wait until no partitions are moving, and every region has its new number of replica slots.
     let DefaultsChange { places: replica_slots, .. } = response.json()?;
     let has_all_slots = |cluster: &Cluster| replica_slots.iter().all(|wanted| has_replica_slots(cluster, wanted));
     until(&target.endpoint, Goal::Cluster(&has_all_slots)).await?;

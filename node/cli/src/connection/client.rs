@@ -28,8 +28,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(6);
 /// The attempt timeout if there is no other endpoint to try.
 const SINGLE_ENDPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The minimum wait before a request is hedged, that is, also sent to another node. A short command has measured no
-/// latency. With the client's lower default, it would send every request twice to a distant cluster.
+/// The minimum wait before a request is hedged, that is, also sent to another node. A short command has no measured
+/// latency to go by, and with the library's lower default it would send every request twice to a distant cluster.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 
 /// How long a request is retried.
@@ -104,6 +104,7 @@ pub(crate) fn for_keys_with_timeout(endpoints: &[Endpoint], timeout: Duration) -
 /// Returns a client for batches. It has no overall timeout, because a rate limit may delay a batch for any time.
 pub(crate) fn for_batches(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     let client = for_keys(endpoints)?;
+    // Unlike `with_timeout`, `retrying_for` gives up only after this long without progress.
     Ok(client.retrying_for(RETRY_FOR).with_attempt_timeout(default_attempt_timeout(endpoints)))
 }
 
@@ -130,7 +131,8 @@ fn attempt_timeout(endpoints: &[Endpoint], request_timeout: Duration) -> Duratio
     default_attempt_timeout(endpoints).max(time_to_respond)
 }
 
-/// Sends a request about the cluster to the first endpoint that responds and sees most members.
+/// Sends a request about the cluster to the first endpoint that responds and sees most members. If the node responds
+/// with `Retry-After`, the request is retried for up to `RETRY_FOR`.
 pub(crate) async fn call(
     endpoints: &[Endpoint],
     request: Request,

@@ -2,6 +2,9 @@
 //!
 //! Each key is read first, and its bucket's policy decides whether to write it. The write has the condition that the
 //! key is still as it was read, so it fails if a client has written the key in between.
+//!
+//! The *saved* versions of a key are those in the backup or on the old disks. Keys with one saved version are written
+//! together in one batch request, one line each. A key with siblings needs a request for each sibling.
 
 use jiff::Timestamp;
 use rondo_storage::versions::{ActorId, Dot, ETag};
@@ -37,6 +40,8 @@ enum PendingOutcome {
 }
 
 /// Reads each key, and writes it if its bucket's policy says so. Returns the outcomes in the order of the keys.
+///
+/// The reads go through `nodes`. The writes go through `lane`, the client that sends all batches for these keys.
 pub(super) async fn write(
     plan: &Plan,
     nodes: &BulkClient<'_>,
@@ -79,6 +84,7 @@ async fn read_and_decide(nodes: &BulkClient<'_>, bucket: &BucketPlan, saved: &Sa
         return Ok(NextStep::Report(Outcome::Expired));
     }
 
+    // The read quorum, for the properties that the bucket has during the restore.
     let r = bucket.properties.r_during();
     let current = match CurrentKey::read(nodes, &bucket.name, saved.key.key(), r).await? {
         Ok(current) => current,

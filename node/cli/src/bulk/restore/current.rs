@@ -1,6 +1,7 @@
-//! Reads the current state of a key from the cluster, so that a restore can compare it with the saved state.
+//! Reads the current state of a key from the cluster, so that a restore can compare it with the state in the backup.
 //!
-//! The read is an ordinary GET. Its response is turned back into [`Sibling`]s, the form in which a backup has versions.
+//! The read is an ordinary GET: a 200 has one value, a 409 several siblings, and a 404 none. The response is converted
+//! to the type that a backup uses for any version of a key, [`Sibling`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,8 @@ use crate::terminal::failure::Failure;
 /// The state of a key in the cluster, as a GET has shown it.
 #[derive(Debug, Default)]
 pub(super) struct CurrentKey {
-    /// The key's values. Their dots are placeholders. If there is only one, its time is rounded down to a second.
+    /// The key's values, with placeholders for their dots (write ids). A single value has its time from the header
+    /// `Last-Modified`, which is rounded down to a second.
     pub(super) versions: Vec<Sibling>,
 
     /// `None` if the key has no value.
@@ -115,8 +117,8 @@ impl CurrentKey {
             return false;
         }
 
-        // A 409 drops the white space around JSON values, so their bytes can differ from the saved ones. The ETag still
-        // shows whether they are the very siblings that were saved.
+        // A 409 drops the white space around JSON values, so their bytes can differ from the saved ones. But an ETag is
+        // computed from the siblings' write ids (`name`), so an equal ETag proves that they are the saved siblings.
         if saved.len() > 1 {
             let saved_etag = ETag::of(saved.iter().map(Sibling::name)).map(|etag| etag.to_string());
             if saved_etag == self.etag {

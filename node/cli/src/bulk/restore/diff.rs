@@ -1,4 +1,4 @@
-//! `--diff`: prints a key that differs between the backup and the cluster, with both values.
+//! `rondo restore --dry-run --diff`: prints a key that differs between the backup and the cluster, with both values.
 //!
 //! ```text
 //! keep orders/18 (changed, written 2027-03-04T14:25:02.2Z)
@@ -25,7 +25,9 @@ struct Difference<'a> {
     bucket: &'a str,
     key: &'a str,
     action: Action,
+    /// The key's versions in the backup.
     saved: &'a [Sibling],
+    /// The key's state in the cluster.
     current: &'a CurrentKey,
 }
 
@@ -49,7 +51,9 @@ pub(super) fn print_saved(
         Decision::Add => Action::Add,
         Decision::Replace => Action::Replace,
         Decision::Diverged => Action::Keep { reason: "changed" },
+        // The cluster has neither a value nor a tombstone, so the key may have been deleted on purpose long ago.
         Decision::Withheld => Action::Keep { reason: "no-trace" },
+        // The saved value was written after `--undo-from`, so it may be one of the writes to undo.
         Decision::TooLate => Action::Keep { reason: "backup-too-late" },
     };
 

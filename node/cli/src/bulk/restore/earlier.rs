@@ -1,4 +1,6 @@
-//! Searches earlier backups for the selected keys if the chosen backup has none of them, to improve the error message.
+//! Searches earlier backups for the keys that `rondo restore` was asked for, to improve its error message.
+//!
+//! It runs if the chosen backup has none of the keys that `--bucket`, `--prefix` and `--key` select.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,11 +53,13 @@ async fn has_selected_key(
     catalogue: &StoredBackups,
     name: &BackupName,
 ) -> Result<bool, Failure> {
+    // An incremental backup is read together with the backups that it builds on. `unlock` supplies decryption keys.
     let manifests = catalogue.chain(name)?;
     let backup = BackupReader::new(target.clone(), manifests).unlock(read_identities(args)?)?;
     let selection = Selection::of_backup(args, backup, Damage::default())?;
 
-    // The manifest counts the keys of each bucket. That is enough if they are all empty, or are selected in full.
+    // The backup's manifest counts the keys of each bucket. So no rows need to be read if the selected buckets are all
+    // empty, or are selected in full.
     if selection.buckets.values().all(|bucket| bucket.live.keys == 0) {
         return Ok(false);
     }

@@ -10,7 +10,8 @@ use super::plan::Plan;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::terminal::failure::Failure;
 
-/// Fails unless everything is restored. It adds the problems and conflicts that the plan records to the given ones.
+/// Fails unless everything is restored. Besides the given problems and conflicts, it reports what the plan records:
+/// data that is missing from a damaged backup, and buckets that are left out.
 pub(super) fn check_complete(plan: &Plan, problems: Vec<String>, conflicts: Vec<String>) -> Result<(), Failure> {
     let mut lines = problems;
     lines.extend(plan.loss_messages());
@@ -47,11 +48,14 @@ pub(super) fn require_live_key(args: &RestoreArgs, plan: &Plan, expired: u64) ->
     Ok(())
 }
 
-/// The conflicts for keys that a conditional restore has skipped, although they may need to be restored.
+/// The conflicts for keys that `--undo-from` or `--disks` has skipped, although they may need to be restored.
+///
+/// `skipped` counts the keys by reason. The *window* is the time from `--undo-from` to `--undo-until`.
 pub(super) fn undecided_keys(args: &RestoreArgs, skipped: Comparison) -> Vec<String> {
     let left_out = |keys: u64, why: &str| format!("{} left out, because {why}", counted(keys, "key is", "keys are"));
     let mut conflicts = Vec::new();
 
+    // The cluster has neither a value nor a tombstone for these keys.
     if skipped.withheld > 0 {
         let why = if args.undo_from.is_some() {
             "the cluster no longer knows when they were deleted. --missing restores such keys even if they were \
@@ -71,7 +75,8 @@ pub(super) fn undecided_keys(args: &RestoreArgs, skipped: Comparison) -> Vec<Str
     conflicts
 }
 
-/// The conflicts for buckets that have lost keys, and still reject their clients after the restore.
+/// The conflicts for buckets that are still closed after the restore. `rondo recover` closes a linearizable bucket that
+/// has lost keys, and the bucket then rejects its clients.
 pub(super) fn buckets_still_lost(plan: &Plan) -> Vec<String> {
     let mut conflicts = Vec::new();
 

@@ -1,7 +1,7 @@
 //! Chooses the backup to restore, opens it, and warns about what it lacks.
 //!
 //! Each backup has a *manifest* that describes its files. An incremental backup is read together with those that it
-//! builds on. Their manifests form its *chain*, which starts with its own.
+//! builds on. Their manifests form its *chain*, which starts with its own. `catalogue` lists the backups in the folder.
 
 use jiff::Timestamp;
 use rondo_backup::{BackupName, BackupReader, Damage, Identities, Manifest, State, StoredBackups};
@@ -29,6 +29,7 @@ pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(Bac
         Err(error) if readable_chain.is_empty() => return Err(error.into()),
         Err(error) if !args.skip_damaged => return Err(damage_failure(&[error.to_string()])),
         checked => {
+            // The chain is intact, or `--skip-damaged` is set. `note` records damage, and passes other errors on.
             damage.note(checked)?;
         }
     }
@@ -49,7 +50,8 @@ pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(Bac
 
 /// Returns the last backup that was complete at the time of `--at` or `--undo-from`, or else the last of all.
 ///
-/// A damaged backup is not passed over: only the operator may choose older data.
+/// A backup with an unreadable manifest is returned too, although opening it may fail. Skipping it would restore older
+/// data, which only the operator may decide.
 fn latest_backup<'a>(
     catalogue: &'a StoredBackups,
     folder: &str,
@@ -89,6 +91,7 @@ fn warn_about_gaps(catalogue: &StoredBackups, name: &BackupName, manifest: &Mani
     say(&format!("warning: {warning}{advice}"));
 }
 
+/// Warns if the backup may already reflect some of the writes that `--undo-from` is meant to undo.
 fn warn_if_after_window_start(args: &RestoreArgs, name: &BackupName, manifest: &Manifest) {
     if args.undo_from.is_some_and(|from| manifest.finished_at() > from) {
         say(&format!(

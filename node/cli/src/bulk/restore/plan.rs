@@ -2,6 +2,9 @@
 //!
 //! Planning changes nothing. It reads all selected keys once, to count them and to find damage. Then `planner.rs` looks
 //! at each bucket in the cluster. A bucket that cannot be restored is *left out*, and the others are still restored.
+//!
+//! *Saved* means in the backup, or on the disks of removed members (`--disks`). A *register* is a key of a linearizable
+//! bucket, such as a lock or a counter. Setting one back can break its clients, so registers get extra checks here.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +61,8 @@ pub(super) struct BucketPlan {
     pub(super) name: String,
 
     pub(super) saved: SavedStats,
+
+    /// The bucket's properties `before`, `during` and `after` the restore.
     pub(super) properties: Properties,
 
     /// Whether the bucket in the cluster has any key.
@@ -71,10 +76,10 @@ pub(super) struct BucketPlan {
 
     pub(super) write_mode: WriteMode,
 
-    /// Which of the saved keys are written.
+    /// Which of the saved keys are written: all, or only those whose state in the cluster calls for it.
     pub(super) policy: Policy,
 
-    /// Whether the bucket rejects its clients, because it has lost keys.
+    /// Whether `rondo recover` has closed the bucket to its clients, because it has lost keys.
     pub(super) is_lost: bool,
 
     /// Why the bucket is left out, if restoring it over the one in the cluster would be unsafe.
@@ -95,7 +100,7 @@ pub(super) struct SavedStats {
     /// The size of all values.
     pub(super) bytes: u64,
 
-    /// At most this many further keys are lost to damage. It is known only if the whole bucket is selected.
+    /// An upper bound for the keys that cannot be read because of damage. It is 0 unless the whole bucket is selected.
     pub(super) lost: u64,
 
     /// The highest number of versions that one key has.
@@ -126,6 +131,7 @@ pub(super) enum WriteMode {
 }
 
 impl Plan {
+    /// Plans the restore of `selection`, the buckets and keys that the flags ask for.
     pub(super) async fn make(
         args: &RestoreArgs,
         selection: &Selection,
@@ -184,6 +190,8 @@ impl Plan {
         if let Some(key) = &args.key {
             return Err(Failure::NotFound(format!("{origin} has no value for {key:?}{advice}")));
         }
+
+        // `--missing` or `--undo-from` is set.
         if Policy::requested(args).is_some() {
             return Err(Failure::NotFound(format!("{origin} has no matching keys{advice}")));
         }
@@ -208,9 +216,10 @@ impl Plan {
         };
 
         for (saved_name, saved_bucket) in &selection.buckets {
+            // `args.other` is `--as`.
             let name = args.other.as_ref().unwrap_or(saved_name).clone();
 
-            // Each key that the backup's manifest counts is lost until it has been read.
+            // `lost` starts at the number of keys in the backup's manifest, and falls by one for each key that is read.
             let saved = SavedStats { lost: saved_bucket.live.keys, ..SavedStats::default() };
             plan.buckets.insert(saved_name.clone(), BucketPlan { name, saved, ..BucketPlan::default() });
         }
@@ -231,7 +240,7 @@ impl Plan {
         plan.damage = keys.into_damage();
         plan.damage.files.extend_from_slice(&selection.damage.files);
 
-        // Without damaged partitions, no key is lost. If only some keys are selected, the others were not counted.
+        // What remains in `lost` is no loss if no partition is damaged, or if the selection has skipped keys.
         if plan.damage.partitions.is_empty() || !selection.has_whole_buckets() {
             for bucket in plan.buckets.values_mut() {
                 bucket.saved.lost = 0;
@@ -319,8 +328,8 @@ impl BucketPlan {
             return;
         }
 
-        // A register that the cluster lacks may be a lock that was released. So it is added only if the operator has
-        // named it.
+        // A register may be added if the operator has named it with `--key`. Otherwise even adding one is unsafe,
+        // because it may be a lock that has been released since the backup.
         if replaced == 0 && args.key.is_some() {
             return;
         }
@@ -342,7 +351,7 @@ impl SavedStats {
             self.expired += 1;
         }
 
-        // A key that had expired by the end of the backup may not be among those that the manifest counts.
+        // Only a key that was still live when the backup ended is certain to be included in the manifest's count.
         if saved.is_live(backup_finished) {
             self.lost = self.lost.saturating_sub(1);
         }

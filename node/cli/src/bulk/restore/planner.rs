@@ -2,6 +2,10 @@
 //!
 //! It chooses the bucket's properties, the policy that decides which keys are written, and the W of the writes. If the
 //! bucket cannot safely take the saved keys, it records a *conflict*, and the restore leaves the bucket out.
+//!
+//! *Saved* means in the backup. The type `Bucket` holds a bucket's properties, and the plan has them for `before`,
+//! `during` and `after` the restore. `Policy::requested` is `Some` for `--missing` and `--undo-from`, which restore
+//! only some keys while clients keep writing.
 
 use std::num::NonZeroU64;
 
@@ -67,7 +71,7 @@ impl<'a> BucketPlanner<'a> {
         let node_time = date_header(&response, "Date").unwrap_or_else(Timestamp::now);
         check_window_has_ended(args, node_time)?;
 
-        // From release 0.5.0 on, a version that a conditional restore has written loses against a concurrent write.
+        // From release 0.5.0 on, a value that `--missing` or `--undo-from` restores loses against a concurrent write.
         let cluster: Cluster = response.json()?;
         let version = cluster.upgrade.as_ref().map(|upgrade| upgrade.cluster_version);
         let protects_clients = version.is_some_and(|version| version >= ClusterVersion::RESTORED_VERSIONS.0);
@@ -87,7 +91,8 @@ impl<'a> BucketPlanner<'a> {
         })
     }
 
-    /// Completes the plan of a bucket, which so far has its `name`, `saved` and `is_original`.
+    /// Completes the plan of a bucket. So far it has its `name`, the statistics of its `saved` keys, and `is_original`:
+    /// whether this is the very bucket that was backed up, with the same name in the same cluster.
     pub(super) async fn plan(
         &self,
         bucket: &mut BucketPlan,
@@ -109,6 +114,7 @@ impl<'a> BucketPlanner<'a> {
         self.adjust_properties(bucket, needs_mode_change);
         bucket.conflict = find_conflict(bucket, needs_mode_change);
 
+        // A bucket is `lost` if `rondo recover` has closed it to clients, because it has lost keys.
         bucket.is_lost = self.cluster_buckets.buckets.iter().any(|listed| listed.name == bucket.name && listed.lost);
         bucket.policy = Policy::for_bucket(self.args, bucket.is_lost, &bucket.properties.after);
         bucket.write_mode = self.write_mode(&bucket.properties.after, &bucket.policy);
@@ -127,13 +133,15 @@ impl<'a> BucketPlanner<'a> {
         let has_clients = Policy::requested(self.args).is_some() && is_in_use;
 
         if bucket.holds_keys && self.args.key.is_some() {
+            // Restoring a single key changes no properties.
             bucket.properties.keep_unchanged();
         } else if has_clients {
-            // Such a restore keeps later writes, and a change of the properties is one too.
+            // Such a restore keeps what was written after the backup, so it keeps later changes of the properties too.
             bucket.properties.keep_own();
         }
 
-        // The limits of a bucket with clients stay, because they may be what holds a faulty client back.
+        // Limits are lifted only in a bucket without clients. In one with clients, they may be holding a faulty client
+        // back.
         if !has_clients && limits_hinder(&bucket.saved, &bucket.properties.after) {
             bucket.properties.lift_limits();
         }
@@ -156,6 +164,7 @@ impl<'a> BucketPlanner<'a> {
 
     fn write_mode(&self, properties: &Bucket, policy: &Policy) -> WriteMode {
         if properties.is_linearizable() {
+            // A conditional policy reads each key first, and replaces it only if it is still unchanged.
             let may_overwrite = self.args.overwrite_registers || policy.is_conditional();
             return if may_overwrite { WriteMode::OverwriteRegisters } else { WriteMode::CreateRegisters };
         }
@@ -251,8 +260,8 @@ fn find_conflict(bucket: &BucketPlan, needs_mode_change: bool) -> Option<String>
     None
 }
 
-/// Rejects an undo window that has not ended by the nodes' clock. It would include what clients write during the
-/// restore.
+/// Rejects an `--undo-until` that is in the future by the nodes' clock. The restore would then also undo what clients
+/// write while it runs.
 fn check_window_has_ended(args: &RestoreArgs, now: Timestamp) -> Result<(), Failure> {
     if let Some(until) = args.undo_until
         && until.duration_since(now) > DATE_LAG_MAX

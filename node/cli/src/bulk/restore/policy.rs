@@ -1,6 +1,7 @@
 //! Decides whether a restore writes a key, from the key's saved state and its current state in the cluster.
 //!
-//! The decision does no I/O. A dry run only counts the decisions, and a conditional restore acts on them.
+//! The *saved* state is that in the backup, or on the disks of removed members. The decision does no I/O. A dry run
+//! only counts the decisions, and a real restore acts on them.
 
 use std::ops::RangeInclusive;
 
@@ -28,7 +29,7 @@ pub(super) enum Policy {
     Undo(Undo),
 
     /// The keys of which the cluster has an older state than the saved one. It applies to the disks of removed members
-    /// (`--disks`), and to a bucket that has lost keys.
+    /// (`--disks`), and to a bucket that `rondo recover` has closed because it has lost keys.
     Salvage(Salvage),
 }
 
@@ -70,7 +71,7 @@ pub(super) enum Decision {
     /// The cluster has another value or a delete, which the policy leaves alone.
     Diverged,
 
-    /// The cluster has no trace of the key, and the operator has not asked for such keys.
+    /// The cluster has neither a value nor a tombstone, and the operator has not asked for such keys with `--missing`.
     Withheld,
 
     /// The saved value is not from before the undo window, so it may be the very write to undo.
@@ -105,9 +106,11 @@ impl Policy {
         }
 
         if !args.disks.is_empty() {
-            // A register's context counts its rounds. In a bucket that accepts requests, those may have started over,
-            // so a newer value can have a context that looks older.
+            // The context of a register (a linearizable key) counts its leaders' rounds. Those start over if a client
+            // writes a lost key again, so a newer value can have a context that looks older.
             let replaces_older = !properties.is_linearizable();
+
+            // `args.other` is `--as`, which restores into another bucket.
             let adds_missing = args.missing || args.other.is_some();
             return Self::Salvage(Salvage { replaces_older, adds_missing });
         }
@@ -210,7 +213,8 @@ fn latest_expiry(versions: &[Sibling]) -> Option<u64> {
 impl Salvage {
     /// Returns `None` if the context in the node's response cannot be decoded.
     fn decide(self, saved: &SavedKey, current: &CurrentKey) -> Option<Decision> {
-        // `NO_VALUE` is no write. It only marks the context of a register that had no value when it was read.
+        // Decode the context, and drop its `NO_VALUE` entry. That entry is no write: it only marks a register that had
+        // no value when it was read.
         let mut context = ContextTokens::peek(&current.context)?;
         context.keep_actors(|actor| actor != NO_VALUE.actor);
 
@@ -241,9 +245,9 @@ impl Salvage {
     }
 }
 
-/// Whether the cluster's value is really older than the saved one, if the saved context covers the current context.
+/// Whether a context that looks older than the saved one can be believed.
 ///
-/// That always holds in an eventual bucket. For a register, only the times can tell:
+/// In an eventual bucket it always can. For a register, the write times must confirm it, or this could happen:
 ///
 /// 1. A counter is saved in round 7. Then it is lost.
 /// 2. The operator writes it again with a higher value. Its rounds start over at 1.

@@ -1,8 +1,10 @@
 //! Chooses and sets the properties that a bucket has during and after a restore.
 //!
-//! A bucket's limits may throttle or reject the very keys that it once held. The restore then *lifts* them while it
-//! writes, and puts them back at the end. If it is interrupted, they stay lifted until the next restore, which
-//! recognises them by their value.
+//! A bucket's limits on rates and sizes may throttle or reject the very keys that it once held. The restore then
+//! *lifts* the limits while it writes, and puts them back at the end. If the restore is interrupted, they stay lifted
+//! until the next restore, which recognises them by the special value `LIFTED`.
+//!
+//! The type `Bucket` holds the properties of a bucket.
 
 use std::num::NonZeroU64;
 
@@ -37,13 +39,15 @@ pub(super) struct Properties {
 impl Properties {
     /// Chooses between the saved properties and those that the bucket has in the cluster.
     pub(super) fn choose(saved: Bucket, before: Bucket, defaults: &Bucket) -> Self {
+        // The properties that the operator has given the bucket in this cluster.
         let own = without_lifted_limits(&before, &saved);
 
         let after = if own == *defaults {
             // The bucket has not been configured in this cluster.
             saved.clone()
         } else if saved.is_linearizable() && !own.is_linearizable() {
-            // Registers stay registers, even if the bucket has properties of its own.
+            // Keys that were linearizable must stay so. `restored_over` takes the saved properties, and keeps only
+            // certain ones that the operator has set here.
             saved.restored_over(&own, defaults)
         } else {
             own.clone()
@@ -77,8 +81,8 @@ impl Properties {
         quorum_unless_linearizable(&self.during)
     }
 
-    /// Lifts the limits while the keys are written, if the bucket gets the saved properties. It has held these keys
-    /// under those limits before.
+    /// Lifts the limits while the keys are written, but only if the bucket gets the saved properties. The keys have
+    /// already existed under those limits, whereas other limits are the operator's choice for this cluster.
     pub(super) fn lift_limits(&mut self) {
         if self.after == self.saved {
             self.during = with_lifted_limits(&self.saved);

@@ -2,6 +2,8 @@
 //!
 //! Both end by checking that everything is restored (`exit.rs`). That check comes before an error of printing, so that
 //! a closed pipe, which exits with 0, cannot hide a failed restore.
+//!
+//! *Problems* are failures, and *conflicts* are left for the operator to decide. They have different exit codes.
 
 use std::time::Duration;
 
@@ -60,7 +62,8 @@ fn planned_counts(plan: &Plan) -> KeyCounts {
     for bucket in plan.included_buckets() {
         expired += bucket.saved.expired;
 
-        // Only a conditional restore skips keys. A plain one also writes those that the cluster already has.
+        // Only a conditional restore, such as `--missing`, skips keys: `comparison` counts them by their state in the
+        // cluster. A plain restore also writes the keys that the cluster already has.
         if bucket.policy.is_conditional()
             && let Some(comparison) = bucket.comparison
         {
@@ -68,6 +71,7 @@ fn planned_counts(plan: &Plan) -> KeyCounts {
         }
     }
 
+    // `attempted` is the number of keys that the restore would try to write.
     let live = plan.keys() - expired;
     KeyCounts { attempted: live.saturating_sub(skipped.unwritten()), expired, skipped }
 }
@@ -121,6 +125,7 @@ pub(super) fn result(args: &RestoreArgs, plan: &Plan, result: RestoreResult) -> 
     exit::require_live_key(args, plan, written.expired)?;
 
     let lacks_keys = !written.is_complete() || plan.has_failed_bucket();
+    // Whether the restored keys contain each transaction in full.
     let consistency = transactions::final_consistency(plan.transactions, lacks_keys);
     let printed = match args.target.output {
         Output::Table => print(&result_text(args, plan, &result)),
@@ -203,6 +208,7 @@ fn expired_remark(keys: u64) -> String {
     if keys > 0 { format!("; {} expired", counted(keys, "has", "have")) } else { String::new() }
 }
 
+/// A row of the dry run's table. `saved` counts the backup's keys, and `comparison` how they differ from the cluster's.
 fn bucket_row(bucket: &BucketPlan) -> Vec<String> {
     let BucketPlan { name, saved, properties, comparison, .. } = bucket;
 

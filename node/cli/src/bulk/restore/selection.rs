@@ -80,7 +80,7 @@ pub(super) struct SavedKeys<'a> {
 
 impl Selection {
     pub(super) async fn open(args: &RestoreArgs) -> Result<Self, Failure> {
-        // Invalid flags are rejected before anything is opened.
+        // Invalid flags are rejected before anything is opened. `args.other` is `--as`.
         if let Some(name) = &args.other {
             check_bucket(name).map_err(|why| Failure::Usage(format!("--as: {why}")))?;
         }
@@ -184,10 +184,11 @@ impl Selection {
         }
         let bucket = self.buckets.get(key.bucket())?;
 
-        // A document is stored as a CRDT, and is restored from its JSON.
+        // A document is stored as a CRDT, but is restored from its JSON, into which `render` converts it.
         object.render();
 
-        // Expired versions are kept here, because this machine's clock may be wrong. The nodes drop them by theirs.
+        // `shown` returns the versions that a read at the given time would get. Expired versions are kept, because this
+        // machine's clock may be wrong. The nodes drop them by their own clocks.
         let is_lww = bucket.properties.get("conflict").is_some_and(|conflict| conflict == "lww");
         let conflict = if is_lww { Conflict::Lww } else { Conflict::Siblings };
         let mut versions: Vec<_> = object.shown(BEFORE_ANY_EXPIRY_US, conflict).cloned().collect();
@@ -198,7 +199,7 @@ impl Selection {
             }
         }
 
-        // A deleted key has no versions, so this skips it too.
+        // Apply `--written-after`. A deleted key has no versions, so it is skipped even without that flag.
         let is_recent =
             |version: &Sibling| self.written_after_us.is_none_or(|time| version.metadata.modified_us > time);
         if !versions.iter().any(is_recent) {

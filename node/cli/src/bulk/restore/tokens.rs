@@ -36,6 +36,7 @@ impl TokenPlan {
         endpoints: &[Endpoint],
         damage: &mut Damage,
     ) -> Result<Self, Failure> {
+        // `note` returns `None` if the file is damaged. The inner `Option` is `None` if the backup has no such file.
         let Some(saved) = damage.note(backup.tokens().await)? else {
             return Ok(Self { is_damaged: true, ..Self::default() });
         };
@@ -89,7 +90,8 @@ fn release_too_old(what: &str) -> Failure {
 }
 
 async fn create(nodes: &BulkClient<'_>, token: &SavedToken) -> Result<(), Failure> {
-    // A release that does not know `single_keys` would drop this restriction, and restore a token that allows more.
+    // A release that does not know `single_keys` would drop this restriction, and restore a token that allows more. So
+    // `Rondo-Min-Version` makes the request fail below the cluster version that has it.
     let is_restricted = token.grant["single_keys"] == true;
     let min_version = is_restricted.then(|| ClusterVersion::SINGLE_KEY_TOKENS.to_string());
 

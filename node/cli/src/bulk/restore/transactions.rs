@@ -1,7 +1,8 @@
 //! Warns if a restore may bring back half of a transaction.
 //!
 //! That can happen even with a consistent backup, which contains each transaction in full or not at all: the restore
-//! may write only some keys of a transaction. Only linearizable buckets take part in transactions.
+//! may write only some keys of a transaction. Only linearizable buckets, whose keys are called *registers*,
+//! take part in transactions.
 
 use rondo_api::backup::Transactions;
 use rondo_backup::BackupBucket;
@@ -13,7 +14,7 @@ use crate::bulk::backup::has_seen_transactions;
 use crate::terminal::output::say;
 
 /// Returns whether the restored keys will be consistent, or `None` if transactions do not concern them. Prints a
-/// warning if the restore itself may split a transaction. The one for an inconsistent backup is printed on opening it.
+/// warning if the restore itself may split a transaction. `open.rs` warns about a backup that is itself inconsistent.
 pub(super) async fn predict_consistency(
     args: &RestoreArgs,
     selection: &Selection,
@@ -30,7 +31,7 @@ pub(super) async fn predict_consistency(
     };
 
     // The saved data shows no sign of transactions, so they matter only if the cluster has seen one. A token without
-    // the scope `admin` cannot ask for that, and the answer then counts as no.
+    // the scope `admin` cannot find that out, and the cluster is then assumed to have seen none.
     if saved_consistency.is_none() {
         let cluster_has_transactions = has_seen_transactions(&args.target.endpoint).await.unwrap_or_default();
         if !cluster_has_transactions {
@@ -93,6 +94,7 @@ fn was_linearizable(saved: &BackupBucket) -> bool {
     saved.properties.get("mode").is_some_and(|mode| mode == "linearizable")
 }
 
+/// Whether the backup has keys for this bucket, and the bucket is linearizable after the restore.
 fn restores_registers(bucket: &BucketPlan) -> bool {
     bucket.saved.keys > 0 && bucket.properties.after.is_linearizable()
 }

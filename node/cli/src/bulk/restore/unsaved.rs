@@ -1,7 +1,10 @@
-//! Finds the *unsaved* keys: those that were written in the window of `--undo-from`, and that the backup lacks.
+//! Finds the keys that `rondo restore --undo-from` cannot roll back, because the backup lacks them.
 //!
-//! A restore never deletes them. Such a key may have been created after the backup and only changed in the window, and
-//! then the cluster has the only copy. So they are counted and listed, and the operator decides.
+//! That restore undoes the writes in a *window* of time. A key is *unsaved* if it was last written in the window and is
+//! not in the backup. This file lists the cluster's keys from the window, and subtracts those of the backup.
+//!
+//! A restore never deletes an unsaved key. It may have been created after the backup and only changed in the window,
+//! and then the cluster has the only copy. So such keys are counted and listed, and the operator decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

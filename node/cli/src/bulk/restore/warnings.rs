@@ -1,4 +1,7 @@
 //! Prints what the operator should know about a restore, although it does not make the restore fail.
+//!
+//! A *plain* restore overwrites every key. A *conditional* one (`--missing`, `--undo-from`, `--disks`) reads each key
+//! first, and skips some. The *window* is the time whose writes `--undo-from` undoes.
 
 use rondo_text::counted;
 
@@ -17,7 +20,7 @@ pub(super) struct KeyCounts {
 
     pub(super) expired: u64,
 
-    /// The keys that a conditional restore leaves as they are in the cluster.
+    /// The keys that a conditional restore leaves as they are in the cluster, counted by reason.
     pub(super) skipped: Comparison,
 }
 
@@ -53,6 +56,7 @@ pub(super) fn about_plan(plan: &Plan) {
 fn about_bucket(plan: &Plan, bucket: &BucketPlan) {
     let name = &bucket.name;
 
+    // The bucket's properties in the backup, and in the cluster after the restore.
     let Properties { saved, after, .. } = &bucket.properties;
     if saved != after {
         let in_cluster = difference_text(saved, after);
@@ -60,6 +64,8 @@ fn about_bucket(plan: &Plan, bucket: &BucketPlan) {
         say(&format!("bucket {name} keeps {in_cluster}; the backup has {in_backup}"));
     }
 
+    // Restored registers (linearizable keys) may be older than values that clients have seen, so fencing numbers could
+    // repeat.
     let writes_registers = matches!(bucket.write_mode, WriteMode::CreateRegisters | WriteMode::OverwriteRegisters);
     if writes_registers && bucket.saved.keys > 0 && plan.backup.is_some() {
         say(&format!("bucket {name} gets its locks and counters from the backup: raise its fencing numbers"));

@@ -1,7 +1,10 @@
 //! Writes the selected keys to the cluster, several batches at a time, and counts the outcomes.
 //!
-//! A plain restore overwrites each key, which is done here. Keys that must be read first, because their bucket has a
-//! conditional policy, are passed on to `conditional.rs`.
+//! A plain restore overwrites each key, which is done here. A *conditional* restore (`--missing`, `--undo-from`,
+//! `--disks`) must read each key first, so its keys are passed on to `conditional.rs`.
+//!
+//! `in_batches` spreads the keys over *lanes*, each of which sends one batch at a time. A batch has one *line* per
+//! write. The *saved* versions of a key are those in the backup.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -214,7 +217,8 @@ impl Writer<'_> {
         saved: &SavedKey,
         mut first_write: Outcome,
     ) -> Result<Outcome, Failure> {
-        // One version must replace what the key had. An expired version does not, so the next one is tried.
+        // First, one version must replace whatever the key holds in the cluster. A node does not store an expired
+        // version, so the next one is then tried.
         for version in &saved.versions[1..] {
             if !matches!(first_write, Outcome::Expired) {
                 break;
@@ -226,8 +230,8 @@ impl Writer<'_> {
 
         let Outcome::Stored(Version { context: Some(context), .. }) = &first_write else { return Ok(first_write) };
 
-        // With the context of the first write, the versions replace that write, but not each other. So the version that
-        // it has stored is written again too.
+        // Then all versions are written with the context of that first write, so they become siblings of each other.
+        // They also replace the first write, which is why its version is written again.
         for version in &saved.versions {
             let line = self.line(saved, version, Replacing::Context(context));
             match batch::send_one(lane, line).await? {

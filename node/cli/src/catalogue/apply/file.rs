@@ -69,8 +69,8 @@ impl Declarations {
         parse(&text).map_err(|why| invalid(file, why))
     }
 
-    /// Returns the name and the goal of each bucket, and then of each token. It reads all token files, so that a
-    /// missing one is noticed before anything changes.
+    /// Returns the name and the goal (the desired state) of each bucket, and then of each token. It reads all token
+    /// files, so that a missing one is noticed before anything changes.
     pub(super) fn into_goals(self, file: &Path) -> Result<Vec<(String, Goal)>, Failure> {
         let mut goals = Vec::new();
 

@@ -52,8 +52,8 @@ pub(super) async fn plan(
 
 /// Removes the declarations of tokens that the cluster lacks, or whose token file is gone.
 ///
-/// The cluster remembers only some revoked secrets, so it might accept a revoked token again. Any token that it lacks
-/// therefore counts as revoked.
+/// A token that the cluster lacks may have been revoked, and a rollback must not bring it back. The cluster cannot be
+/// relied on to refuse it, because it remembers only some revoked secrets.
 async fn skip_missing_tokens(earlier: &mut Declarations, file: &Path, endpoints: &[Endpoint]) -> Result<(), Failure> {
     let existing = definitions(endpoints).await?.tokens.unwrap_or_default();
 
@@ -79,7 +79,8 @@ async fn skip_missing_tokens(earlier: &mut Declarations, file: &Path, endpoints:
 
 /// Adds to `earlier` the default of each property that only `later` sets.
 ///
-/// It considers only the bucket's `current` properties, because the cluster may have refused the later declaration.
+/// For example, if `later` adds `ttl: 60`, `earlier` gets `ttl: null`. Only properties that differ from their default
+/// in the cluster (`current`) are reset, because the cluster may have refused the later declaration.
 fn add_resets(bucket: &str, earlier: &mut Properties, later: &Properties, current: &Properties, defaults: &Properties) {
     for (property, value) in current {
         if defaults.get(property) == Some(value) {
@@ -100,13 +101,14 @@ fn add_resets(bucket: &str, earlier: &mut Properties, later: &Properties, curren
             continue;
         }
 
-        // The bucket may have had these before they were declared. Their defaults would drop replicas or guarantees.
+        // `n`, `mode` and `conflict=merge` are never reset. The bucket may have had them before they were declared, and
+        // their defaults would drop replicas or guarantees.
         if property == "n" || property == "mode" || value == "merge" {
             say(&format!("bucket {bucket} keeps its {property}"));
             continue;
         }
 
-        // Only with null does `strict` follow the cluster's default when that changes.
+        // `strict` is reset with null. Any explicit value would keep it from following later changes of the default.
         if property == "strict" {
             earlier.insert(property.clone(), Value::Null);
             continue;

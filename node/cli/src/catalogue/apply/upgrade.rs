@@ -1,8 +1,8 @@
 //! Lets `rondo apply` run during a rolling upgrade, as a Helm hook does.
 //!
 //! The file may use a feature of the new release. An upgraded node refuses it until the upgrade is finished, and says
-//! so. A node of the earlier release refuses it like any mistake, so the request is retried until an upgraded node gets
-//! it.
+//! so. A node of the earlier release cannot tell the feature from a mistake in the file, so the request is retried
+//! until an upgraded node gets it.
 
 use std::time::Duration;
 
@@ -139,6 +139,7 @@ async fn fetch_stage(target: &Target) -> Result<UpgradeStage, Failure> {
 
     Ok(match upgrade.state.as_str() {
         "finished" => UpgradeStage::Finished,
+        // The upgrade is waiting for members, which may still run the earlier release.
         "waiting" => UpgradeStage::Mixed,
         _ => UpgradeStage::RolledOut,
     })

@@ -1,4 +1,4 @@
-//! `rondo bucket convert`: changes the *kind* of a bucket that has keys, that is, its mode, conflict resolution or N.
+//! `rondo bucket convert`: changes the mode, conflict resolution or N (together, the *kind*) of a bucket that has keys.
 //!
 //! The command lets a node check all keys, asks the user, starts the conversion, and polls its status. The nodes do the
 //! work, and continue if the command is interrupted. A conversion has four steps:
@@ -94,7 +94,7 @@ pub(super) async fn run(args: &ConvertArgs) -> Result<(), Failure> {
     }
     let properties = super::parse_properties(&args.properties)?;
 
-    // An earlier command may have begun this conversion. After its end, the plan finds nothing left to do.
+    // An earlier command may have begun this same conversion. Wait for it: the plan below then finds nothing to do.
     let earlier = fetch_status(args).await?;
     if earlier.running.is_some() && !args.plan {
         say(&format!("{} is already being converted; waiting for the end", args.bucket));
@@ -208,7 +208,8 @@ async fn await_end(args: &ConvertArgs, mut status: ConversionStatus) -> Result<C
         }
     }
 
-    // After `--cancel --accept-loss`, the bucket has its new kind. That would otherwise look like a success.
+    // Another command has cancelled the conversion with `--accept-loss`. The bucket then has its new kind but lacks
+    // keys, so the caller's check of the kind would mistake this for a success.
     if let Some(lost_keys) = status.lost_keys {
         return Err(Failure::Conflict(messages::lost_keys(&args.bucket, lost_keys)));
     }
