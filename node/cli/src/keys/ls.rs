@@ -177,6 +177,7 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
 }
 
 fn warn_of_skipped(args: &LsArgs, skipped: usize) {
+    // An index leaves out keys that exceed one of its limits. `--skipped` lists those keys, so it needs no warning.
     if skipped > 0 && !args.query.skipped {
         say(&format!("keys that exceed an index limit may be missing: {skipped}; --skipped lists them"));
     }
@@ -191,8 +192,8 @@ async fn print_count(args: &LsArgs) -> Result<(), Failure> {
     }
 }
 
-/// Counts the lines of a single stream. Separate requests would miss or repeat keys that move within the index between
-/// them.
+/// Counts the matches of a query in a single stream. With one request per page, a key whose indexed field changes
+/// between two requests could be missed or counted twice.
 async fn count_query_matches(args: &LsArgs) -> Result<u64, Failure> {
     let mut lines = open_stream(args).await?;
     let total = print_keys(args.limit, Format::Nothing, &mut lines, &mut String::new()).await?;

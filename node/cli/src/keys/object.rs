@@ -52,7 +52,7 @@ pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
         }
         StatusCode::CONFLICT => return Err(response::siblings_failure(&response)),
 
-        // `Rondo-Acks` shows that the replicas were read. Another 404 may be for a wrong path.
+        // `Rondo-Acks` shows that the replicas were read, so the key is missing. Without it, the URL may be wrong.
         StatusCode::NOT_FOUND if response.header("Rondo-Acks").is_some() => {
             return Err(response::report_missing(name, &response));
         }
@@ -117,7 +117,8 @@ fn put_request(args: &PutArgs, name: ObjectName<'_>, value: InputValue) -> Resul
 fn read_value_to_put(args: &PutArgs, name: ObjectName<'_>, argument: Option<&str>) -> Result<InputValue, Failure> {
     let reads_stdin = args.file.is_none() && matches!(argument, None | Some("-"));
 
-    // This note comes before the read, because stdin may never end.
+    // `rondo put colour blue` looks like a key and a value, but names a bucket and a key. Say so before reading stdin,
+    // which may never end.
     if reads_stdin && args.resembles_key_and_value() {
         let ObjectName { bucket, key } = name;
         say(&format!(
@@ -126,7 +127,7 @@ fn read_value_to_put(args: &PutArgs, name: ObjectName<'_>, argument: Option<&str
         ));
     }
 
-    // In curl, `@FILE` stands for the contents of a file.
+    // Users of curl may expect `@FILE` to stand for the contents of a file.
     if let Some(text) = argument
         && let Some(file) = text.strip_prefix('@')
         && Path::new(file).is_file()

@@ -96,7 +96,9 @@ enum ExecOutcome {
     Skipped,
 }
 
-/// Parses `--after`: an event's `id` or `resume` field, which consists of numbers separated by dashes.
+/// Parses `--after`, which consists of numbers separated by dashes.
+///
+/// It is an event's `id`, or its `resume`: a position that repeats fewer events, and is sent while a replica is down.
 fn parse_position(text: &str) -> Result<String, ParseIntError> {
     let mut numbers = Vec::new();
     for part in text.split('-') {
@@ -212,15 +214,16 @@ async fn run_command(line: &str, client: &Client, args: &WatchArgs, event: &Even
 
     let mut value = Bytes::new();
     if event.kind == EventKind::Put {
-        // A sloppy read may miss the write, and no further event would correct that. So the read insists on the event's
-        // version. That is only worth waiting for with a change feed, whose writes are sure to be on most replicas.
+        // The read may reach replicas that lack this write. The command would then get the old value, and no later
+        // event would correct that. So `not_before` requires at least the event's version. This is done only with a
+        // change feed, whose writes are sure to be on most replicas. Otherwise, the default version requires nothing.
         let is_from_change_feed = id.len() >= FEED_ID_DIGITS;
         let oldest_version = if is_from_change_feed { event.version.clone() } else { Version::default() };
 
         let read = || client.get(bucket, key).not_before(&oldest_version);
         let entry = follow::retry_during_outage(read, "waiting to run the command").await?;
 
-        // The key may have been deleted since, or have siblings. The command never runs for a `put` without a value.
+        // Skip the command if the key has no single value to pass: it has been deleted since, or has siblings.
         let [only] = &entry.values[..] else { return Ok(ExecOutcome::Done) };
         value = only.data.clone();
     }

@@ -68,6 +68,7 @@ async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
 
     let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port);
     if !args.direct {
+        // The nodes' traffic goes through a relay in this process, which can delay it and cut links.
         let round_trip = regions.as_ref().map_or(Duration::ZERO, |regions| regions.round_trip);
         cluster.network = Some(Network::new(round_trip));
     }

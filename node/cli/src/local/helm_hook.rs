@@ -11,7 +11,8 @@ use crate::terminal::failure::Failure;
 pub(crate) async fn run(name: &str, wanted_tls: Option<bool>, volume_size: Option<VolumeSize>) -> Result<(), Failure> {
     let api = api_server()?;
 
-    // The chart's templates make the same check, but a rollback renders no template.
+    // Refuse to turn TLS on or off in one step, because old and new pods could not talk during the rollout. The chart's
+    // templates make the same check, but a rollback renders no template.
     let running_tls = peer_tls(&api, name).await?;
     if let Some(running) = running_tls
         && let Some(wanted) = wanted_tls
@@ -24,6 +25,7 @@ pub(crate) async fn run(name: &str, wanted_tls: Option<bool>, volume_size: Optio
         ));
     }
 
+    // This prepares for a rollback, or for an upgrade that turns the autoscaler on or off.
     prepare_release(&api, name).await?;
     if let Some(size) = volume_size {
         resize_volumes(&api, name, &size).await?;

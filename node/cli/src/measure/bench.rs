@@ -39,7 +39,7 @@ use crate::terminal::output::{Output, print, print_json};
 /// The number of retries in the whole preload, so that a short failure of a node does not make the preload fail.
 const PRELOAD_RETRIES: i64 = 1_000;
 
-/// The distance between the seeds of two phases. It leaves room for each connection to add its own number.
+/// The distance between the random seeds of two phases. It leaves room for each connection to add its own number.
 const SEEDS_PER_PHASE: u64 = 1 << 16;
 
 /// The distance between the seeds for two consecutive values of `--seed`. It leaves room for all phases.
@@ -116,7 +116,8 @@ impl<'a> Bench<'a> {
         let mut workload = self.workload(Mix::only(Operation::Put));
         workload.keys = self.keys.in_sequence();
 
-        // A retry sends the same bytes again. With an `Idempotency-Key`, it would also need an `Idempotency-Age`.
+        // The preload retries by sending the same bytes again. That rules out an `Idempotency-Key`, with which a retry
+        // must also state its age in an `Idempotency-Age` header.
         workload.has_idempotency_keys = false;
 
         let mut plan = self.plan(Phase::Preload, workload, Until::Requests(key_count));

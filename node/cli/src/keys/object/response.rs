@@ -30,7 +30,7 @@ const FIELDS: [(&str, &str); 8] = [
 
 /// Prints the result of a write, or returns its error.
 pub(super) fn print_write_result(name: ObjectName<'_>, output: Output, response: Answer) -> Result<(), Failure> {
-    // After a failed condition, these describe the current value. The user needs them for the next attempt.
+    // After a failed condition, the ETag and the context describe the current value. The user needs them to try again.
     if !response.status.is_success() {
         for line in field_lines(&response, &["etag", "context"]) {
             say(&line);

@@ -44,7 +44,8 @@ pub(super) struct LocalCluster {
 
     pub(super) regions: Option<Regions>,
 
-    /// The relay that carries the traffic between nodes. `None` if they connect to each other directly.
+    /// Holds the *relay*, a proxy that listens on the nodes' peer ports, and can delay or cut their traffic. `None` if
+    /// the nodes connect to each other directly.
     pub(super) network: Option<Network>,
 
     /// The parent of the nodes' data directories and logs.
@@ -173,8 +174,8 @@ impl LocalCluster {
     pub(super) async fn restart_by_name(&mut self, name: &str) -> Result<(), Failure> {
         let index = self.index_of(name)?;
 
-        // A node that is cut off would not become ready. Requests are served one at a time, so `rondo dev heal` would
-        // be stuck behind the wait for it.
+        // A node that is cut off would not become ready. Subcommands are served one at a time, so waiting for the node
+        // would also block the `rondo dev heal` that reconnects it.
         if let Some(network) = &self.network
             && network.relay.is_cut_off(name)
         {

@@ -72,7 +72,7 @@ pub(super) struct IncomingRequest {
 impl ControlSocket {
     /// Opens the socket. Fails only if another supervisor listens on it.
     pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
-        // Free ports do not rule out another supervisor, because its nodes may be using other ports by now.
+        // The caller has found its ports free, but another supervisor may still run: its first nodes may have left.
         if std::os::unix::net::UnixStream::connect(&path).is_ok() {
             return Err(Failure::Failed("another `rondo dev` is running with this --base-port".into()));
         }

@@ -33,6 +33,7 @@ impl Network {
             return Ok(());
         }
 
+        // The node itself listens on another port, which the relay reads from the node's data directory.
         let port = ports.peer.port();
         let data_dir = directory.join(node_name(ports.number));
         let region = region.unwrap_or_default();

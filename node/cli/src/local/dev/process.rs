@@ -36,8 +36,10 @@ const NOT_INHERITED: [&str; 6] =
 /// With 1,024, it would take minutes over a slow link, even if they were empty.
 const PARTITIONS_WITH_REGIONS: u16 = 32;
 
-/// The host names under which the nodes accept requests. No site on the internet can have one of them. Containers reach
-/// their host under `.internal`.
+/// The host names under which the nodes accept requests.
+///
+/// No web site can have one of them, so none can reach the nodes by resolving its own name to this machine (DNS
+/// rebinding). Containers reach their host under `.internal`.
 const ALLOWED_HOSTS: &str = "localhost,*.localhost,*.localdomain,*.internal,*.test";
 
 /// The settings that are the same for all nodes of a local cluster.

@@ -28,8 +28,10 @@ use crate::local::cert::{AUTHORITY_DAYS, Authority, IssuedCertificate, generate_
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
-/// The `--names` for which the certificate was issued. The chart skips the job while this annotation and the next one
-/// match its values.
+/// The secret's annotation with the `--names` for which the certificate was issued.
+///
+/// The chart runs this command in a job, which it skips while this annotation and `RENEWAL_ANNOTATION` match its
+/// Helm values.
 const NAMES_ANNOTATION: &str = "rondo/names";
 
 /// The `--renewal` label with which the certificate was issued.
@@ -67,8 +69,8 @@ impl CertificateArgs {
                 let authority = stored_authority(api, name).await?;
                 self.create(api, name, &authority).await
             }
-            // Charts before 0.5.0 allow the job to create secrets, but not to read them. It then uses a CA whose key
-            // is not kept.
+            // Charts before 0.5.0 allow the job to create secrets, but not to read them. A stored CA key could not be
+            // read back, so use a CA whose key is not kept.
             Err(KubernetesError::Forbidden { .. }) => {
                 let authority = Authority::self_signed(new_ca_key()?)?;
                 self.create(api, name, &authority).await

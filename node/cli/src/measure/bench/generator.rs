@@ -26,7 +26,7 @@ use super::requests::{IdleSeries, Workload};
 use super::tally::Tally;
 use crate::terminal::failure::Failure;
 
-/// The progress of a shorter run is computed with this duration, which avoids a division by 0.
+/// The lower bound on a run's duration when its progress is computed. It avoids a division by 0.
 const PROGRESS_SECONDS_MIN: f64 = 1e-3;
 
 /// When a run ends.
@@ -109,10 +109,10 @@ impl ExpectedStatuses {
 pub(crate) struct RunningLoad {
     progress: RunProgress,
 
-    /// Each thread sends its results here when it ends.
+    /// Each thread sends its *tally*, the counts and latencies of its requests, here when it ends.
     tallies: Vec<oneshot::Receiver<Tally>>,
 
-    /// In an open loop, receives the number of requests that were due and never started.
+    /// In an open loop, receives the number of requests that were due but never started, because no client was free.
     not_started: Option<oneshot::Receiver<u64>>,
 }
 
@@ -185,7 +185,7 @@ struct SharedRun {
     /// Every failed attempt subtracts 1, so this can become negative.
     retries_left: AtomicI64,
 
-    /// The sources of the requests' idempotency keys.
+    /// The sources of idempotency keys (*series*) that no write is using. A client borrows one for each request.
     idle_series: IdleSeries,
 }
 

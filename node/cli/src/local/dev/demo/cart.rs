@@ -1,6 +1,9 @@
 //! The demo's shopping cart: two replicas that cannot reach each other change one JSON document, and both changes
 //! survive.
 //!
+//! This is a step of `rondo dev --demo`. `curl.show(node, request, status)` sends a request to the node with this
+//! index, prints the exchange, and fails on any other status. `curl.check` does the same without printing.
+//!
 //! The demo with regions uses the same cart, and shares the requests at the end of this file.
 
 use std::time::Duration;

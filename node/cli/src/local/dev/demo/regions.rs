@@ -1,5 +1,10 @@
 //! The demo with regions: the link between two regions is cut, each changes the same shopping cart, and the changes
 //! merge when the link is restored.
+//!
+//! The cart starts with tea and jam. One region removes the tea, and the other adds eggs.
+//!
+//! `curl.show(node, request, status)` sends a request to the node with this index, prints the exchange, and fails on
+//! any other status.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! The demo's steps after the outage: the killed node restarts and receives the writes that it missed, and every node
 //! returns all records.
+//!
+//! `curl.show(node, request, status)` sends a request to the node with this index, prints the exchange, and fails on
+//! any other status. `curl.check` does the same without printing.
 
 use std::time::Duration;
 

@@ -28,9 +28,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Client {
+    /// The plan of the run, and the state that all clients share, such as the next request's number.
     shared: Arc<SharedRun>,
 
-    /// A link to each target of the routes, in their order. Without routes, there is a single one.
+    /// With `--route`, a link to each member, in the order of `routes.targets`. Otherwise, a single link.
     links: Vec<NodeLink>,
 
     random: SmallRng,
@@ -76,6 +77,8 @@ impl Client {
             let writer = &self.links[link].writer;
             let operation = writer.write(workload, &key, series.as_mut(), &mut self.random, &mut request);
 
+            // With `--rate`, each request is due at a fixed time. Its latency counts from then, and so includes the
+            // *lag*: the time that it has waited for a free client.
             let started = Instant::now();
             let due = due.unwrap_or(started);
             let result = self.send_with_retries(link, &request).await;
@@ -148,7 +151,7 @@ impl Client {
     }
 }
 
-/// A connection to one node, with the writer of the requests for that node.
+/// A connection to one node, with the *writer* that encodes HTTP requests for that node.
 struct NodeLink {
     endpoint: Endpoint,
     writer: RequestWriter,
