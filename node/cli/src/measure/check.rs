@@ -39,7 +39,7 @@ pub(crate) struct CheckArgs {
 struct Findings {
     violations: Vec<KeyViolation>,
 
-    /// The keys whose search reached `--steps-max`.
+    /// The keys for which the search for a valid order of operations gave up at `--steps-max`.
     undecided: Vec<String>,
 
     /// What is wrong with the transactions, if anything.
@@ -75,7 +75,8 @@ fn check_transactions(histories: &Histories, file: &Path) -> Result<Option<Anoma
     let transactions = &histories.transactions;
     let Err(anomaly) = rondo_linearizability::transactions::check(&transactions.all) else { return Ok(None) };
 
-    // If two transactions append the same number to a list, the file is at fault, and not the cluster.
+    // The `witnesses` are the transactions that show the anomaly. `Ambiguous` means that two of them append the same
+    // number to a list, so the file is at fault, and not the cluster.
     let Anomaly { kind, witnesses } = &anomaly;
     if *kind == Kind::Ambiguous {
         let file = file.display();

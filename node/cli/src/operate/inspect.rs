@@ -149,7 +149,7 @@ fn relations(lineage: &Lineage) -> String {
             continue;
         }
 
-        // Siblings share one vector clock, which does not tell which of them has seen an earlier write.
+        // Siblings share one vector clock, so it is unknown which of them has replaced a given earlier write.
         let siblings = versions.join(" and ");
         for ancestor in ancestors {
             text.push_str(&format!("at least one of {siblings} descends from {ancestor}\n"));

@@ -44,10 +44,11 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
         regions::check_all_named(target, regions).await?;
     }
 
+    // `space` is the flag `--ignore-space`.
     let request = space.applied_to(command.request());
     let response = match command {
-        // Without a name, the node that receives the request leaves. `send` turns to another endpoint if the first is
-        // slow or cut off, which would make the wrong node leave.
+        // Without a name, the node that receives the request leaves. `send` first checks the node, and turns to another
+        // endpoint if it is slow or cut off. That would make the wrong node leave, so the check is skipped.
         ChangeCommand::Leave { member: None, .. } => {
             call_unchecked(&target.endpoint, request, None).await?.successful()?
         }
@@ -120,6 +121,7 @@ async fn plan_drain(member: Option<&str>, target: &Target) -> Result<(), Failure
     let request = admin_request("drain", &json!({"node": member, "if_safe": true}));
     let response = send_as_plan(target, request).await?;
 
+    // `if_stopped` counts the partitions by how many replicas they would have left without the member.
     let Drained { node, if_stopped, .. } = response.json()?;
     show(target, &response, || match if_stopped.below_quorum {
         0 => format!(

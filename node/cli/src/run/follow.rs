@@ -82,7 +82,8 @@ pub(crate) async fn run(args: &FollowArgs) -> Result<(), Failure> {
 
         let next_entry = async {
             while let Some(event) = events.next().await? {
-                // The watch also reports longer keys with this prefix. A gap has no key, and may hide a write to ours.
+                // The watch is on a prefix, so it also reports longer keys. An event without a key is a *gap*: some
+                // writes were missed, and one of them may be to this key.
                 let may_affect_key = event.key.is_none_or(|key| key == name.key);
                 if may_affect_key {
                     break;
@@ -180,6 +181,7 @@ where
 {
     loop {
         match call().await {
+            // `may_pass` means that the error is temporary. `NotRondo` is a response from another server.
             Err(why) if why.may_pass() || why.kind() == ErrorKind::NotRondo => {
                 say(&format!("rondo: {why}; {meanwhile}"))
             }

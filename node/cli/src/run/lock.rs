@@ -91,6 +91,7 @@ pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
     command.args(&args.command[1..]);
     command.env("RONDO_FENCE", lock.fence().to_string());
 
+    // `lock.until()` is the time until which the lock is certainly held. Each renewal moves it.
     let end = match Job::start(command, guard, lock.until(), grace) {
         Ok(job) => Ok(job.supervise(|| lock.until()).await),
         Err(error) => Err(start_failure(program, &error)),
@@ -118,6 +119,7 @@ fn exit_like_job(end: JobEnd, name: &str, cause: &str) -> Result<(), Failure> {
         JobEnd::Exited(0) => Ok(()),
         JobEnd::Exited(code) => Err(Failure::OfProgram(code, String::new())),
         JobEnd::Interrupted(scope) => {
+            // Die of SIGINT too, so that a shell script that runs `rondo lock` stops as the user expects of Ctrl-C.
             signals::raise_interrupt(scope);
             Err(Failure::OfProgram(EXIT_INTERRUPTED, String::new()))
         }

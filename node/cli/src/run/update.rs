@@ -86,6 +86,7 @@ pub(crate) async fn run(args: &UpdateArgs) -> Result<(), Failure> {
 impl UpdateArgs {
     /// Returns the filter's output for the current value. A key without a value gives the filter an empty input.
     fn new_value(&self, name: ObjectName<'_>, old: &Entry) -> Result<Bytes, Failure> {
+        // `value` fails if the key has siblings.
         let Ok(old_value) = old.value() else {
             let message = format!("{name} has {} values; `rondo get` shows how to resolve them", old.values.len());
             return Err(Failure::Conflict(message));

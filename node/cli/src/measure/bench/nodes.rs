@@ -74,6 +74,7 @@ async fn fetch_members(endpoint: &Endpoint) -> Option<Vec<Node>> {
 
     let mut members = Vec::new();
     for member in cluster.members {
+        // `beside` gives the member's address the scheme of `endpoint`: HTTP or HTTPS.
         if let Some(member_endpoint) = endpoint.beside(&member.client_addr) {
             members.push(Node { name: member.name, endpoint: member_endpoint });
         }

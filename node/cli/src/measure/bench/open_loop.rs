@@ -3,6 +3,9 @@
 //! A *closed loop* waits for a slow response before it sends the next request. It leaves out exactly the requests that
 //! would also have been slow (coordinated omission; Tene, "How NOT to Measure Latency"). In an *open loop*, request n
 //! is due n/rate seconds after the start. The next free connection sends it, and its latency counts from the due time.
+//!
+//! One thread calls `run_schedule`, which adds a semaphore permit as each request falls due. The connections call
+//! `next`, which takes a permit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -106,6 +106,7 @@ pub(crate) struct Cpu {
     /// The sum over all nodes. `None` if the time of a node is missing, because the sum would be too low.
     pub(crate) nodes_us_per_request: Option<f64>,
 
+    /// The CPU time of the load generator, which is this command.
     pub(crate) generator_seconds: f64,
     pub(crate) generator_us_per_request: f64,
 }
@@ -131,7 +132,8 @@ impl Report {
     pub(crate) fn new(setup: Setup, tally: &Tally, seconds: f64, cpu: Cpu, unexpected_responses: u64) -> Self {
         let per_second = |count: u64| round(count as f64 / seconds.max(SECONDS_MIN), 1);
 
-        // The tally has the bytes of all responses. Only this share of them belongs to the measured time.
+        // The tally also counts the bytes of responses that arrived after the measured time. Scale its totals down to
+        // the share of responses that arrived within it.
         let share_in_time = tally.responses_in_time as f64 / tally.responses.max(1) as f64;
         let in_time = |bytes: u64| (bytes as f64 * share_in_time) as u64;
 

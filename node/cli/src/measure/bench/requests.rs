@@ -1,6 +1,6 @@
 //! Builds the HTTP requests of `rondo bench` as bytes.
 //!
-//! The generator shares its machine with the nodes, so a request must cost little CPU time. Each operation therefore
+//! The command may share a machine with the nodes, so a request must cost little CPU time. Each operation therefore
 //! has a template that is built in advance, and a request only fills in its key, its idempotency key and its body.
 
 use std::hash::{BuildHasher, RandomState};
@@ -90,7 +90,7 @@ impl RequestWriter {
         let mut add = template(Method::POST, "Content-Length: 0\r\n\r\n".into());
         add.after_key = format!("?add=1{common}").into();
 
-        // A listing has the key in its query, which replaces the slash before the key.
+        // A listing has the key in its query: `/v1/kv/BUCKET/KEY` becomes `/v1/kv/BUCKET?limit=1000&after=KEY`.
         let mut list = template(Method::GET, r_header + "\r\n");
         list.before_key.pop();
         list.before_key.extend_from_slice(b"?limit=1000&after=");
@@ -98,8 +98,9 @@ impl RequestWriter {
         Self { put, patch, get, add, list }
     }
 
-    /// Picks an operation, replaces the content of `out` with its request for this key, and returns the operation. If a
-    /// series is given, a write gets its next `Idempotency-Key`.
+    /// Picks an operation, replaces the content of `out` with its request for this key, and returns the operation.
+    ///
+    /// `series` generates the idempotency keys. Without it, a write has none.
     pub(crate) fn write(
         &self,
         workload: &Workload,
@@ -157,6 +158,7 @@ fn version_and_common_headers(workload: &Workload, endpoint: &Endpoint) -> Strin
     let token = credentials::token(endpoint).ok().flatten();
     let authorization = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
 
+    // With `--route`, this header makes a node reject the request if its address belongs to another cluster by then.
     let cluster = match &workload.routes {
         Some(routes) => format!("Rondo-Cluster: {}\r\n", routes.cluster_id),
         None => String::new(),
@@ -173,8 +175,10 @@ fn optional_header(name: &str, value: Option<&str>) -> String {
     }
 }
 
-/// A sequence of writes that are sent one at a time, as in the client libraries. Each write tells the replicas that the
-/// earlier ones will not be retried, so that they can forget those writes' receipts.
+/// A sequence of writes that are sent one at a time, as in the client libraries.
+///
+/// Replicas keep a *receipt* of each write with an idempotency key, to recognise its retries. Each write of a series
+/// tells them that the earlier ones will not be retried, so that they can forget those receipts.
 #[derive(Debug)]
 pub(crate) struct Series {
     /// A random name. If it came from `--seed`, the nodes would take the writes of a later run for retries.
@@ -204,8 +208,8 @@ impl Series {
 
 /// The series that have no write in progress, in pools.
 ///
-/// A key keeps a receipt for each series that has written it. It always takes its series from the same pool, so that
-/// these are few.
+/// A key keeps a receipt for each series that has written it. To keep those receipts few, all writes of a key take
+/// their series from the same pool.
 #[derive(Debug)]
 pub(crate) struct IdleSeries(Vec<Mutex<Vec<Series>>>);
 

@@ -33,7 +33,8 @@ impl Routes {
         let response = call(std::slice::from_ref(endpoint), Request::get("/v1/partitions"), ATTEMPT_TIMEOUT).await?;
         let ring: Ring = response.json().map_err(|error| Failure::Failed(format!("--route: {error}")))?;
 
-        // The ring has an address only for the members that are up and in the responding node's region.
+        // The ring identifies members by index, and has an address only for those that are up and in the responding
+        // node's region. `beside` gives that address the scheme of `endpoint`: HTTP or HTTPS.
         let mut live_members = Vec::new();
         let mut live_endpoints = Vec::new();
         for (member, address) in ring.addresses.iter().enumerate() {
@@ -45,7 +46,8 @@ impl Routes {
             }
         }
 
-        // A cluster with regions also lists the replicas in that region.
+        // `owners` lists the replicas of each partition. In a cluster with regions, `local_owners` lists only those in
+        // the responding node's region.
         let replica_lists = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };
         let first_replicas: Option<Vec<usize>> =
             replica_lists.iter().map(|replicas| first_live_replica(replicas, &live_members)).collect();

@@ -30,7 +30,7 @@ pub(crate) struct FinishedRequest {
     /// The time from the due time to the start of the request.
     pub(crate) lag: Duration,
 
-    /// Whether the request ended within the measured time.
+    /// Whether the request ended within the measured time, and was not still in flight when `--duration` ran out.
     pub(crate) in_time: bool,
 }
 

@@ -103,8 +103,11 @@ enum Op {
 enum LineResult {
     #[default]
     Ok,
+    /// The condition of a compare-and-set or a transaction did not hold.
     Refused,
+    /// The operation may or may not have taken effect, as after a timeout.
     Unknown,
+    /// The operation failed, and certainly had no effect.
     NotApplied,
 }
 
@@ -152,7 +155,8 @@ fn open(path: &Path) -> io::Result<Text> {
 
 /// Parses a whole file. An error begins with the number of its line.
 fn parse(text: Text) -> Result<Histories, String> {
-    // Every object is an operation. None is a wrapper around an array of others, as in the files of `rondo load`.
+    // The scanner splits the text into JSON objects. In the files of `rondo load`, an object can be an *envelope*
+    // around an array of records. Here every object is one operation.
     let is_envelope = |_: &[u8]| false;
     let mut scanner = Scanner::new(text, LINE_BYTES_MAX, is_envelope);
     let mut parsed = Vec::new();
@@ -192,7 +196,8 @@ fn parse_line(number: u64, text: &[u8]) -> Result<Option<ParsedLine>, String> {
     let client = parse_name(&line.client, "client")?;
     let end = line.response_time();
 
-    // A transaction is kept even if it was not applied, so that the checker can name it if a read shows its append.
+    // A transaction is kept even if it was not applied. If a read nevertheless shows a number that it appends, the
+    // checker can then name the transaction.
     if op == Op::Transaction {
         let request = parse_transaction(line)?;
         return Ok(Some(ParsedLine { number, client, request, begin, end }));
@@ -330,7 +335,7 @@ fn group_by_key(lines: Vec<ParsedLine>) -> Histories {
                 history.lines.push(number);
             }
             Request::Transaction(transaction) => {
-                // `Done` includes the rank of the end, so a successful transaction is still `Unknown` here.
+                // A successful transaction was left `Unknown`, because `Done` needs the rank of its end time.
                 let outcome = match (transaction.outcome, end) {
                     (Outcome::Unknown, Some(end)) => Outcome::Done(end),
                     (outcome, _) => outcome,

@@ -1,7 +1,8 @@
 //! Validates the transactions in the input of `rondo check`, and formats an anomaly among them.
 //!
 //! A transaction uses each key either as a *list*, to which it appends a number, or as an *account*, to which it adds
-//! an amount.
+//! an amount. An *anomaly* is a violation of strict serializability, and its *witnesses* are the transactions that show
+//! it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! `rondo drain`: makes a member send its clients elsewhere, so that it can be stopped.
 //!
 //! A plain drain takes effect at once. With `--wait`, the request has `if_safe`: the node refuses it for as long as
-//! stopping the member would do avoidable harm, and this command retries until it is accepted.
+//! stopping the member would do harm that waiting can avoid, and this command retries until it is accepted. For
+//! example, another replica of the member's keys may be restarting, so that those keys would lose their quorum.
 
 use std::time::{Duration, Instant};
 
@@ -53,8 +54,8 @@ pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
     };
     let state: Drained = response.json()?;
 
-    // Releases before 0.6.0 have no handover: they report nothing to wait for, although the member has not copied its
-    // writes to other replicas.
+    // In a *handover*, a drained member copies to other replicas the writes that only it may have. Releases before
+    // 0.6.0 have none, so they report nothing to wait for although `handed_over` is false.
     if state.drained && state.wait_reason.is_none() && !state.handed_over {
         say(&format!(
             "warning: keep the disk of {}, which may have the only copies of some writes. Handing them over needs \
@@ -110,7 +111,7 @@ async fn drain_when_safe(args: &DrainArgs) -> Result<Answer, Failure> {
             // The drain is not safe yet, or the cluster cannot tell.
             Err(Failure::Conflict(reason) | Failure::Unavailable(reason)) => reason,
 
-            // Members take turns to restart, and it may be the turn of the node that has responded so far.
+            // In a rolling restart, the endpoint that has refused the earlier attempts may itself be restarting.
             Err(Failure::Unreachable(reason)) if has_been_refused => reason,
 
             // Releases before 0.5.0 reject the field.

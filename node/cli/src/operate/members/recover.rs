@@ -22,7 +22,7 @@ use crate::terminal::output::{Output, say};
 
 const CONFIRMATION_PROMPT: &str = "This cannot be undone. Type \"yes\" to continue without the lost members:";
 
-/// A little longer than the 60 s that the survivors have to agree.
+/// A little longer than the 60 s within which the surviving members must agree on the recovery.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// How long the command shows progress. The moves take seconds, unless a new replica has to copy a whole partition.

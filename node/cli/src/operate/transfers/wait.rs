@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long it may take for partitions to start moving. The cluster first collects changes for up to 10 s.
 const START_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long it may take for a change to show. The cluster forgets one that its voters could not decide on within 60 s.
+/// How long to wait for the voters' decision. The cluster drops a change that they could not decide on within 60 s.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// How long polling may fail after it has succeeded once. The node that was responding may be the one that leaves.
@@ -105,7 +105,7 @@ fn member_endpoints(cluster: &Cluster, given: &Endpoint) -> impl Iterator<Item =
     let endpoints = staying.filter_map(|member| given.beside(&member.client_addr));
 
     // An access token that is derived from the local node's secret is sent only to this machine. Members elsewhere
-    // would get no token, and respond with 401.
+    // would get no token and respond with 401, so only the endpoints that get the same token as `given` are kept.
     endpoints.filter(|endpoint| token(endpoint) == token(given))
 }
 
@@ -125,8 +125,8 @@ impl GoalTracker<'_> {
     fn is_reached(&mut self, observation: &Observation, elapsed: Duration) -> Result<bool, Failure> {
         let mut is_idle = observation.is_idle();
 
-        // If only the order of the regions changes, no member receives or sends a whole partition. The transfers then
-        // show nothing, and only `moving` does.
+        // `Goal::Cluster` waits for a change of the regions. If only their order changes, no member receives or sends a
+        // whole partition, so no transfers are listed. Only `cluster.moving` then shows that the change is under way.
         if matches!(self.goal, Goal::Cluster(_)) && observation.cluster.moving {
             is_idle = false;
         }

@@ -27,7 +27,7 @@ pub(super) enum JobEnd {
     /// The command has ended, with the exit code that a shell would report.
     Exited(u8),
 
-    /// Ctrl-C has ended the command.
+    /// Ctrl-C has ended the command. The scope says whether to pass SIGINT on to this process or to its whole group.
     Interrupted(InterruptScope),
 
     /// The command was ended because the lock was about to expire.
@@ -100,12 +100,14 @@ impl Job {
         }
     }
 
+    /// Waits until the *leader*, the command's first process, ends or the lock is about to expire.
     async fn wait_for_leader(&mut self, held_until: impl Fn() -> Instant) -> JobEnd {
         loop {
             let leader_status = self.reap_children();
 
-            // The lock counts as lost while there is still time for the grace period. This case comes first: if this
-            // process was stopped for a while, the leader may have ended only because the guard killed it.
+            // The lock counts as lost one grace period before it expires, so that the command has time to exit. This is
+            // checked first: if this process was stopped for a while, the leader may have ended only because the guard
+            // killed it.
             if held_until() <= Instant::now() + self.grace {
                 return JobEnd::LockLost;
             }
@@ -117,7 +119,8 @@ impl Job {
         }
     }
 
-    /// Reports a renewal to the guard, lends the terminal, and then waits briefly for a signal to forward.
+    /// Reports a renewal to the guard, puts the command in the terminal's foreground if it needs that (`lend`), and
+    /// waits briefly for a signal to forward.
     async fn tick(&mut self, held_until: Instant) {
         if held_until > self.deadline {
             self.deadline = held_until;

@@ -88,7 +88,8 @@ pub(super) enum InterruptScope {
     Group,
 }
 
-/// Kills this process with SIGINT. A shell stops its script only if its child has died of that signal.
+/// Kills this process with SIGINT. Exiting with a code would not do: after Ctrl-C, a shell stops its script only if its
+/// child has died of that signal.
 pub(super) fn raise_interrupt(scope: InterruptScope) {
     // SAFETY: no handler is installed.
     unsafe { libc::signal(libc::SIGINT, libc::SIG_DFL) };
