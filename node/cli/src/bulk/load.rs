@@ -48,6 +48,7 @@ const SECONDS_MIN: f64 = 1e-6;
 
 /// An input file, positioned at its first record.
 struct OpenedInput {
+    /// An iterator that parses and checks the records.
     lines: Lines,
 
     /// The result of the first pass, if there was one.
@@ -67,6 +68,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     call(&args.target.endpoint, Request::get("/livez"), ATTEMPT_TIMEOUT).await?;
 
     let bucket = args.read.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
+    // The recording is a copy of the start of the input. After a failure, other flags are tried on it.
     let recording = lines.recording();
     let sent = send::send(lines, checked_totals, bucket, &args.target.endpoint, &args.write).await;
     let summary = sent.map_err(|failure| with_advice(failure, &recording, args))?;
@@ -132,7 +134,7 @@ fn sample_of_regular_file(path: &Path) -> Option<Sample> {
     Sample::read(text).ok()
 }
 
-/// Fails if a dump or an export lacks records. `done` tells the user what has happened to the other records.
+/// Fails if a dump or an export lacks records. `done` tells the user what has happened to the records that it has.
 fn require_complete(why_incomplete: Option<String>, done: &str) -> Result<(), Failure> {
     match why_incomplete {
         Some(why) => Err(Failure::Failed(format!("{why}, so it is incomplete; {done}"))),
@@ -161,6 +163,7 @@ fn show_check(args: &LoadArgs, all: Totals, expired: Totals, interpretation: &In
 /// Prints the result of a load.
 fn show_load(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
     let given_bucket = args.read.bucket.as_deref();
+    // The bucket that has received all records, or `None` if some records have named other buckets.
     let only_bucket = match given_bucket {
         Some(bucket) => Some(bucket),
         None if summary.has_other_buckets => None,

@@ -2,7 +2,8 @@
 //!
 //! 1. `selection.rs` opens the backup or the disks, and selects the keys that the flags ask for.
 //! 2. `plan.rs` decides what to do with each bucket, without changing anything. A dry run ends here.
-//! 3. The buckets get their properties. Limits that would hinder the restore may be *lifted* (`properties.rs`).
+//! 3. The buckets get their properties. Limits that would hinder the restore, such as rate limits, are *lifted* until
+//!    step 5. So each bucket's plan has three sets of properties: `before`, `during` and `after` (`properties.rs`).
 //! 4. `write.rs` writes the keys, with the same batch requests as any client.
 //! 5. The limits are put back, and the access tokens are restored.
 //! 6. `report.rs` prints the result.
@@ -61,11 +62,14 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     // If no node is reachable, this fails before the whole backup has been read.
     let cluster_buckets = Buckets::read(&args.target.endpoint).await?;
 
-    // A bucket that has lost keys accepts only requests that are marked as part of a restore.
+    // A bucket that has lost keys (`is_lost`) rejects its clients until it is *reopened*. It accepts only requests that
+    // are marked as part of a restore.
     nodes.client = nodes.client.restoring();
 
     let mut plan = Plan::make(args, &selection, cluster_buckets, &nodes).await?;
     warnings::about_plan(&plan);
+    // Two facts for the report: whether each transaction will be restored in full, and how many keys `--undo-from`
+    // cannot undo because the backup lacks them.
     plan.transactions = transactions::predict_consistency(args, &selection, &plan).await;
     plan.unsaved_keys = unsaved::count(args, &selection, &plan, &nodes).await?;
 
@@ -105,8 +109,8 @@ async fn execute(
         }
     };
 
-    // A backup lacks the latest values of counters. So clients may return to a bucket that has lost keys only if the
-    // operator has accepted that, or if the keys come from the disks.
+    // A backup lacks the latest writes, so a counter, for example, would go backwards. A bucket that has lost keys is
+    // therefore reopened only if the operator accepts that (`--overwrite-registers`), or if the keys come from disks.
     let may_reopen = args.overwrite_registers || !args.disks.is_empty();
     let has_all_keys = selection.has_whole_buckets() && written.is_complete() && !plan.has_damage();
     if may_reopen && has_all_keys {
@@ -114,6 +118,7 @@ async fn execute(
     }
 
     let tokens = plan.tokens.restore(nodes, &mut problems).await;
+    // `rondo status` then shows that the data comes from another cluster's backup.
     if plan.replaces_other_cluster {
         report_finding(endpoints, Finding::Restored).await;
     }
@@ -125,6 +130,7 @@ async fn execute(
 /// Gives the buckets the properties with which their keys are written. A bucket that rejects them is left out.
 async fn prepare_buckets(plan: &mut Plan, nodes: &BulkClient<'_>) {
     for bucket in plan.buckets.values_mut() {
+        // Planning has left this bucket out, because restoring it would be unsafe.
         if bucket.conflict.is_some() {
             continue;
         }
@@ -133,8 +139,8 @@ async fn prepare_buckets(plan: &mut Plan, nodes: &BulkClient<'_>) {
         match properties::change(nodes, &bucket.name, &properties.before, &properties.during).await {
             Ok(()) => {}
 
-            // The change would only have lifted limits. A token without the scope `admin` cannot do that, but can still
-            // restore within them.
+            // The rejected change would only have lifted limits. A token without the scope `admin` cannot do that, but
+            // can still restore within the limits.
             Err(Failure::Failed(_)) if properties.before == properties.after => properties.keep_unchanged(),
 
             Err(failure) => bucket.failure = Some(format!("its properties cannot be set: {}", failure.message())),
@@ -154,6 +160,7 @@ async fn put_back_limits(plan: &Plan, nodes: &BulkClient<'_>, endpoints: &[Endpo
         }
 
         let final_properties = match properties::read_current(endpoints, name).await {
+            // This is `after`, except for limits that an operator has changed during the restore.
             Ok(current) => properties.at_the_end(&current),
             // An operator's changes during the restore are unknown, but the planned limits are better than none.
             Err(_) => properties.after.clone(),
@@ -170,7 +177,7 @@ async fn put_back_limits(plan: &Plan, nodes: &BulkClient<'_>, endpoints: &[Endpo
     problems
 }
 
-/// Lets clients use the buckets again that had lost keys and were restored. Returns a message for each failure.
+/// Reopens each restored bucket that had lost keys, so that clients can use it. Returns a message for each failure.
 async fn reopen_lost_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<String> {
     let mut problems = Vec::new();
 

@@ -1,4 +1,4 @@
-//! Writes a dump to a file.
+//! Writes the output of `rondo dump` to a file: one JSON line for each key, and then an *end line* with their count.
 //!
 //! The lines go to `FILE.<id>.partial`, which is renamed to `FILE` once it is complete and on disk. So an interrupted
 //! dump can be resumed, never looks complete, and never replaces an earlier dump.
@@ -51,7 +51,7 @@ struct Line {
 }
 
 impl DumpIdentity<'_> {
-    /// The path of the partial file for a dump to `path`.
+    /// The path of the partial file for a dump to `path`. Its `<id>` is a checksum of this identity.
     fn partial_path(&self, path: &Path) -> PathBuf {
         let mut hash = flate2::Crc::new();
         for text in [self.cluster, "\0", self.bucket, "\0", self.prefix] {
@@ -65,8 +65,8 @@ impl DumpIdentity<'_> {
 }
 
 impl DumpFile {
-    /// Opens or creates the partial file, and returns how much it already contains. Fails if the finished dump would
-    /// replace a file, unless `force` is set.
+    /// Opens or creates the partial file. `Written` says how much it already contains, and after which key to resume.
+    /// Fails if the finished dump would replace a file, unless `force` is set.
     pub(super) fn open(path: &Path, identity: DumpIdentity<'_>, force: bool) -> Result<(Self, Written), Failure> {
         if path.is_file() && !force {
             let message = format!("{} exists; use --force to replace it with a new dump", path.display());
@@ -153,7 +153,8 @@ fn scan_records(file: &File) -> io::Result<Written> {
         line.clear();
     }
 
-    // After a crash of the machine, the last blocks may be missing. The dump then starts over.
+    // The last record is invalid if the file is empty, or if a crash of the machine has lost its last blocks. The dump
+    // then starts over.
     let Ok(Line { key }) = serde_json::from_slice(&last_record) else { return Ok(Written::default()) };
 
     written.last_key = Some(key);

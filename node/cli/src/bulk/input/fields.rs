@@ -1,4 +1,5 @@
-//! Splits a JSON object into its fields. They keep their order, and each value keeps its original text.
+//! Splits a JSON object of an input file into its fields. They keep their order, and each value keeps its original
+//! text, so that `rondo load` can store it exactly as it was written.
 //!
 //! The file also has the helpers that write JSON from such texts, and that quote a user's input in error messages.
 
@@ -63,6 +64,7 @@ impl<'a> Fields<'a> {
             }
             Ok(())
         };
+        // `each` calls `add` for every member or element as it is read, so the limit applies before more is allocated.
         container.each(deserializer, add, |error| error)?;
 
         Ok(Self { entries })

@@ -39,6 +39,7 @@ pub(crate) fn find<'a>(record: &Fields<'a>, name: &str) -> Result<&'a RawValue, 
     Ok(value)
 }
 
+/// Returns a top-level field. Unless a name matches exactly, letter case is ignored.
 fn field<'a>(fields: &Fields<'a>, name: &str) -> Result<&'a RawValue, String> {
     let index = index_of(fields.names(), name)?;
     let (_, value) = fields.entries[index];

@@ -1,7 +1,8 @@
 //! Splits a JSON file of any length into its records, and keeps only one of them in memory at a time.
 //!
 //! The records can follow each other, be the elements of an array, or be in an array inside an *envelope*: an object
-//! such as `{"kvs":[…],"count":2}`, in which another store wraps its export.
+//! such as `{"kvs":[…],"count":2}`, in which another store wraps its export. The scanner returns *pieces*: the text of
+//! each record, and after its records that of the envelope, here `{"kvs":[],"count":2}`.
 //!
 //! The scanner only counts brackets. Its caller validates each record with serde. Serde's own stream cannot limit the
 //! size of a record, and cannot continue after a bad one.
@@ -13,8 +14,8 @@ use super::{FatalReadError, Text};
 /// An envelope has at most this many bytes before its array.
 const ENVELOPE_BYTES_MAX: usize = 8 << 10;
 
-/// The scanner looks for the end of an oversized record for this many times the size limit. It has to give up at some
-/// point, because a source can be endless.
+/// The scanner skips at most this many times the size limit to find the end of an oversized record. It has to give up
+/// at some point, because a source can be endless.
 const SKIP_FACTOR_MAX: usize = 4;
 
 /// The nesting depth inside an array that is a field of the outermost object.
@@ -36,7 +37,7 @@ pub(crate) enum PiecePosition {
     Envelope,
 }
 
-/// The text of one record or envelope. It should be a JSON object, but has not been validated.
+/// A piece: the text of one record or envelope. It should be a JSON object, but has not been validated.
 #[derive(Debug)]
 pub(crate) struct RecordText {
     /// The line on which the piece begins, counted from 1.
@@ -203,6 +204,7 @@ impl Scanner {
             let buffer = self.source.fill_buf().map_err(|error| FatalReadError::unreadable(self.line, error))?;
             let (length, step) = nesting.advance(buffer);
 
+            // Keep at most one byte more than the limit. The rest of an oversized piece is consumed, but not kept.
             let room = (self.bytes_max + 1).saturating_sub(piece.text.len());
             piece.text.extend_from_slice(&buffer[..length.min(room)]);
             self.source.consume(length);
@@ -224,7 +226,8 @@ impl Scanner {
                 }
                 Step::Ends => {
                     // If a line is cut off where a value may follow, as in `{"a":`, the record on the next line has
-                    // been read as that value. Only the unclosed bracket reveals this.
+                    // been read as that value, and the piece ends with a bracket still open. Split that record off
+                    // again, so that only the damaged line is rejected.
                     let is_unclosed = nesting.depth > 0;
                     if is_top_level && is_unclosed && piece.text.len() <= self.bytes_max {
                         self.read_ahead = piece.split_after_first_line();
@@ -259,7 +262,7 @@ struct Nesting {
 
     line_ends: u64,
 
-    /// The length so far of a piece that does not begin with `{`.
+    /// The length so far of a *stray* piece, one that does not begin with `{`. Its brackets are not counted.
     stray_bytes: u64,
 
     previous_byte: u8,
@@ -285,8 +288,8 @@ impl Nesting {
         }
 
         for (index, &byte) in bytes.iter().enumerate() {
-            // Where JSON allows no value, a line that begins with `{` is the next piece. Otherwise a line with an
-            // unclosed bracket would swallow the rest of the file.
+            // If a line begins with `{` where JSON allows no value, the line before it was cut off, and this is the
+            // next piece. Without this rule, one unclosed bracket would swallow the rest of the file.
             if self.is_top_level && !self.expects_value && self.previous_byte == b'\n' && byte == b'{' {
                 return (index, Step::Ends);
             }

@@ -1,4 +1,7 @@
-//! Walks through JSON of any length value by value, and finds the nested records that `--records` points to.
+//! Finds the nested records that `rondo load --records` points to, in JSON of any length.
+//!
+//! `Walker` is a cursor that moves through the JSON value by value. `NestedRecords` uses it to follow a JSON Pointer:
+//! in `{"data":{"users":[A,B]}}`, the pointer `/data/users` gives the records A and B.
 //!
 //! Serde's own stream cannot be used for this: it can neither limit the size of a value nor pause between two nested
 //! values. A file can contain several top-level values, called *documents* here, such as the pages from an API.
@@ -137,8 +140,8 @@ impl Walker {
         Ok(name)
     }
 
-    /// Reads a value of up to `length_max` bytes. Once the text exceeds the size limit of a record, the rest of the
-    /// value is consumed but not kept.
+    /// Reads a value, and fails if the kept text exceeds `length_max`. Beyond `self.bytes_max`, the value is consumed
+    /// but not kept, so that `skip` can pass a value of any size.
     fn read_value(&mut self, length_max: usize) -> Result<Vec<u8>, FatalReadError> {
         let line = self.line;
         let mut text = Vec::new();
@@ -164,7 +167,8 @@ impl Walker {
             }
 
             if has_ended {
-                // Fail if the file is cut off here. A number that has lost its last digits would still be valid JSON.
+                // `peek` fails if the file is cut off here. The value itself need not show that: a number that has lost
+                // its last digits is still valid JSON.
                 self.peek()?;
                 return Ok(text);
             }
@@ -269,7 +273,7 @@ impl NestedRecords {
         while let Some(value) = self.walker.next()? {
             let line = self.walker.line;
 
-            // Only containers along the pointer are entered, so a value at this depth is in the list.
+            // Only containers along the pointer are entered, so a value that is deeper than the list is in the list.
             if value.depth > list_depth {
                 let text = self.walker.take()?;
                 let piece = RecordText { line, position: PiecePosition::InArray, text };

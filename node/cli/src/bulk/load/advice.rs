@@ -1,8 +1,11 @@
-//! Suggests flags with which a rejected file would load.
+//! Suggests flags with which a file would load, after `rondo load` has rejected it.
 //!
 //! The search works on a *sample*, the start of the file. It guesses sets of flags from the sample's shape, and
 //! suggests the first one with which the reader accepts the sample. A guess is never used to load the file, because
 //! only the user knows which field is the key.
+//!
+//! A set of flags is a `ReadOptions`, whose fields are named after the flags: `key` is `--key`, the fields or columns
+//! that form the key, and `records` is `--records`, a JSON Pointer to the records. `Lines` is the loader's own reader.
 
 mod lists;
 mod names;
@@ -118,7 +121,8 @@ impl Search<'_> {
         is_found
     }
 
-    /// Whether a key has two parts, and is empty in some record without its second part.
+    /// Whether a key of two parts only hides that its first part is empty in some record. For example, `--key id,name`
+    /// would accept a row that lacks its `id`, under the key `/Ann`.
     fn hides_empty_key(&mut self, options: &ReadOptions) -> bool {
         let [first_part, _] = &options.key[..] else { return false };
 
@@ -158,14 +162,15 @@ impl Search<'_> {
         match format {
             Format::Csv | Format::Tsv | Format::Cassandra | Format::CassandraOld => self.table_candidates(),
 
-            // After a valid first record, a quite different interpretation would only hide a damaged later one. The
-            // records may still be Consul's, or their key may need another part.
+            // The first record is valid, so a later one is probably damaged, and quite different flags would only hide
+            // that. Only two small changes are tried: reading the file as a Consul export, or adding a part to the key.
             _ if first.is_valid && given.key.is_empty() => self.consul_candidates(given),
             _ if first.is_valid => {
                 let field_names = names::in_first_record(&first.lines);
                 with_each_key(given, names::extended_keys(&given.key, &field_names))
             }
 
+            // The first record is invalid. A dump or an export needs no flags, so the given ones may be the cause.
             Format::Dump | Format::Etcd => vec![bare],
             Format::Consul => vec![bare, ReadOptions { format: Some(Format::Json), ..given.clone() }],
             Format::Json | Format::Dynamodb => {
@@ -204,6 +209,8 @@ impl Search<'_> {
         }
 
         let mut keys = vec![base.key.clone()];
+        // If the key works for the first row, it may only need another part to be unique. Otherwise try the columns
+        // that are named like keys, and then the first columns whatever their names.
         if self.read_first(&base).is_valid {
             keys.extend(names::extended_keys(&base.key_names(), &columns));
         } else {
@@ -233,12 +240,13 @@ impl Search<'_> {
             }
             let Some(dialect) = detector.dialect() else { continue };
 
-            // Only cqlsh escapes a quote with a backslash. Or the user has said that it wrote the file.
+            // Either is reason enough: a quote escaped with a backslash, which only cqlsh writes, or the `--format`.
             if detector.has_escaped_quote || CqlshDialect::of(self.given.format).is_some() {
                 return Some(dialect);
             }
 
-            // The newer dialect's doubled backslashes are a sign too. The older one also fits a mere `"C:\new"`.
+            // The doubled backslashes of the newer dialect are evidence too. Fitting the older dialect is not, because
+            // an ordinary cell such as `"C:\new"` fits it.
             if dialect == CqlshDialect::SincePython3_10 && self.given.format.is_none() {
                 return Some(dialect);
             }
@@ -247,8 +255,9 @@ impl Search<'_> {
         None
     }
 
+    /// Returns options that read the file as a Consul export, with and without the namespace in the key.
     fn consul_candidates(&self, options: &ReadOptions) -> Vec<ReadOptions> {
-        // Many ordinary words are valid base64, so only a field of Consul is a reason to decode the values.
+        // Consul's values are base64, but so are many ordinary words. So require a field that is typical of Consul.
         let text = String::from_utf8_lossy(&self.sample.bytes).to_ascii_lowercase();
         if !["\"flags\"", "\"namespace\""].iter().any(|name| text.contains(name)) {
             return Vec::new();
@@ -271,8 +280,9 @@ impl Search<'_> {
         let mut likely = Vec::new();
         let mut fallbacks = Vec::new();
 
+        // Each `list` is a place where the records may be: the whole file, or an array or object at a JSON Pointer.
         for list in lists::find(self.sample, records.as_deref()) {
-            // The attributes of a DynamoDB item look like an object of records.
+            // A DynamoDB item, such as `{"id":{"N":"7"}}`, only looks like an object whose members are records.
             if list.is_object && detected_format == Format::Dynamodb {
                 continue;
             }

@@ -6,6 +6,8 @@
 //!    its `formatting.py`). So a row is always one line.
 //! 2. Python's CSV writer puts a backslash before each quote. From Python 3.10 on, it also doubles every backslash.
 //!    Earlier versions put quotes around a cell with a backslash instead.
+//!
+//! So a text with a line end between `a` and `b` is `a\\nb` in the file from Python 3.10 on, and `"a\nb"` before.
 
 use csv::StringRecord;
 
@@ -90,8 +92,8 @@ impl CqlshDialect {
             return None;
         }
 
-        // `a\\nb` contains a line end in the newer dialect, and a backslash in the older one. Only the quotes tell the
-        // two apart, so a cell with escapes must be quoted exactly if this dialect would quote it.
+        // `a\\nb` means a, line end, b in the newer dialect, but a, backslash, n, b in the older one. Only the quotes
+        // tell the two apart, so a cell with escapes must be quoted exactly if this dialect would quote it.
         let needs_quotes = has_delimiter || self == Self::BeforePython3_10;
         if has_escapes && is_quoted != needs_quotes {
             return None;
@@ -149,6 +151,7 @@ impl CqlshDetector {
         let possible = self.possible.get_or_insert_with(all_dialects);
         possible.retain(|dialect| dialect.parse_row(&row, delimiter).is_some());
 
+        // In both dialects, a parsed cell can contain a quote only if the row had `\"`.
         match possible.first().and_then(|dialect| dialect.parse_row(&row, delimiter)) {
             Some(cells) => self.has_escaped_quote |= cells.as_slice().contains('"'),
             None => self.has_escaped_quote = false,

@@ -16,7 +16,8 @@ const ATTRIBUTE_BYTES_MAX: usize = 8 << 20;
 
 /// Converts an item, with or without a wrapper such as `{"Item":…}`.
 pub(super) fn convert_item(fields: &Fields<'_>, position: PiecePosition) -> Result<String, String> {
-    // The items in the array of a scan have no wrapper, so a field named `Item` is an attribute there.
+    // `InEnvelope` means in the array of a scan, `{"Items":[…]}`. Those items have no wrapper, so a field named `Item`
+    // is an attribute there.
     let converted = if position != PiecePosition::InEnvelope
         && let Some(item) = wrapped_item(fields)
     {

@@ -1,7 +1,10 @@
-//! Recognises the JSON exports of other stores, and converts the records of etcd and Consul.
+//! Recognises the JSON exports of other stores for `rondo load`, and converts the records of etcd and Consul.
 //!
 //! etcd and DynamoDB wrap each page of records in an *envelope*, such as `{"kvs":[…],"count":2}`. Consul writes a bare
 //! array. `dynamodb.rs` converts DynamoDB's items.
+//!
+//! `Fields` is a JSON object whose names are compared in any letter case. Its `allow_only` fails if the object has a
+//! field outside the given list.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -61,7 +64,7 @@ pub(super) fn recognise(fields: &Fields<'_>, position: PiecePosition) -> Option<
         return Some(Format::Etcd);
     }
 
-    // An etcd envelope without records has no array, so the scanner has not recognised it.
+    // An etcd envelope without records has no array, so `recognise_envelope` was never called for it.
     if has_only(&ETCD_ENVELOPE_FIELDS)
         && let Ok(Some(header)) = fields.read::<Fields<'_>>("header")
         && header.has("revision")

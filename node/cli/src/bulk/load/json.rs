@@ -1,7 +1,7 @@
-//! Reads the records of a JSON file: plain objects, a dump, or an export from etcd, Consul or DynamoDB.
+//! Reads the records of a JSON file for `rondo load`: plain objects, a dump, or an etcd, Consul or DynamoDB export.
 //!
-//! Unless `--format` is given, the first record decides the format of the whole file. If each record had its own, only
-//! some values of a file would be decoded.
+//! Unless `--format` is given, the first record decides the format of the whole file. If each record were judged alone,
+//! a file could end up with some values decoded from base64 and others not. The fields of `ReadOptions` are the flags.
 //!
 //! Two kinds of object are not records, but say how many records there should be: the *end line* of a dump, and the
 //! *envelope* around a page of an export, such as `{"kvs":[…],"count":2}`.
@@ -63,6 +63,7 @@ impl PieceSource {
 pub(super) struct JsonReader {
     source: PieceSource,
 
+    /// Joins the fields that `--key` names to a key, and pads them as `--pad` says.
     key_parts: KeyParts,
 
     /// The format of the file. `None` until `--format` or the first record has decided it.
@@ -71,12 +72,14 @@ pub(super) struct JsonReader {
     /// The first record as plain JSON. If the file is rejected, its fields are the candidates for a suggested `--key`.
     pub(super) first_record: Option<String>,
 
-    /// Whether all records so far could also be Consul's. Without `flags`, those look like plain records.
+    /// Whether all records so far could also be from a Consul export, which looks like plain records if it lacks the
+    /// field `flags`. The user then gets a note.
     may_be_consul: bool,
 
     /// Whether a record of Consul has named its namespace or partition. The same key can occur in several of those.
     pub(super) has_namespaces: bool,
 
+    /// Compares the number of records with the counts in end lines and envelopes.
     completeness: Completeness,
 }
 
@@ -138,11 +141,13 @@ impl JsonReader {
 
         let format = match options.format {
             Some(format) => format,
+            // No export has its records as the members of an object.
             None if name.is_some() => Format::Json,
             None => self.detect_format(&fields, piece.position, options)?,
         };
 
-        // etcd omits an empty array, so the scanner takes an envelope without records for a record.
+        // etcd omits an empty array, so the scanner does not recognise an envelope without records. Its `header` does
+        // identify it.
         let is_envelope = piece.position == PiecePosition::Envelope || (format == Format::Etcd && fields.has("header"));
         if is_envelope {
             self.completeness.end_page(&exports::page(&fields)?);
@@ -171,6 +176,7 @@ impl JsonReader {
             Format::Consul => exports::consul_record(&fields)?,
             Format::Dynamodb => self.read_dynamodb_item(&fields, piece.position, options)?,
             _ => {
+                // Plain JSON or a dump. Unless flags say where the key and the value are, it must be in Rondo's format.
                 self.first_record.get_or_insert_with(|| text.into());
                 if name.is_none() && !options.has_key_or_value() {
                     return self.read_native(&fields, options);
@@ -288,6 +294,7 @@ impl JsonReader {
             return Ok(None);
         }
 
+        // Every record of a dump has `op`. A dump that has failed midway ends with a line that has `error`.
         if fields.has("op") {
             self.completeness.count_dump_line();
         } else if fields.has("error") && !fields.has("key") {

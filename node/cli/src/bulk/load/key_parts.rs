@@ -1,7 +1,9 @@
-//! Joins the parts of a key that `--key` names, and pads those that `--pad` names with zeros.
+//! Builds the key of a loaded record from the columns or fields that `--key` names.
+//!
+//! With `--key user,id --pad id=4`, the values `ann` and `7` give the key `ann/0007`.
 //!
 //! Keys sort by their bytes, so numbers keep their order only if they all have the same width. A part that is not
-//! padded is therefore watched, and the user gets a note if it should be.
+//! padded is therefore observed, and the user gets a note if it holds numbers of different widths.
 
 use rondo_text::{is_word, trim};
 
@@ -191,6 +193,7 @@ impl KeyPart {
         // The suggested width leaves room for larger numbers.
         let width = (longest + 1).next_multiple_of(SUGGESTED_WIDTH_STEP).min(WIDTH_MAX);
         let flag = shell_word(&format!("{name}={width}"));
+        // This is `=` if the name begins with `-`, and otherwise a space.
         let space = separator_before(name);
 
         Some(format!(

@@ -1,4 +1,4 @@
-//! Converts the fields of a JSON record to the text of a key.
+//! Converts the fields of a JSON record to the text of a key, for `rondo load`.
 //!
 //! A key can come from a string or a number. MongoDB's ids, such as `{"$oid":"65a1…"}`, are unwrapped first.
 
@@ -36,8 +36,8 @@ fn part_text(record: &Fields<'_>, name: &str) -> Result<String, String> {
     Err(format!("`{name}` is {}: a key must be a string or a number", shortened(value.get())))
 }
 
-/// Reads the field `key` of a record in Rondo's own format. Unlike `--key`, it rejects a fraction, which is most likely
-/// a mistake there.
+/// Reads the field `key` of a record in Rondo's own format, `{"key":…,"value":…}`. Unlike `--key`, it rejects a number
+/// such as `1.5`, which is most likely a mistake there.
 pub(super) fn native_key(value: &RawValue) -> Result<String, String> {
     let is_integer = value.get().bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     let is_string = value.get().starts_with('"');

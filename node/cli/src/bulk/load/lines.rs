@@ -1,7 +1,8 @@
 //! Reads and checks the records of a file in any format.
 //!
 //! [`Lines`] picks the JSON reader or the table reader by the first characters, and checks each record that it returns.
-//! Both passes of a load, `--check` and the demo read through it.
+//! `rondo load` reads a file through it twice, first to check the records and then to send them. The demo uses it too.
+//! The fields of `ReadOptions` are the flags of `rondo load`.
 
 use std::collections::HashSet;
 use std::io::{self, BufRead, Cursor, Read};
@@ -188,6 +189,7 @@ impl Lines {
     }
 
     fn check_record(&mut self, line: u64, raw: RawRecord) -> Result<Record, String> {
+        // This applies `--bucket` and `--ttl`, and checks the key and the value as a node would.
         let record = raw.check(line, &self.options)?;
         if self.rejects_duplicates() {
             self.check_key_is_new(&record.key)?;
@@ -209,7 +211,8 @@ impl Lines {
         }
 
         match &self.reader {
-            // Records that name their own key may repeat it, unless they come from different namespaces of Consul.
+            // JSON records that name their own key may repeat it. But in a Consul export with namespaces, equal keys
+            // are different entries, and one would overwrite the other.
             Reader::Json(reader) => reader.has_namespaces,
             Reader::Table(_) | Reader::Stopped { .. } => true,
         }
@@ -251,6 +254,7 @@ impl Iterator for Lines {
         };
 
         self.records_read += 1;
+        // If several records are on one line, an error also gives the record's number.
         let shares_line = line == self.last_line;
         self.last_line = line;
         let number = shares_line.then_some(self.records_read);

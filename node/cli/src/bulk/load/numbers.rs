@@ -32,8 +32,8 @@ pub(super) enum NumberStyle {
     /// The mark is assumed to be a point, as programs write it.
     AssumedPoint,
 
-    /// The table has semicolons between its cells, as spreadsheets write it where the decimal mark is a comma. So
-    /// `1.234` may be an integer.
+    /// The cells are separated by semicolons, which spreadsheets use in countries with a decimal comma. So `1.234` may
+    /// mean 1234.
     Doubtful,
 }
 

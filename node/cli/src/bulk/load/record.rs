@@ -1,4 +1,4 @@
-//! Defines the records that the readers of all formats produce, and checks them with the rules that the nodes apply.
+//! Defines the records that `rondo load` reads from files of any format, and checks them by the nodes' rules.
 //!
 //! A reader returns a [`RawRecord`]. Its check turns it into a [`Record`], which is ready to be sent.
 
@@ -15,7 +15,7 @@ use crate::bulk::ttl::NewTtl;
 /// The bucket of records that name none.
 pub(crate) const DEFAULT_BUCKET: &str = "default";
 
-/// The size limit of a record's text. It is that of a batch, because a record can have several siblings.
+/// The size limit of a record's text. It is the limit of a batch, not of a value, because a record can have siblings.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
 /// The start of the error message for an empty key, both in the loader and in the nodes.
@@ -95,6 +95,7 @@ impl RawRecord {
     /// white space.
     pub(super) fn bytes(key: String, value: &[u8]) -> Self {
         let is_binary = value.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+        // The form picks the field of the put, `text` or `base64`. `readable` falls back to base64 for invalid UTF-8.
         let form = if is_binary { ValueForm::Base64(value) } else { ValueForm::readable(value, "") };
 
         Self { bucket: None, key, content: vec![(form.name(), serde_json::json!(form).to_string())] }
@@ -111,6 +112,7 @@ impl RawRecord {
             replace_expiry(&mut content, ttl)?;
         }
 
+        // A bare JSON value stays as it is, so that a large one can be sent as a PUT. The rest become batch lines.
         if own_bucket.is_none()
             && let [("value", json)] = &mut content[..]
         {

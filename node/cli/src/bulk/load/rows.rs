@@ -114,6 +114,7 @@ impl<R: Read> Rows<R> {
                 return Ok(None);
             }
 
+            // Take the raw bytes of this row from the `RowBuffer`, to check its quotes and to count its lines.
             let length = (self.reader.position().byte() - start) as usize;
             let bytes: Vec<u8> = self.reader.get_mut().bytes.drain(..length).collect();
 
@@ -137,6 +138,7 @@ impl<R: Read> Rows<R> {
     fn checked_cells(&mut self, row: &[u8], csv_cells: ByteRecord) -> Result<StringRecord, &'static str> {
         if let Some(detector) = &mut self.cqlsh_detector {
             detector.observe(row, self.delimiter);
+            // `\"` is typical of cqlsh. Reading it as ordinary CSV could change the value, so the user must choose.
             if detector.has_escaped_quote && row.windows(2).any(|pair| pair == b"\\\"") {
                 return Err(ESCAPED_QUOTE);
             }

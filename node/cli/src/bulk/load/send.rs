@@ -187,8 +187,8 @@ async fn store(
     bucket: &str,
     w: Option<&str>,
 ) -> Result<Vec<Result<Outcome, Error>>, Error> {
-    // A line of a batch is longer than its value, so the largest values that a node or a proxy accepts fit only into a
-    // PUT. A record of this size is always alone in its batch.
+    // A large value is sent as a plain PUT. A batch line is longer than its value, so it could exceed the size limit of
+    // a node or a proxy although the value fits. A record of this size is always alone in its batch.
     if let [Record { kind: RecordKind::Value, key, value, .. }] = records
         && value.len() as u64 > BATCH_BYTES_MAX
     {
@@ -208,7 +208,8 @@ async fn store(
 
 fn outcome_of_line(result: Result<Entry, Error>) -> Result<Outcome, Error> {
     match result {
-        // An expired put succeeds without a version if the key has no value.
+        // A node reports an expired put in two ways. If the key has no value, it stores nothing and responds with
+        // success, but without a context. Otherwise it responds with the error below.
         Ok(entry) if entry.version.context.is_none() => Ok(Outcome::Expired),
         Ok(_) => Ok(Outcome::Stored),
         Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(Outcome::Expired),
@@ -219,6 +220,7 @@ fn outcome_of_line(result: Result<Entry, Error>) -> Result<Outcome, Error> {
 /// Returns the line of a batch that stores a record byte for byte.
 fn batch_line(record: &Record, bucket: &str) -> Bytes {
     if record.kind == RecordKind::Operation {
+        // The record is already a whole `put` line. The other kind has only a JSON value.
         return record.value.clone();
     }
 

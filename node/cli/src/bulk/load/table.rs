@@ -1,4 +1,4 @@
-//! Turns the rows of a CSV or TSV file into records.
+//! Turns the rows of a CSV or TSV file into records, for `rondo load`.
 //!
 //! `table/detection.rs` finds the header and the delimiter. Every row below the header is then one record. Its value is
 //! the cell of one column, or the whole row as a JSON object.
@@ -34,6 +34,7 @@ pub(super) struct TableReader {
     /// The index of the column for each part of the key.
     key_columns: Vec<usize>,
 
+    /// Joins the cells of these columns to a key, and pads them as `--pad` says.
     key_parts: KeyParts,
 
     /// The columns that make up the value.
@@ -59,6 +60,7 @@ impl TableReader {
             key_columns.push(index_of(header.names.iter(), name).map_err(header_error)?);
         }
 
+        // This is the column that `--value` names, or a lone column `value`. With `None`, the whole row is the value.
         let only_value_column = header.value_column(&key_columns, options).map_err(header_error)?;
         let mut value_columns = Column::from_header(header.names.iter(), options).map_err(header_error)?;
         match only_value_column {
@@ -66,6 +68,7 @@ impl TableReader {
             None => value_columns.retain(|column| !column.name.is_empty()),
         }
 
+        // Put the bytes that were read for the detection back in front of the rest.
         let whole: Text = Box::new(Cursor::new(start).chain(text));
         Ok(Self {
             rows: Rows::new(whole, header.delimiter, options),
@@ -102,7 +105,8 @@ impl TableReader {
             ));
         }
 
-        // A column that is the whole key is an identifier, even if it is made of digits.
+        // Point out columns of numbers that are stored as text. A column that is the whole key is left out: it is an
+        // identifier, even if it is made of digits.
         let other_columns = self.value_columns.iter().filter(|column| self.key_columns != [column.index]);
         notes.extend(types::untyped_numbers_note(other_columns));
 
@@ -138,6 +142,7 @@ impl TableReader {
         let mut fields = Vec::new();
         for column in &mut self.value_columns {
             let cell = cells.get(column.index).unwrap_or_default();
+            // This is `None` if the cell stays text, as it does unless `--types` gives its column another type.
             let typed_json = column.convert(cell, number_style)?;
 
             if !self.value_is_object {
@@ -174,7 +179,8 @@ impl TableReader {
     }
 }
 
-/// Reads a cell that `--pad` names like any other number in its table, where `1.234` may be an integer.
+/// Converts a cell to a plain number before it is padded. This respects the table's decimal mark: with a decimal comma,
+/// `1.234` means 1234.
 fn number_to_pad(column: &str, cell: &str, style: NumberStyle) -> Result<String, String> {
     numbers::to_json(trim(cell), style).map_err(|what| format!("--pad: {column:?} is {:?}, {what}", shortened(cell)))
 }

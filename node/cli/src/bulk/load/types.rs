@@ -1,4 +1,7 @@
-//! Applies `--types` to the cells of a table. A cell is text unless it has another type: `007` is not the number 7.
+//! Converts the cells of a table to JSON numbers, booleans or nested JSON, as `rondo load --types` asks.
+//!
+//! Types are never guessed, because `007` need not be the number 7. A column without a declared type stays text, but
+//! the user gets a note if it holds only numbers.
 
 use clap::ValueEnum;
 use rondo_text::{is_word, trim};
@@ -36,7 +39,8 @@ pub(super) struct ColumnTypes {
 }
 
 impl ColumnTypes {
-    /// Parses the flag. A column's name can contain commas, because only a comma after a type separates two pairs.
+    /// Parses the flag. Only a comma after a type separates two pairs, so `price, net=number` names the single column
+    /// `price, net`.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         let mut columns = Vec::new();
 
@@ -172,6 +176,7 @@ pub(super) fn untyped_numbers_note<'a>(columns: impl Iterator<Item = &'a Column>
 
     let pairs: Vec<_> = names.iter().map(|name| format!("{name}=number")).collect();
     let flag = shell_word(&pairs.join(","));
+    // This is `=` if the name begins with `-`, and otherwise a space.
     let space = separator_before(first_name);
 
     Some(format!(

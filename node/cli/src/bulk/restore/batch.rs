@@ -1,4 +1,6 @@
-//! Encodes saved versions as lines of `POST /v1/batch`, sends them, and interprets their results.
+//! Encodes the versions that `rondo restore` writes as lines of `POST /v1/batch`, and interprets their results.
+//!
+//! The requests go through a `Lane`, a client that has one batch in flight at a time, and retries transient errors.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -32,7 +34,7 @@ pub(super) enum Outcome {
     /// The write has failed with a transient error until the client stopped retrying.
     Unavailable(String),
 
-    /// A conditional restore has decided to leave the key as it is in the cluster.
+    /// A conditional restore, which reads each key before it writes, has decided to leave the key as it is.
     Skipped(Decision),
 }
 
@@ -78,12 +80,13 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing:
             // The bucket's own R may exceed the number of nodes in this cluster.
             push_field(&mut out, "r", "quorum");
         }
+        // In a linearizable bucket, this mode writes only keys without a value, so a client that writes first wins.
         WriteMode::CreateRegisters => push_field(&mut out, "if_none_match", "*"),
         WriteMode::OverwriteRegisters | WriteMode::NothingToWrite => {}
     }
 
-    // In such a bucket, a write without a context would become a sibling of the current versions. A line with a list
-    // of `siblings` replaces them.
+    // `properties.during` are the bucket's properties while the restore runs. With `BlindPut::Sibling`, a write without
+    // a context would become a sibling of the current versions. A line with a list of `siblings` replaces them instead.
     let is_blind = matches!(replacing, Replacing::Everything);
     if is_blind && bucket.properties.during.blind_put == BlindPut::Sibling {
         out.extend_from_slice(b"\"siblings\":[{");

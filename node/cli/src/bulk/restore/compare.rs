@@ -1,7 +1,11 @@
-//! Reads the selected keys from the cluster, and counts what the restore would do with them. It writes nothing.
+//! Compares the *saved* keys of a restore (from a backup or old disks) with the cluster's, and counts what the restore
+//! would do with them. It writes nothing.
 //!
-//! Planning compares keys for a dry run, and to protect registers that are in use. A plain restore, which overwrites
-//! every key, compares them just before it writes, in order to say how many values it replaces.
+//! Each bucket's `policy` makes a `Decision` for each key. A *plain* restore overwrites every key. A *conditional* one
+//! (`--missing`, `--undo-from`, `--disks`) leaves some keys as they are. There are two callers:
+//!
+//! - Planning calls `compare_buckets` for a dry run, and before it would overwrite linearizable keys that are in use.
+//! - A plain restore calls `count_overwrites` just before it writes, in order to say how many values it replaces.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -34,15 +38,15 @@ pub(super) struct Comparison {
     /// Keys whose saved value the cluster already has.
     pub(super) equal: u64,
 
-    /// Keys that keep another value, or stay deleted.
+    /// Keys that have another value in the cluster, or were deleted there, and that the policy leaves alone.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) diverged: u64,
 
-    /// Keys that stay missing, because the cluster has no trace of them.
+    /// Keys of which the cluster has no trace, and that stay missing because the operator has not asked for such keys.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) withheld: u64,
 
-    /// Keys whose saved value is not from before the window of `--undo-from`.
+    /// Keys whose saved value is too recent for `--undo-from`: it may be the very write that is to be undone.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) too_late: u64,
 }
@@ -52,7 +56,7 @@ struct BucketRead {
     /// The bucket's name in the cluster.
     name: String,
 
-    /// `None` for a linearizable bucket.
+    /// The read quorum. `None` for a linearizable bucket.
     r: Option<ConsistencyLevel>,
 }
 
@@ -107,7 +111,8 @@ pub(super) async fn compare_buckets(
             continue;
         }
 
-        // Even an empty bucket is read for a conditional policy, which also looks at deleted keys, and for `--diff`.
+        // If the bucket is empty in the cluster, all saved keys are new, and need not be read. The exceptions are a
+        // conditional policy, which also looks at deleted keys, and `--diff`.
         let needs_reads = bucket.holds_keys || bucket.policy.is_conditional() || args.diff;
         if needs_reads {
             bucket.comparison = Some(Comparison::default());
@@ -175,7 +180,7 @@ pub(super) async fn count_overwrites(selection: &Selection, plan: &mut Plan, nod
     }
 }
 
-/// Returns an R that needs no more replicas than the writes do.
+/// Returns an R that needs no more replicas than the restore's W, so that the reads work whenever the writes do.
 fn r_within(write_mode: WriteMode) -> Option<ConsistencyLevel> {
     match write_mode {
         WriteMode::Eventual(ConsistencyLevel::EachQuorum | ConsistencyLevel::All) => Some(ConsistencyLevel::Quorum),

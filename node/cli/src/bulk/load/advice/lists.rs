@@ -1,8 +1,10 @@
-//! Guesses where the records of a JSON file are, in order to suggest a `--records` for a rejected file.
+//! Guesses where the records of a JSON file are, after `rondo load` has rejected it.
 //!
-//! It measures the arrays and objects in a sample, the start of the file. A *list* is one in which every value looks
-//! like a record. A file can have several *documents*, or top-level values. If it has a single one that is an object
-//! without a key, that is taken for a *wrapper* around the records, as in `{"data":{"users":[…]}}`.
+//! A guess is a JSON Pointer for `--records`, such as `/data/users` for `{"data":{"users":[…]}}`. The code measures the
+//! arrays and objects at the start of the file, and looks for *lists*: those in which every value looks like a record.
+//!
+//! A file can have several top-level values, or *documents*. If it is a single object without a field such as `id` or
+//! `key`, as in the example, that object is taken for a *wrapper* around the records.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -55,7 +57,7 @@ struct Shape {
     /// Whether an array surrounds it, at any level.
     is_in_array: bool,
 
-    /// Whether a scalar in it is named like a key, which suggests that it is a record itself.
+    /// Whether it has a scalar field with a name such as `id` or `key`, which suggests that it is a record itself.
     has_key: bool,
 
     /// Whether its first member is named `0`, like a row number.
@@ -89,7 +91,8 @@ impl Shape {
         }
         self.values += 1;
 
-        // In an array, a record can be an array too, such as the cells of a row.
+        // A member of an object looks like a record if it is an object. An element of an array can also be an array,
+        // such as the cells of a row.
         let looks_like_record = if value.is_member { value.is_object() } else { value.is_container() };
         if looks_like_record {
             self.records += 1;
@@ -108,6 +111,7 @@ impl Shape {
     /// Whether this list may contain all records of the file.
     fn may_hold_all_records(&self, root: &Shape) -> bool {
         if self.is_object {
+            // Outside a wrapper, or inside an array, an object of objects is more likely a part of one record.
             return root.is_wrapper() && !self.is_in_array;
         }
 
@@ -134,7 +138,7 @@ pub(super) fn find(sample: &Sample, given: Option<&str>) -> Vec<ListGuess> {
         }
     }
 
-    // Any flags would make a record of each column.
+    // No flags can load such a table: they would make a record of each column, instead of each row.
     if is_table_by_columns(&shapes, root) {
         return Vec::new();
     }
@@ -173,7 +177,7 @@ fn ranked_lists<'a>(shapes: &'a Shapes, root: &Shape) -> Vec<(&'a String, &'a Sh
     let mut lists: Vec<_> =
         shapes.iter().filter(|(_, shape)| shape.is_list() && shape.may_hold_all_records(root)).collect();
 
-    // The fields of a table's schema can outnumber its rows.
+    // In `{"schema":{"fields":[…]},"data":[…]}`, the list of columns can be longer than the list of rows.
     lists.retain(|(pointer, _)| *pointer != "/schema/fields");
 
     lists.sort_by_key(|(_, shape)| (Reverse(shape.records), shape.is_object));
@@ -194,6 +198,7 @@ fn measure(mut walker: Walker, shapes: &mut Shapes) -> Result<(), FatalReadError
             parent.add(&value);
             is_in_array = parent.is_in_array || !value.is_member;
 
+            // Do not enter an element late in an array, or a member whose name could not be typed in a flag.
             let is_late_element = !value.is_member && parent.values > ELEMENTS_MAX;
             if is_late_element || !is_typable(&value.name) {
                 is_within_limits = false;
@@ -211,6 +216,7 @@ fn measure(mut walker: Walker, shapes: &mut Shapes) -> Result<(), FatalReadError
             continue;
         }
 
+        // Any other value is skipped, and only adds its size to the containers around it.
         let bytes = walker.skip()?;
         for pointer in &open {
             if let Some(outer) = shapes.get_mut(pointer) {

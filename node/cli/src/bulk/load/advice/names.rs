@@ -1,4 +1,7 @@
-//! Guesses which fields or columns make up the key, in order to suggest a `--key` for a rejected file.
+//! Guesses which fields or columns make up the key, after `rondo load` has rejected a file.
+//!
+//! The caller tries each guess on the start of the file, and suggests the first `--key` that works. A key can have
+//! several parts, as in `--key customer,day`.
 
 use crate::bulk::input::fields::Fields;
 use crate::bulk::input::pointer;
@@ -28,7 +31,8 @@ pub(super) type KeyNames = Vec<String>;
 pub(super) fn in_first_record(lines: &Lines) -> Vec<String> {
     let Some(record) = lines.first_record() else { return Vec::new() };
 
-    // A pointer such as `/id/S` would work, but would store an item of DynamoDB with its type names.
+    // Suggest nothing for a raw DynamoDB item, such as `{"id":{"S":"a"}}`. The key `/id/S` would work, but the values
+    // would be stored with their type names.
     if dynamodb::is_item(record) {
         return Vec::new();
     }
@@ -50,6 +54,7 @@ pub(super) fn in_first_record(lines: &Lines) -> Vec<String> {
                 }
 
                 let pointer = pointer::join(&outer_pointer, &name);
+                // A string, a number or a MongoDB id can be a key.
                 if keys::key_text(value).is_some() {
                     names.push(if outer_pointer.is_empty() { name } else { pointer });
                 } else if value.get().starts_with('{') {
@@ -72,7 +77,7 @@ pub(super) fn is_typable(name: &str) -> bool {
 pub(super) fn look_like_data(names: &[String]) -> bool {
     let [first, _, ..] = names else { return false };
 
-    // The loader itself gives this name to an unnamed first column.
+    // This name has a digit, but is not data: the loader itself gives it to an unnamed first column.
     if first == "level_0" {
         return false;
     }

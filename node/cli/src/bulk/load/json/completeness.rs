@@ -1,7 +1,8 @@
 //! Finds out whether a dump or an export lacks records.
 //!
-//! The end line of a dump, and the envelope around a page of an export, say how many records preceded them and whether
-//! more follow. Files can be concatenated, so the counting starts again after each of them.
+//! A dump closes with an *end line*, `{"end":true,"count":2}`. A page of another store's export is wrapped in an
+//! *envelope*, such as `{"kvs":[…],"count":2}`. Both say how many records they cover, and whether more follow. The JSON
+//! reader reports them here as it reads. Files can be concatenated, so the counting starts again after each of them.
 
 use rondo_text::counted;
 
@@ -53,7 +54,8 @@ impl Completeness {
         self.compare_count(page.count, "the export");
     }
 
-    /// Compares the records with their stated number, and starts counting again. `counter` is what has stated it.
+    /// Compares the number of records with `stated_count`, and starts counting again. `counter` names the source of
+    /// that count for the message, such as "the end line".
     pub(super) fn compare_count(&mut self, stated_count: Option<u64>, counter: &str) {
         let records = std::mem::take(&mut self.records);
         let dump_lines = std::mem::take(&mut self.dump_lines);

@@ -63,8 +63,8 @@ pub(super) fn parse_record(fields: &Fields<'_>) -> Result<RawRecord, String> {
 }
 
 fn check_field_names(fields: &Fields<'_>) -> Result<(), String> {
-    // A result of a listing also has the version that was found. As in a batch, that version is ignored: it does not
-    // make the write conditional.
+    // A line from a listing also has the `etag` and `context` that were found. As in a batch, they are ignored: they do
+    // not make the write conditional.
     let is_listing_result = fields.has("op") && fields.has("etag");
     if is_listing_result {
         return fields.allow_only(&[&RECORD_FIELDS[..], &["etag", "context"]].concat());

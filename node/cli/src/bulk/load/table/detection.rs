@@ -1,11 +1,13 @@
-//! Finds the header and the delimiter of a table.
+//! Finds the header and the delimiter of a CSV or TSV file, for `rondo load`.
 //!
 //! The first rows are split with each possible delimiter, which gives the *candidates*. The header is the first
-//! candidate that names the key and at least one other column. The rows above it are titles. If the choice is
-//! ambiguous, the file is rejected.
+//! candidate that names the key (the columns of `--key`, or else `key`) and at least one other column. The rows above
+//! it are titles, such as "Price list". If the choice is ambiguous, the file is rejected.
 //!
-//! pandas and R write an *index* into leading columns without a name. These columns get a name here, unless they only
-//! number the rows.
+//! Every candidate has the type `Header`. Its `names` are the row's cells, and `named()` leaves out the empty ones.
+//!
+//! pandas and R write an *index*, a label for each row, into leading columns without a name, as in the header
+//! `,city,price`. These columns get a name here, unless they only number the rows.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +64,8 @@ pub(super) fn find_header(start: &[u8], options: &ReadOptions) -> Result<Header,
         return header_from_flag(&options.columns, &candidates);
     }
 
-    // The key can be the index, as in `--key index`. No row of the file has that name.
+    // With `--key index`, no row names the key, because the index column gets its name only here. In that case, guess
+    // the header by its width, which also names that column.
     let header = if !candidates.iter().any(|row| names_key(row, options))
         && let Some(header) = header_by_width(&candidates)
         && names_key(&header, options)
@@ -131,7 +134,7 @@ fn header_by_key(start: &[u8], candidates: &[Header], options: &ReadOptions) -> 
         return ambiguous("the header has two delimiters; choose one with --delimiter".into());
     }
 
-    // A title or a record can contain the name of the key, but hardly that of the value too.
+    // A row that also names the value column is the header. A title or a record would hardly contain both names.
     if first.has(options.value.as_deref().unwrap_or("value")) {
         return Ok(first.clone());
     }
@@ -156,10 +159,12 @@ fn header_by_key(start: &[u8], candidates: &[Header], options: &ReadOptions) -> 
 
 /// Whether `row` may be a title, and `later` the real header. Both name the key.
 fn may_be_title_of(row: &Header, later: &Header) -> bool {
+    // The later row looks more like a header.
     if later.has("value") || later.named().count() > row.named().count() {
         return true;
     }
 
+    // A row directly below, with entirely different names, could be the header too.
     let repeats_a_name = row.names.iter().zip(&later.names).any(|(a, b)| !a.is_empty() && is_word(a, b));
     later.line == row.line + 1 && !repeats_a_name
 }
@@ -184,7 +189,7 @@ fn may_be_record(row: &Header, candidates: &[Header], options: &ReadOptions) -> 
 struct RowShape {
     delimiter: u8,
 
-    /// The number of cells, without the empty ones after the index columns.
+    /// The number of filled cells, plus the empty cells before the first of them, which may be index columns.
     width: usize,
 }
 
@@ -198,7 +203,7 @@ impl RowShape {
 fn header_by_width(candidates: &[Header]) -> Option<Header> {
     let shapes: Vec<_> = candidates.iter().map(RowShape::of).collect();
 
-    // A wrong delimiter leaves every row in one cell, so any wider shape wins. Then the frequency decides.
+    // A wrong delimiter leaves every row in one cell, so prefer shapes with several cells, and then the most frequent.
     let usual = shapes.iter().max_by_key(|shape| {
         let frequency = shapes.iter().filter(|other| other == shape).count();
         (shape.width > 1, frequency, shape.width)
@@ -222,7 +227,7 @@ fn index_columns(header: &Header, candidates: &[Header]) -> Vec<usize> {
     (0..header.leading_unnamed).filter(has_cells).collect()
 }
 
-/// Names the columns of an index as `reset_index` of pandas does.
+/// Names the index columns as `reset_index` of pandas does: `index` for a single one, or else `level_0`, `level_1`, ….
 fn name_index_columns(header: Header, candidates: &[Header]) -> Header {
     let columns = index_columns(&header, candidates);
     let is_named_index = columns.len() == 1 && !header.has("index");
@@ -239,7 +244,7 @@ fn name_index_columns(header: Header, candidates: &[Header]) -> Header {
     Header { names, ..header }
 }
 
-/// Takes the name from an index that only numbers the rows, so that it is not stored.
+/// Removes the name of an index column that only numbers the rows. A column without a name is not stored.
 fn drop_row_numbers(header: Header, candidates: &[Header], options: &ReadOptions) -> Header {
     let [column] = index_columns(&header, candidates)[..] else { return header };
 

@@ -1,4 +1,5 @@
-//! The header of a table: it decides which column is the value, and whether a row fits the table.
+//! The header row of a CSV or TSV file that `rondo load` reads. It decides which column is the value, and whether a row
+//! fits the table. The fields of `ReadOptions` are the command's flags, such as `--key`, `--value` and `--trim`.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ pub(super) struct Header {
     /// Whether a space follows each delimiter, as in `key, value`.
     pub(super) has_spaces_after_delimiters: bool,
 
-    /// The number of columns before the first one that has a name in the file. pandas and R write their index there.
+    /// The number of columns before the first one that has a name in the file. pandas and R write their *index*, a
+    /// label for each row, there. The loader may give these columns a name in `names`.
     pub(super) leading_unnamed: usize,
 
     /// The unnamed column that only numbers the rows, and is not stored.
@@ -125,6 +127,7 @@ impl Header {
             return Err("the row repeats the header; load each table separately".into());
         }
 
+        // Without `--value`, the whole row is stored by its column names, so a cell without a name would be lost.
         if options.value.is_none()
             && let Some(index) = self.unnamed_column_with_data(cells)
         {
