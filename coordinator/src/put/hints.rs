@@ -7,9 +7,11 @@
 //! In a sloppy quorum, a fallback keeps the hint (`sloppy.rs`). If no fallback is left, or if the client is already
 //! answered, this node keeps it.
 //!
-//! The write counts acknowledgements in `plan.quorum`, and `plan.this` is this node. A *round* is one sending of the
-//! new version to the replicas. A blind write has a second round if it must replace versions that the first has
-//! revealed.
+//! `plan.quorum` has the state of each replica, and `plan.this` is this node. A replica `has_failed` if it will not
+//! acknowledge, and no fallback stands in for it.
+//!
+//! A *round* is one sending of the new version to the replicas. A blind write has a second round if the responses to
+//! the first reveal versions that it must replace too. It then sends the value again, with a context that covers them.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_storage::store::StoreError;
@@ -50,6 +52,7 @@ impl Write {
 
         for target in targets {
             let key = self.request.key.clone();
+            // `step` is the id with which the result of the action comes back to `on_hinted`.
             let step = self.steps.open(self.plan.this, ReplicaTask::HintHere);
             actions.push(Action::HintHere { step, target, key, object: object.clone(), durability });
         }
@@ -64,11 +67,12 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Prepares new hints when the second round begins, because those of the first round are not enough:
+    /// Lists the replicas that need a new hint when the second round begins. `store_hints` stores the hints later.
     ///
-    /// 1. Replica C holds a concurrent version, and is down.
-    /// 2. The hint from the first round does not replace that version.
-    /// 3. Without a new hint, the version would still be there when C is back.
+    /// 1. Replica B reports the version `old`, which the first round has not replaced. Replica C has it too, and is
+    ///    down.
+    /// 2. The second round replaces `old` at B. C's hint is from the first round, and does not cover `old`.
+    /// 3. Without a new hint, C would keep `old` beside the new value when it is back.
     pub(super) fn renew_hints(&mut self) {
         let round = self.phase.round_mut();
         // Both counts start again: the hints stored separately, and those in the same batch as the write.

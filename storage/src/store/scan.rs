@@ -1,9 +1,10 @@
 //! Reads single keys for requests, and pages of rows for anti-entropy.
 //!
 //! Reads see only *published* rows, whose writes have left the engine's queue. A read of a key looks in the cache of
-//! recent values, and then in the engine. The result is this node's *vote* in a quorum. If the row is damaged, or the
-//! partition may lack acknowledged writes, the result is [`StoredKey::Unknown`], which does not count. It is never
-//! reported as missing (S3).
+//! recent values, and then in the engine. The result is this node's *vote* in a quorum: `Found`, `Missing`, or
+//! [`StoredKey::Unknown`], which does not count. A key is unknown, and never missing, if its row is damaged or the
+//! partition may lack acknowledged writes (S3). An unknown result still carries the envelope, if there is a readable
+//! one.
 //!
 //! A *page* is the rows that one call of a scan returns. A row's key begins with the key's token, so a range of tokens
 //! is a range of rows.
@@ -63,7 +64,8 @@ impl StoreCore {
     /// Reads a key. A row that cannot be read, or that may be older than an acknowledged write, is unknown (S3).
     /// Returns `None` only if the disk has to be read and `mode` does not allow it.
     pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<StoredKey> {
-        // This look-up never uses a summary, which `Infallible` tells the compiler.
+        // `read_cached` lets a look-up return either the row or a result from its summary. This one always returns the
+        // row. `Infallible` rules out the other variant, so the `let` below needs no `else`.
         let look_up = || self.row(key, mode).map(HeadRead::<Infallible, _>::Row);
         let HeadRead::Row(stored) = self.read_cached(key, look_up)?;
         Some(stored)
@@ -71,8 +73,9 @@ impl StoreCore {
 
     /// Takes a key from the cache of recent values, or else calls `look_up` and adds the row to the cache.
     ///
-    /// `look_up` returns the row, or `HeadRead::InSummary` if the small summary that the engine keeps of a large row was
-    /// enough for the caller. A summary is not cached. `None` if `look_up` returns `None`.
+    /// `look_up` returns `HeadRead::Row` with the engine's row, which is checked and turned into a vote. Or it returns
+    /// `HeadRead::InSummary` with a result that it has got from the engine's small summary of a large row. That result
+    /// is passed on, and not cached. `None` if `look_up` returns `None`.
     pub(super) fn read_cached<T>(
         &self,
         key: &Key,
@@ -83,9 +86,9 @@ impl StoreCore {
             return Some(HeadRead::Row(self.as_vote(key, StoredKey::Found(envelope))));
         }
 
-        // The row may be cached only if no write to its *stripe*, the keys that share its write lock, is queued during
-        // the read. Otherwise it could replace a newer value in the cache. The stripe's version detects such a write,
-        // and is `None` if one is queued already.
+        // A write during the read could put a newer value into the cache, which this read must not replace. Each
+        // *stripe*, the keys that share a write lock, has a version that changes with every write. So the row is cached
+        // only if the version is the same before and after. It is `None` if a write is queued already.
         let stripe_version =
             if self.writes.value_cache.is_enabled() { self.writes.stripes.version(key.token()) } else { None };
 
@@ -237,7 +240,8 @@ impl StoreCore {
 
     /// Whether this node has every write that it has acknowledged for this bucket in the partition of this token.
     pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
-        // A partition may so far be refilled only for the buckets with up to some N, so the bucket's N matters.
+        // A refill may have finished only for the buckets with up to some N, so the bucket's N matters. Before the
+        // store serves, N is unknown, and the highest is the safe guess.
         let replication_factor = || match self.serving.get() {
             Some(serving) => serving.stable.n_of(bucket),
             None => u8::MAX,

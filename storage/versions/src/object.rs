@@ -7,15 +7,21 @@
 //! - [`Object::update`] applies a client's write at the coordinating replica.
 //! - [`Object::merge`] combines the states of two replicas.
 //!
-//! This file also has the contexts that clients get, and the choice of the versions that readers see. The submodules
-//! deal with the versions of retried requests (`duplicates`), with removing what is no longer needed (`cleanup`), and
-//! with envelopes and summaries (`encoding`).
+//! For example, n1 holds `a` under the dot n1:1, and n2 has replaced it with `b`:
+//!
+//! ```text
+//! n1:      siblings [a at n1:1, c at n3:1]   context {n1:1, n3:1}
+//! n2:      siblings [b at n2:1]              context {n1:1, n2:1}
+//! merged:  siblings [b at n2:1, c at n3:1]   context {n1:1, n2:1, n3:1}
+//! ```
+//!
+//! The file also computes the contexts that clients get, and chooses the versions that readers see.
 //!
 //! Three things complicate the basic operations:
 //!
-//! - A retried request can be applied twice. Its versions have the same write id, and are *duplicates*. Readers get
-//!   one, which is in `siblings`. An operation first moves the others there too (`rejoin_duplicates`), and takes them
-//!   out again at its end (`set_duplicates_apart`).
+//! - A retried request can be applied twice. Its versions have the same write id (0 means none), and are *duplicates*.
+//!   Readers get one, which is in `siblings`. An operation first moves the others there too (`rejoin_duplicates`), and
+//!   takes them out again at its end (`set_duplicates_apart`).
 //! - A plain overwrite must replace every earlier version, but its coordinator may lack some. The other replicas report
 //!   these (`ConcurrentValues`), and the coordinator writes the value again under a later dot: its *second round*.
 //! - A document stores *entries*, small parts of writes, instead of versions, and has its own merge.
@@ -103,8 +109,8 @@ impl Object {
         self.update_knowing(0, context, written);
     }
 
-    /// Like [`update`](Self::update), for an instance that may have lost its writes up to the counter `after` and knows
-    /// all later ones. The new dot covers nothing up to `after`.
+    /// Like [`update`](Self::update), but adds only the instance's counters above `after` to the context. It is for a
+    /// fallback, which discards its earlier writes once it has delivered them, and so must not mark them as replaced.
     pub(crate) fn update_knowing(&mut self, after: u64, context: &CausalContext, written: Sibling) {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_duplicates();
@@ -145,10 +151,9 @@ impl Object {
 
     /// Gives a version another TTL, without creating a new version (V9), and returns it.
     ///
-    /// `renewal` is a new dot, and the object has all writes of that dot's storage instance above the counter `after`.
-    /// The version keeps its own dot. `renewal` is only added to the context, so that the context shows that something
-    /// has changed. The version's `renewed_us` rises by at least 1, and to at least `now_us`; a merge keeps the copy in
-    /// which it is higher.
+    /// `renewal` is a new dot. It is only added to the context, with its instance's counters above `after` as in a
+    /// write, so that the context shows that something has changed. The version keeps its own dot. Its `renewed_us`
+    /// always rises, because a merge keeps the copy in which that is higher.
     pub fn renew(
         &mut self,
         version: Dot,
@@ -176,12 +181,14 @@ impl Object {
             }
             Ordering::Equal => {}
         }
+        // The merged receipts, or `None` if neither object has any.
         let mut receipts = self.receipts_with(&other);
         if self.is_document() || other.is_document() {
             return self.merge_document(&other, receipts.unwrap_or_default());
         }
 
         self.merge_siblings(other);
+        // The receipts show which dots are duplicates. If one was replaced, the others go too.
         if let Some(receipts) = &mut receipts {
             self.drop_replaced_duplicates(receipts);
             self.set_receipts(receipts);
@@ -192,9 +199,9 @@ impl Object {
         self.rejoin_duplicates();
         other.rejoin_duplicates();
 
-        // Remove what the other object has replaced. Two replicas that applied the same two requests in opposite orders
-        // have each replaced all versions of the other. The latest version then survives, or the key would lose its
-        // value without a delete.
+        // Remove what the other object has replaced. If two replicas have applied the same two requests in opposite
+        // orders, each has replaced all versions of the other, and nothing would be left. `survivor` is then the latest
+        // version, which is put back below. Otherwise it is `None`.
         let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|version| !other.has_replaced(version.dot));
 
@@ -221,8 +228,8 @@ impl Object {
         self.set_duplicates_apart();
     }
 
-    /// After the write `other` was merged into this object, returns the values here that the write has not seen. The
-    /// replica reports them to the write's coordinator, which may have to replace them in a second round.
+    /// Returns the values here that a write has not seen, so that its coordinator can replace them in a second round.
+    /// `other` is the object that the coordinator has sent, and has already been merged into this one.
     ///
     /// The result also covers everything that was replaced here. A write that covers these values must cover what they
     /// have replaced too, since another replica may still hold that.
@@ -240,6 +247,7 @@ impl Object {
             return Some(Box::new(ConcurrentValues { dots: CausalContext::default(), values: 0, document }));
         }
 
+        // A later write has replaced this one here, so a second round would only bring it back.
         if other.siblings.iter().any(|written| !self.holds(written.dot)) {
             return None;
         }
@@ -247,6 +255,7 @@ impl Object {
             return None;
         }
 
+        // The whole context, less the versions that were not missed, leaves the missed ones and all replaced ones.
         let mut dots = self.context.clone();
         for version in self.all().filter(|version| !other.has_missed(version)) {
             dots.remove(version.dot);
@@ -281,12 +290,16 @@ impl Object {
         self.set_duplicates_apart();
     }
 
-    /// The context for the response to the write `dot`, whose client had seen `seen`. The duplicates of the write count
-    /// as seen. `fitted` cuts the context to the size of a client's token, and keeps `dot`.
+    /// The context for the response to the write `dot`, whose client had seen `seen`.
     ///
-    /// If the object has a sibling that the client has not seen, the context has nothing but `seen` and the write (V6).
-    /// If it covered what that sibling has replaced, the client's next write would remove the old version from replicas
-    /// that lack the sibling, and readers there would get neither.
+    /// Normally that is the object's whole context. But if the object has a sibling that the client has not seen, it is
+    /// only `seen`, the write and its duplicates (V6). It must not even cover what that sibling has replaced:
+    ///
+    /// 1. Bob replaces `a` with `b`, and n3 misses that. Ann, who has seen neither, writes `c`.
+    /// 2. If her context covered `a`, her next write would remove `a` from n3.
+    /// 3. Readers at n3 would get neither `a` nor `b`.
+    ///
+    /// `fitted` cuts the context to the size of the `Rondo-Context` header, and keeps `dot`.
     pub fn answer_context(&self, seen: &CausalContext, dot: Dot) -> CausalContext {
         // The usual case: the write is the only version.
         if self.all().all(|version| version.dot == dot) {
@@ -327,9 +340,9 @@ impl Object {
 
     /// Like [`seen`](Self::seen), for a client that has sent the context `earlier`.
     ///
-    /// This matters for a document that has expired and was then written again. A reader's context normally leaves out
-    /// the expired fields, but this client has seen those in `earlier`. If another replica turns out to have renewed
-    /// them, the client's next write must still replace them (D1).
+    /// `earlier` matters only for a document that has expired and was then written again. A reader does not get the
+    /// expired fields, so its context normally leaves them out. But they come back if another replica turns out to have
+    /// renewed them. If this client had read them before they expired, its next write must still replace them (D1).
     pub fn seen_after(&self, earlier: Option<&CausalContext>) -> Cow<'_, CausalContext> {
         // If a document has expired and was written again, use the context of the writes since then.
         if let Some(mut context) = self.context_of_last_life() {
@@ -400,9 +413,8 @@ impl Object {
         self.dominates_if(other, || self.has_receipts_of(other))
     }
 
-    /// Like [`dominates`](Self::dominates), for `base`, the row from which a write has made this object, if its
-    /// receipts are known to be included. It skips comparing them, which would decode the receipts of both and is most
-    /// of the work of a merge.
+    /// Like [`dominates`](Self::dominates), where a write has made this object from the row `base`, and has kept its
+    /// receipts. This skips the comparison of the receipts, which is most of the work of a merge.
     pub(crate) fn dominates_its_base(&self, base: &Self) -> bool {
         self.dominates_if(base, || {
             debug_assert!(self.has_receipts_of(base), "a write names its base only if it includes its receipts");

@@ -1,13 +1,14 @@
 //! The stable context of a partition: the writes that all its replicas have seen (`docs/internals/deletes.md`).
 //!
-//! It lets a replica forget two things:
+//! *Seen* includes writes that were replaced before they reached a replica. The context lets a replica forget two
+//! things:
 //!
 //! - **The rows of deleted keys.** If an old hint later brings a deleted value, the stable context covers its dot while
 //!   the replica does not have it. So the replica knows that the value was replaced, even without a tombstone.
 //! - **Storage instances that no longer write**, which would otherwise stay in the context of each object for ever.
 //!
-//! It also has the time by which all replicas agree that a value has expired. One replica cannot decide that alone,
-//! because it may have missed a renewal.
+//! It also has a time, `expired_us`, as of which the replicas agree on what has expired. One replica cannot decide that
+//! alone, because it may have missed a renewal.
 
 use rondo_simulation::mutant;
 use serde::{Deserialize, Serialize};
@@ -36,7 +37,8 @@ impl StableContext {
         self.gone.dedup();
     }
 
-    /// Removes from a client's context what every replica has seen.
+    /// Removes from a client's context the writes that every replica has seen. It only trims the beginning of each
+    /// range of dots, so some of those writes may stay.
     pub fn settle(&self, context: &mut CausalContext) {
         context.settle(&self.seen);
     }
@@ -50,8 +52,10 @@ impl StableContext {
         has_dropped_versions || has_forgotten_actors
     }
 
-    /// Removes the storage instances that no longer write from the context of an object that is about to be merged with
-    /// `other`. Returns whether there were any.
+    /// Removes the storage instances in `gone` from the context of `object`. Returns whether there were any.
+    ///
+    /// `object` is about to be merged with `other`. An instance stays if either has a version of it, because the merge
+    /// needs the context to tell whether that version was replaced.
     pub(crate) fn forget_actors(&self, object: &mut Object, other: &Object) -> bool {
         if self.gone.is_empty() {
             return false;
@@ -66,17 +70,23 @@ impl StableContext {
         object.forget_actors(&self.gone, &self.seen, other)
     }
 
-    /// Whether the row of this object can go: all of its versions are deleted or have expired, and every replica has seen
-    /// all the object's writes and receipts.
+    /// Whether the row of this object can be removed from the disk. That takes three things:
+    ///
+    /// - All of its versions are deleted, or have expired by the slowest clock.
+    /// - Every replica has seen all its writes.
+    /// - Its receipts are older than `expired_us`, which means that every replica has seen them too. A retry changes a
+    ///   receipt without adding a dot, so the context does not show that.
     pub fn can_reap(&self, object: &Object) -> bool {
         object.is_dead(self.expired_us)
             && self.seen.covers(&object.context)
             && object.receipts().iter().all(|receipt| receipt.at_us < self.expired_us)
     }
 
-    /// Shrinks a document that [could be reaped](Self::can_reap) to a tombstone, for a row that has to stay. Returns
-    /// whether it has changed. Merges spread the loss of its fields to the other replicas. So this waits until they
-    /// agree on the expiry, or it could remove fields that one of them has renewed (D4).
+    /// Shrinks an expired document to a tombstone, if it [could be reaped](Self::can_reap). Returns whether it has
+    /// changed. This is for a row that has to stay because the change feed still refers to it.
+    ///
+    /// Merges spread the loss of the fields to the other replicas. So this waits until all agree on the expiry, or it
+    /// could remove fields that one of them has renewed (D4).
     pub fn shrink(&self, object: &mut Object) -> bool {
         if mutant("shrinks before the agreement") {
             let looks_dead = self.can_reap(object) || object.is_dead(u64::MAX);

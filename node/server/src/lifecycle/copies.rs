@@ -5,7 +5,11 @@
 //! same at first, and must be allowed to start.
 //!
 //! So before the store opens, [`identify`] compares this node's address with the one stored in the directory. If they
-//! may differ, it searches the cluster for a running process with the same id, using a request that changes nothing.
+//! may differ, it queries the members and the seeds, using a request that changes nothing. The start is refused if:
+//!
+//! - another process responds with this node's id, or
+//! - the node has a new address and no seed belongs to the directory's cluster, while that cluster is running or the
+//!   node is configured with another name. An operator has then probably copied a directory to set up another cluster.
 //!
 //! A member's *record* (`NodeInfo`) is what gossip spreads about it, such as its name and addresses. The *bootstrap
 //! record* describes how the cluster was formed, and has the records of its first members.
@@ -118,13 +122,16 @@ impl SearchForOriginal {
         }
 
         // The original has not responded, but it may just be stopped. So the seeds are the remaining evidence: a member
-        // that has moved has a seed in its own cluster, whereas a set of copies has only each other as seeds.
+        // that has moved has a seed in its own cluster, whereas a set of copies has only each other as seeds. A seed
+        // belongs to the cluster if a node of it has responded there, or if it is the stored address of a member.
         let leads_to_cluster =
             |seed: &String| responders.contains_key(seed) || known.iter().any(|info| info.peer_addr == *seed);
         let has_only_foreign_seeds = !seeds.is_empty() && !seeds.iter().any(leads_to_cluster);
         let is_cluster_running = !responders.is_empty();
         let is_renamed = *name != settings.name;
 
+        // Foreign seeds alone prove nothing: a whole cluster that has moved has only new addresses as seeds too. But
+        // then no member responds at its old address, and the node has normally kept its name.
         let has_moved_elsewhere = self.has_moved && has_only_foreign_seeds;
         if has_moved_elsewhere && (is_cluster_running || is_renamed) {
             return Err(format!(
@@ -158,7 +165,8 @@ impl SearchForOriginal {
     /// Asks the node at one address for its record of this node. `None` if no node responds there.
     async fn ask(self, address: String) -> Option<(String, Responder)> {
         // A request to join serves as the query, because a node that is already a member gets the records of all
-        // members in response. If it is not a member, the empty name keeps it from being admitted.
+        // members in response. If it is not a member, the empty name keeps it from being admitted. The response also
+        // tells the id of the node that has sent it.
         let nameless = NodeInfo { name: String::new(), ..self.last_record.clone() };
         let join = Message::Join(Box::new(nameless), ClusterVersion::HIGHEST);
         let payload = MembershipMessage::encode_with_report(&self.network, None, &join);

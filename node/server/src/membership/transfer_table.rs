@@ -51,17 +51,24 @@ impl TransferTable {
         }
     }
 
-    /// Waits until this node may install a topology, which is once it has removed its leftovers of the partitions that
-    /// it begins to receive (A7). `n_min` is the smallest N of the buckets that were never resized.
+    /// Has the background task remove this node's leftovers of the partitions that it gains in `topology`, and waits
+    /// until they are gone. The node may then install the topology (A7).
+    ///
+    /// Leftovers have missed deletes, so they must not mix with the new copy. They cannot be removed after the
+    /// installation, because new writes, which this node acknowledges, would go with them.
+    ///
+    /// A node may already be a replica of a partition for only some buckets: in the fourth slot, it has those with N =
+    /// 5, but its rows of buckets with N = 3 are leftovers. The topology knows the N only of buckets whose N has
+    /// changed. `n_min` is the smallest N of all others, which tells whether any of them can have such leftovers.
     pub(crate) async fn prepare(&self, topology: &Topology, n_min: ReplicationFactor) {
+        // `may_install` also queues the removals, and records the topology as prepared once they are done.
         while !self.machine.lock().may_install(topology, n_min) {
             self.work.notify_one();
             let _ = tokio::time::timeout(CHECK_INTERVAL, self.removed.notified()).await;
         }
     }
 
-    /// Whether this node has ever prepared for a topology, in this process or an earlier one. If not, it has never
-    /// served.
+    /// Whether `prepare` has ever finished, in this process or an earlier one. If not, this node has never served.
     pub(crate) fn has_prepared(&self) -> bool {
         self.machine.lock().has_prepared()
     }
@@ -99,13 +106,13 @@ impl TransferTable {
         self.machine.lock().copied(&self.store)
     }
 
-    /// The epoch of the last change of a bucket's N after which this node has removed the rows that it no longer
-    /// replicates.
+    /// Reports how far shedding has come; it removes nothing. When a bucket's N falls, a node removes its rows of that
+    /// bucket where it has stopped being a replica. This is the epoch of the last change of N for which that is done.
     pub(crate) fn shed(&self) -> Option<Epoch> {
         self.machine.lock().shed()
     }
 
-    /// Whether this node has no leftovers under the installed topology `epoch`.
+    /// Whether this node has installed the topology `epoch`, and has no leftovers. A leaving node waits for this.
     pub(crate) fn has_left(&self, epoch: Epoch) -> bool {
         self.machine.lock().has_left(epoch)
     }

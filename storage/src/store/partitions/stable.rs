@@ -12,16 +12,25 @@
 //!
 //! A context may be all that is left of a delete, so it only grows while this node is a replica of the partition.
 //!
-//! S7 does not hold while this node may lack rows, because it has lost some or is still copying the partition. A
-//! missing row would look deleted, and the merge would drop the very copy that brings it back. So the context is
-//! *suspended* for that time: merges do not use it. It is kept as the *expected* context, which comes back *into force*
-//! once the partition has been copied or refilled.
+//! S7 does not hold while this node may lack rows. A missing row would look deleted, and the merge would drop the very
+//! copy that brings it back. So a partition has two contexts, the one *in force* and an *expected* one that waits:
+//!
+//! | event | in force | expected |
+//! |---|---|---|
+//! | the replicas agree on C | C | none |
+//! | this node loses rows, and *suspends* the context | empty | C |
+//! | it begins to copy from a replica whose context is D | empty | C and D |
+//! | the copy or refill is complete | C and D | none |
+//!
+//! Only the context in force makes a merge drop versions. With the expected one, a merge just refuses an object that
+//! may be such an old value; if the value is alive, the copy brings it.
 //!
 //! This file has the state in memory. [`operations`] has the calls by which the node reads, extends and stores it.
 //!
-//! A context applies only to keys of which this node is a replica, and buckets differ in their N. So the state also has
-//! this node's replica slot in each partition, and the N of each bucket. Finally, it flags the partitions that the
-//! reaping pass should search.
+//! A context applies only to keys of which this node is a replica, and buckets differ in their N. In slot 3 (counted
+//! from 0), for example, this node is a replica of a bucket with N = 5, but not of one with N = 3. So the state also
+//! has this node's slot in each partition, and the N of each bucket. Finally, it flags the partitions to search for
+//! dead rows.
 
 mod operations;
 
@@ -78,9 +87,13 @@ pub(in crate::store) struct KeyContexts {
     pub(in crate::store) expected: Option<Arc<StableContext>>,
 }
 
-/// A point in time, expressed as the number of resets so far. [`Stability::join`](crate::store::Stability::join)
-/// refuses to extend a context that has been suspended or forgotten since then, because the node may have lost rows
-/// meanwhile.
+/// A point in time, expressed as the number of *resets* so far: how often any context was suspended or forgotten. It
+/// guards against this race:
+///
+/// 1. The replicas begin to agree on a context, and this node takes a moment.
+/// 2. This node loses rows, and suspends its context.
+/// 3. The agreed context arrives, but no longer holds here. [`Stability::join`](crate::store::Stability::join) sees the
+///    reset after the moment, and refuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StableMoment(u64);
 
@@ -89,11 +102,13 @@ pub struct StableMoment(u64);
 pub(in crate::store) struct StableContexts {
     count: PartitionCount,
     partitions: Box<[RwLock<PartitionContexts>]>,
-    /// This node's replica slot, or [`NO_SLOT`]. A bucket with N replicas uses the first N slots.
+    /// This node's replica slot, or [`NO_SLOT`]. A bucket with N replicas uses the first N slots. All are 0 until the
+    /// node installs a topology.
     slots: Box<[AtomicU8]>,
     /// Whether the context has grown since the partition was last searched for rows to reap.
     is_reaping_due: Box<[AtomicBool]>,
-    /// Whether this node has merged a row of a key of which it was not a replica. Anti-entropy then sheds such rows.
+    /// Whether this node has stored a row of a key of which it was not a replica. Anti-entropy reads and clears the
+    /// flag, and then sheds such rows.
     has_foreign_merge: Box<[AtomicBool]>,
     /// The number of *resets* so far: how often any context was suspended or forgotten.
     resets: AtomicU64,

@@ -11,8 +11,15 @@
 //! A write computes the [`IndexEntries`] of the old and the new object, and [`IndexChange::write`] adds the difference
 //! to its batch.
 //!
-//! A row's key is the key's token, followed by its name. Names are stored in `Keyspace::Names`, and the other entries
-//! in `Keyspace::Meta`, the part of the engine for bookkeeping.
+//! The key of an object's row is its token followed by its *name*, which is the bucket and the client's key. The
+//! entries are rows of the engine too, with an empty value, and the functions at the end of the file build their keys.
+//! For example, a PUT of `carts/ann` with a TTL writes:
+//!
+//! ```text
+//! Keyspace::Objects  <token><name>               the object
+//! Keyspace::Names    <name>                      removed by a later DELETE
+//! Keyspace::Meta     expiry/<time><token><name>  removed by that DELETE, which adds dead/<token><name>
+//! ```
 
 use bytes::Bytes;
 use rondo_ring::Token;
@@ -47,9 +54,11 @@ pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 /// most.
 pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
-/// The counters of an object that the replicas should agree on for the partition's stable context. A register's counter
-/// is included only once the register is deleted, and needs the agreement to be reaped. Agreeing on it can force a
-/// leader election.
+/// The counters that an object contributes to its partition's *stable context*, the writes that every replica has seen.
+/// A dead row is reaped once that context covers its counters.
+///
+/// All versions of a register have the actor `REGISTER`. Its counter is left out while the register is in use, because
+/// the replicas' agreement on such a counter can force a leader election. It is needed only to reap a deleted one.
 pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
     object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || needs_register_counter(object))
 }
@@ -84,6 +93,8 @@ pub(in crate::store) struct IndexEntries {
     changing_intent_counter: Option<u64>,
     /// The expiry times of the values, in µs since 1970.
     expiries_us: SmallVec<u64, 1>,
+    /// Not an entry: `write` ignores it. It is carried along for the partition's Merkle tree, which tracks the highest
+    /// counters.
     pub(in crate::store) counters: Counters,
 }
 
@@ -146,13 +157,14 @@ impl IndexChange {
             return true;
         }
 
-        // A document loses its name when it has expired, so a write that changes its TTL must bring the name back.
+        // An expired document keeps its fields, so it still counts as `Valued`, but the expiry pass removes its name. A
+        // write that changes the TTL of a document must therefore write the name again.
         let may_lack_name = before.is_document && !before.expiries_us.is_empty();
         may_lack_name && before.expiries_us != self.after.expiries_us
     }
 
-    /// Whether the old row is sure to have its entries in the secondary indexes. Those entries are written and removed
-    /// together with the name, so this holds unless the name has to be written or removed.
+    /// Whether the old row is sure to have its entries in the secondary indexes, so that the caller need only write the
+    /// difference. Those entries come and go together with the name, so this is true if the name stays as it is.
     pub(in crate::store) fn has_field_entries(&self) -> bool {
         !self.changes_name()
     }
@@ -183,6 +195,7 @@ impl IndexChange {
         if let Some(counter) = after.changing_intent_counter
             && before.is_none_or(|before| before.changing_intent_counter != Some(counter))
         {
+            // The mark only has to differ from the previous one, so a hash of this row and version will do.
             let mark = Bytes::copy_from_slice(&xxh3_64_with_seed(row, counter).to_le_bytes());
             batch.push(Write { keyspace: Keyspace::Meta, key: Bytes::from_static(MARK_ROW), value: Some(mark) });
         }

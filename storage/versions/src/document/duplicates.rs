@@ -1,19 +1,21 @@
 //! Makes the duplicate attempts of one request count as one write to a document (V11, `docs/internals/retries.md`).
 //!
-//! If a client retries at another replica, both replicas can carry out the request, each under its own dot. The row's
-//! [receipts](crate::receipts) show which dots belong to the same request. Equal values are not reported as a conflict,
-//! so all attempts keep their entries until one of them is replaced:
+//! A document is stored as *entries*, such as the value of one field, each with a path and a dot. If a client retries
+//! at another replica, both replicas can carry out the request. These two *attempts* are *duplicates* of each other:
+//! each writes its own entries under its own dots, and leaves a [receipt](crate::receipts) with the request's id. That
+//! is harmless until a client replaces the entries of only one attempt:
 //!
-//! 1. Both n1 and n2 carry out Ann's PUT.
-//! 2. Bob reads her value at n1, and replaces it there.
-//! 3. When the copies merge, n1 has not seen the attempt at n2, so Ann's value would come back beside Bob's.
+//! 1. Both n1 and n2 carry out Ann's PUT of `{"price":3}`.
+//! 2. Bob reads it at n1, and sets `price` to 4 there. That removes the entry of n1's attempt.
+//! 3. The copies merge. n1 has never seen the entry of n2's attempt, so 3 would come back as a conflict beside 4.
 //!
-//! [`drop_replaced`] prevents that during a merge, where a `MergeSide` is one of the two copies. [`of_seen`] does the
-//! same for a write, and [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
+//! The two entries for `price` are *counterparts*: attempts of one request have written them at the same path. The rule
+//! is that an entry goes if its counterpart was replaced. [`drop_replaced`] applies it in a merge, and a write applies
+//! it with the help of [`of_seen`]. Separately, [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
 //!
-//! An *entry* is a part of one write, such as one value. Each attempt takes two consecutive dots. The second is in its
-//! receipt and in its *head*, the entry that stands for the whole write; `fields_dot` converts it to the first, which
-//! its other entries have. An entry's *counterpart* is the entry that another attempt has written at the same path.
+//! Each attempt takes two consecutive dots, say n1:7 and n1:8. Its *head*, the one entry that stands for the whole
+//! write, has n1:8, and so has its receipt. All its other entries have n1:7, which `fields_dot` computes from n1:8.
+//! `receipts.duplicates()` yields one slice of receipts for each request that has several attempts.
 
 use rondo_simulation::{mutant, reached};
 
@@ -31,14 +33,15 @@ use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 /// wrote must not be mistaken for one that was replaced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AttemptExtent {
-    /// The number of values written. An increment instead stores the distance from the first dot counter of its
-    /// *tally*, the entry that sums one storage instance's increments.
+    /// The number of values written. An increment uses the field for something else, which this file does not read: the
+    /// distance in dot counters to the first increment of its run.
     pub(super) extent: u64,
     /// Whether the attempt has set a TTL, and so has written the entry that keeps it in force (`Kind::TtlMark`).
     pub(super) has_ttl_mark: bool,
 }
 
 impl AttemptExtent {
+    /// Reads the extent that `encode` has packed into the `trace` field of a receipt.
     pub(super) fn of(receipt: &Receipt) -> Self {
         Self { extent: receipt.trace >> 1, has_ttl_mark: receipt.trace & 1 == 1 }
     }
@@ -48,7 +51,8 @@ impl AttemptExtent {
     }
 }
 
-/// An attempt that only one side of a merge has seen, while the other side has seen a duplicate of it.
+/// An attempt that only one side of a merge has seen, while the other side has seen a duplicate of it. In the example
+/// above, it is the attempt at n2, and `replaced` has its entry for `price`.
 struct UnseenAttempt<'a> {
     receipt: Receipt,
     /// The attempts of the same request that the other side has seen.
@@ -57,7 +61,10 @@ struct UnseenAttempt<'a> {
     replaced: Vec<Entry<'a>>,
 }
 
-/// Removes from `merged` the entries whose counterparts in a duplicate attempt either side has replaced.
+/// Removes from `merged` the entries whose counterparts either side has replaced. May mark receipts as superseded.
+///
+/// `own` and `theirs` are the entries and contexts of the two copies. `merged` is the result of their ordinary merge,
+/// and `receipts` has the receipts of both.
 pub(super) fn drop_replaced(
     merged: &mut Vec<Entry<'_>>,
     own: MergeSide<'_>,
@@ -87,10 +94,12 @@ fn drop_attempts(
     other: MergeSide<'_>,
     receipts: &mut Receipts,
 ) {
-    // An object may come from one attempt, and its last member from a later one. So the latest is handled first.
+    // The latest attempt goes first. A JSON object is dropped only once it has no members, and its last member may come
+    // from a later attempt than the object itself.
     for attempt in attempts.iter().rev() {
         if other_attempts.iter().any(|concurrent| attempt.outlasts(concurrent)) {
-            // Records that this attempt has taken the place of its duplicates, so that later merges keep it too.
+            // The attempt stays, and the request's other attempts are marked as *superseded*. Later merges then ignore
+            // that their entries are missing, and keep this attempt too.
             receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
         } else {
             attempt.drop_from(merged, other, receipts);
@@ -102,7 +111,8 @@ fn drop_attempts(
 fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Receipts) -> Vec<UnseenAttempt<'a>> {
     let mut unseen = Vec::new();
     for attempts in receipts.duplicates() {
-        // A superseded attempt is gone although no client has replaced it, so its missing entries prove nothing.
+        // A duplicate counts if `other` has seen it, unless an earlier merge has marked it as superseded: that merge
+        // has decided to keep another attempt in its place (see `drop_attempts`).
         let counts_there = |attempt: &Receipt| other.context.contains(attempt.dot) && !attempt.is_superseded;
         let duplicates: Vec<_> = attempts.iter().copied().filter(counts_there).collect();
         if duplicates.is_empty() {
@@ -123,8 +133,9 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
 
 /// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side no longer has it.
 fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
-    // A receipt only counts the values of its attempt. The duplicate is taken to have written this value if it wrote at
-    // least as many.
+    // A receipt does not list the paths that its attempt has written, only the number of values. The duplicate is taken
+    // to have written this value if it wrote at least as many. Kinds other than values, metadata and the TTL mark have
+    // no counterpart here; `drop_from` deals with objects and increments.
     let was_written = match entry.kind {
         Kind::TtlMark => AttemptExtent::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
@@ -142,10 +153,14 @@ fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<
 }
 
 impl UnseenAttempt<'_> {
-    /// Whether this attempt stays although the other side has replaced its duplicate.
+    /// Whether this attempt stays although the other side has replaced its duplicate. `concurrent` is an attempt that
+    /// only the other side has seen.
     ///
-    /// Two replicas can carry out two requests in opposite orders, so that each request has replaced the other. The
-    /// later one then stays. Otherwise both would go, and readers would get no value although two were acknowledged.
+    /// 1. n1 carries out Ann's PUT of `price`, and then Bob's, which replaces it.
+    /// 2. n2 carries out other attempts of the same two requests in the opposite order.
+    /// 3. In the merge, both remaining values have a replaced counterpart. Readers would get no `price` at all.
+    ///
+    /// So if the replaced entries of two requests overlap, the attempt with the later dot stays.
     fn outlasts(&self, concurrent: &Self) -> bool {
         if self.receipt.id == concurrent.receipt.id {
             return false;
@@ -160,7 +175,8 @@ impl UnseenAttempt<'_> {
         self.replaced.iter().any(|own| concurrent.replaced.iter().any(|theirs| overlap(own.path, theirs.path)))
     }
 
-    /// Removes the attempt's replaced entries from `merged`, and its objects and tallies if those are left empty.
+    /// Removes the attempt's replaced entries from `merged`. Also removes its JSON objects and its *tallies*, the
+    /// entries that sum one storage instance's increments of a counter, if nothing is left in them.
     fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: MergeSide<'_>, receipts: &Receipts) {
         if !self.replaced.is_empty() {
             reached("replaced duplicates of documents");
@@ -191,6 +207,7 @@ impl UnseenAttempt<'_> {
     /// 2. In the merge, the values of the other attempt go with their duplicates.
     /// 3. If that attempt's object stayed, readers would get `{}` instead of a 404.
     fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: MergeSide<'_>) -> bool {
+        // The object stays if it has a member that `other` has not seen, and so cannot have removed.
         let members = entries::range_at(merged, object.path).end..entries::range_within(merged, object.path).end;
         let has_new_member =
             merged[members].iter().any(|entry| entry.kind.is_field() && !other.context.contains(entry.dot));
@@ -198,6 +215,7 @@ impl UnseenAttempt<'_> {
             return false;
         }
 
+        // It also stays if `other` still has its counterpart.
         let is_duplicate =
             |entry: &Entry<'_>| self.duplicates.iter().any(|duplicate| fields_dot(duplicate.dot) == entry.dot);
         let there = entries::at(other.entries, object.path);
@@ -205,7 +223,10 @@ impl UnseenAttempt<'_> {
         !other_still_has_object
     }
 
-    /// Whether a duplicate of this increment was removed, and its tally would only bring the counter back as 0.
+    /// Whether this attempt is an increment whose tally would only bring a removed counter back as 0.
+    ///
+    /// That is so if a write has removed a duplicate of the increment, and the counter has the same sum with and
+    /// without the tally. The sums differ if the tally includes other increments that still count.
     fn leaves_nothing_of(&self, tally: Entry<'_>, at_path: &[Entry<'_>], receipts: &Receipts) -> bool {
         let counter = Counter::of(at_path);
         if !self.duplicates.iter().any(|duplicate| counter.has_removed(duplicate)) {
@@ -220,14 +241,16 @@ impl UnseenAttempt<'_> {
 
 /// The sum of the tallies at one path, with each request counted once.
 ///
-/// `voids` derives an entry that subtracts each duplicate increment, and gives it `dot`.
+/// For each increment that is in two tallies, `voids` makes a temporary entry that subtracts it once. Every entry needs
+/// a dot, and these get `dot`.
 fn sum_without_duplicates(at_path: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> i128 {
     let voids = counter::voids(at_path, receipts, dot);
     let with_voids = Vec::from_iter(at_path.iter().copied().chain(voids.iter()));
     Counter::of(&with_voids).sum(|_| true)
 }
 
-/// The dots of all attempts of the duplicated requests of which a client has seen any attempt.
+/// For each request with duplicates of which a client has seen one attempt, the dots of the entries of all its
+/// attempts. The client's write treats these as seen too, and so replaces the counterparts of what it has read.
 pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContext {
     let is_seen = |attempt: &Receipt| seen.contains(fields_dot(attempt.dot));
     let seen_requests = receipts.duplicates().filter(|attempts| attempts.iter().any(is_seen));
@@ -237,14 +260,20 @@ pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContex
 impl Object {
     /// The dots of the heads that add nothing to the other heads but a further attempt of a request.
     ///
-    /// The ETag is made from the heads, and leaves these out. Otherwise the ETag would change when the other attempt
-    /// arrives, and a client that sends the ETag of its own write in `If-Match` would get a 412.
+    /// A document has one head for each concurrent write, and its ETag is made from their dots. `life.heads` are those
+    /// of the document that readers get, as opposed to an expired predecessor. The ETag leaves out the redundant ones:
+    ///
+    /// 1. Ann's PUT is carried out at n1, and her retry at n2. She gets the ETag of n2's head.
+    /// 2. The head from n1 arrives. The content is the same, but an ETag of both heads would differ.
+    /// 3. Ann sends her ETag in `If-Match`, and would get a 412.
     pub(super) fn redundant_heads(&self, document: &Document, life: &Life) -> Vec<Dot> {
         let mut redundant = Vec::new();
+        // A summary has no fields, so it cannot show what a head adds.
         if life.heads.len() < 2 || document.summarized.is_some() {
             return redundant;
         }
 
+        // The oldest head is tested first, so the latest of several equivalent heads remains.
         let receipts = self.receipts();
         let mut heads = Vec::from_iter(&life.heads);
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
@@ -273,7 +302,8 @@ fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &
         return false;
     }
 
-    // A head claims its own write, and the earlier writes of the document on which it builds.
+    // A head `claims` the dots of its own write and of the earlier writes on which it builds. A dot is *known* if one
+    // of the other heads claims it.
     let is_known = |dot| others.iter().any(|other| other.claims(dot));
     if !head.claims(entry.dot) || is_known(entry.dot) {
         return false;
@@ -285,9 +315,11 @@ fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &
         return true;
     };
 
-    // A tally also includes the earlier increments of its instance.
+    // A tally sums this increment and the earlier ones of its storage instance. It is unique if the other heads lack
+    // one of those requests.
     if entry.kind == Kind::Tally {
         return !head.are_earlier_requests_known(receipts, is_known);
     }
+    // Of the other entries of a duplicated request, only a value is unique, and only if no attempt of it is known.
     entry.kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot))
 }

@@ -1,8 +1,11 @@
 //! The entries of a document, and their encoding. Byte table: `docs/internals/formats.md`.
 //!
 //! A document is stored as a flat list of entries, sorted by path, then by kind, then by dot. A PUT of `{"price":3}`,
-//! for example, leaves an `Object` entry at the root, a `Value` entry at `/price`, and some bookkeeping at the root.
-//! Concurrent writes to one field leave several entries at the same path.
+//! for example, leaves a `Head` and an `Object` entry at the root, and a `Value` entry at `/price`. Concurrent writes
+//! to one field leave several entries at the same path.
+//!
+//! This file only stores, searches and encodes entries. The meaning of a kind matters here in just three ways: its
+//! place in the order, whether it must be at the root, and the shape of its data.
 //!
 //! [`Entries`] owns such a list. Most code works on a slice of borrowed [`Entry`] values instead, and searches it with
 //! the free functions in this file.
@@ -21,15 +24,22 @@ use crate::wire::{Reader, Sink};
 use crate::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 
 /// What an entry says. The entries of one path are sorted in this order, and several methods compare kinds by it.
+///
+/// - `Head` to `Meta` describe a write or the whole document, and are always at the root.
+/// - `Object` to `Tally` are the *fields*, from which the JSON is made.
+/// - `Taken` to `Ending` correct the sum of a counter's tallies.
+///
+/// A removed entry simply disappears. A *mark* is an entry that records what a write has done, so that a concurrent
+/// write or a merge can still tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     /// Stands for a whole write that no later write has seen, and holds the TTL ([`head`](super::head)).
     Head,
     /// The head of a write that has left no field.
     Deletion,
-    /// Keeps a TTL in force. A write that sets another TTL, or deletes the document, removes it.
+    /// Marks the write that has set a TTL. The TTL is in force until a later TTL or a delete removes this mark.
     TtlMark,
-    /// Marks a PUT that has written only what its client had changed.
+    /// Marks a PUT with a context that has skipped the values which its client sent back unchanged.
     PartialPut,
     /// Marks the last write that has removed a field.
     FieldRemoved,
@@ -39,25 +49,27 @@ pub(super) enum Kind {
     Object,
     /// Any other JSON value.
     Value,
-    /// A value that loses against any concurrent `Value`. It comes from a PUT whose client may not have changed it, or
-    /// from a conditional restore (V17).
+    /// A value that may be stale, and so loses against any concurrent `Value`. It comes from a conditional restore of a
+    /// backup (V17), or from a PUT whose client may only have sent back what it had read.
     Doubtful,
-    /// The sum of one storage instance's increments. This and the next five kinds make a [counter](super::counter).
+    /// The sum of one storage instance's increments of a [counter](super::counter).
     Tally,
-    /// How much of a tally a write has removed.
+    /// How much of a tally a write has removed. If a counter is reset at 10 while its tally concurrently grows to 11,
+    /// this entry says 10, and only 1 counts.
     Taken,
-    /// Records the request behind an increment, before cluster version 8.
+    /// The id of the request behind an increment, to recognise its retries. Only written before cluster version 8.
     Receipt,
     /// An increment that does not count, because another replica has carried out the same request.
     Void,
     /// The sum of old tallies that were folded into one.
     Carry,
-    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired.
+    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired, so that a
+    /// replica that has missed the expiry cannot carry the old increments into the key's next document.
     Ending,
     /// Marks the removal of a whole object.
     ObjectRemoved,
-    /// Names a value that is concurrent with one that a PUT has sent back unchanged. The named value is not reported as
-    /// a conflict.
+    /// Marks a conflict as resolved: a client has sent the winning value back in a PUT. The data is the dot of a losing
+    /// value, which is not reported as a conflict any more.
     Overruled,
     /// A `null` in a patch. It is never stored.
     Removal,

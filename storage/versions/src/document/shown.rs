@@ -5,8 +5,17 @@
 //! the set of entries, so all replicas with the same entries show the same document.
 //!
 //! An *entry* is a small part of one write, with a path and a kind. Entries come sorted by path, and the path of a
-//! member begins with that of its object. A key can expire and be written again. Only the entries written since its
-//! latest creation (its last `Life`) are shown.
+//! member begins with that of its object. For example, these are shown as `{"likes":15,"price":4}`:
+//!
+//! ```text
+//! path    entries                                  node
+//! (root)  Object                                   an object
+//! /likes  Value 10, Tally 2, Tally 3               15, because a tally is a sum of increments
+//! /price  Value 3, and a later concurrent Value 4  4, with the conflict 3
+//! ```
+//!
+//! A key can expire and be written again, while the expired entries are still stored. `life.shows` picks the entries
+//! that make up the JSON of the latest document.
 //!
 //! The file also reads the number that an increment adds to, and lists the conflicts for a response.
 
@@ -72,15 +81,16 @@ pub(super) fn node<'a>(
     let has = |kind| at_path.iter().any(|entry| entry.kind == kind && counts(entry));
 
     // Sort the winner to the front: every `Kind::Value` before any `Kind::Doubtful`, and then the latest (highest
-    // `rank`) first. A doubtful value comes from a conditional restore, or from a PUT whose client may not have changed
-    // it, so it must not win against an ordinary write.
+    // `rank`) first. A doubtful value is one that may be stale and so must not beat a concurrent write, such as a value
+    // that was restored from a backup.
     let mut ranked: SmallVec<_, 2> = at_path.iter().filter(|entry| entry.kind.is_value() && counts(entry)).collect();
     ranked.sort_by_key(|entry| (entry.kind, Reverse(entry.rank())));
 
     let mut values = SmallVec::<Cow<'a, [u8]>, 2>::new();
     for entry in ranked {
-        // A PUT that sends the winner back unchanged leaves a mark that `overrules` each concurrent value. Such a value
-        // is not reported as a conflict, but is still shown if it ranks first.
+        // A client resolves a conflict by sending the winner back in a PUT. That write leaves an entry that `overrules`
+        // each losing value. Such a value is not reported as a conflict, but is still shown if it ranks first. Equal
+        // values are listed once.
         let is_overruled = !values.is_empty() && at_path.iter().any(|mark| mark.overrules(entry));
         if !is_overruled && !values.iter().any(|value| **value == *entry.data) {
             values.push(entry.data.into());
@@ -135,8 +145,8 @@ impl<'a> ShownField<'a> {
     }
 }
 
-/// The whole number at a path. `None` if the field is missing, and an increment could create it without replacing
-/// anything.
+/// The whole number at a path, for an increment. `None` if the field is missing. Fails if the field is anything else,
+/// or if an enclosing field is a value and not an object, because the increment would have to replace it.
 pub(super) fn number_at(entries: &[Entry<'_>], path: &Path) -> Result<Option<i128>, DocumentError> {
     let life = Life::of(entries.iter().copied());
 

@@ -1,14 +1,26 @@
 //! Converts between a bucket's properties and the text of its entry in the catalogue.
 //!
-//! An entry is one JSON object, with the properties that clients have set and the fields of the [`BucketState`]. It
-//! leaves out N, R, W and `strict` where they follow the defaults, so that a change of the defaults rewrites no entry.
+//! An entry is one JSON object, with the bucket's properties and the fields of its [`BucketState`]. N, R, W and
+//! `strict` either follow the cluster's defaults, or are the bucket's *own*. The state says which: `has_own_n`,
+//! `has_own_strict`, and `has_own_levels` for R and W together. These flags are not stored, but follow from the entry,
+//! which has two forms. For a bucket with its own N of 5, and the default R and W:
 //!
-//! There is also an older form, which has every property. Release 0.3.0 wrote it, and so does any node that still uses
-//! the gossiped registry. The field [`BEGAN_WITH_DEFAULT`] tells the two forms apart.
+//! ```text
+//! newer form  {"n":5, …, "began_with_default":false}
+//! older form  {"n":5, "r":"quorum", "w":"quorum", …}
+//! ```
 //!
-//! The state records which values are the bucket's *own*, and so do not follow the defaults: `has_own_n`,
-//! `has_own_strict`, and `has_own_levels` for R and W together. Its `first_default` is the N with which the bucket
-//! began, if that was the default N.
+//! - The newer form has only the own values, so a change of the defaults rewrites no entry. It is recognised by the
+//!   field [`BEGAN_WITH_DEFAULT`].
+//! - The older form has all values, so the own ones must be inferred. Release 0.3.0 wrote it, and so does any node that
+//!   still uses the gossiped registry.
+//!
+//! A *resize* copies data when an N changes, and needs the N with which a bucket began. Two fields of the state have
+//! it:
+//!
+//! - `first_default` is set if the bucket began with the default N, to the default with which the cluster was
+//!   bootstrapped.
+//! - `resized_from` is set if the bucket is resized by itself, rather than as part of all buckets with the default N.
 
 use rondo_coordinator::{Bucket, BucketState};
 use rondo_gossip::Entry;
@@ -27,9 +39,11 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
     let mut state = BucketState::deserialize(&fields).ok()?;
     let began_with_default = fields.get(BEGAN_WITH_DEFAULT).and_then(Value::as_bool);
 
-    // This also drops the properties of a later release, so that the known ones still apply during an upgrade.
+    // Keep only the properties. That drops the state's fields, and also the properties of a later release, so that the
+    // known ones still apply during an upgrade.
     fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
-    // Start from the defaults with which the cluster was bootstrapped. The present ones are applied at the end.
+    // `changed` applies the entry's properties to the defaults with which the cluster was bootstrapped. The present
+    // defaults are applied at the end.
     let at_bootstrap = defaults.at_bootstrap();
     let bucket = at_bootstrap.changed(&fields).ok()?;
 
@@ -45,9 +59,10 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
         None => infer_from_older_form(&mut state, &bucket, &at_bootstrap),
     }
 
-    // A *resize* moves a bucket's data when its N changes, and a resize of the default N takes along all buckets that
-    // began with that default. This bucket has since got its own N, and must be left out. Setting `resized_from`, the N
-    // that it began with, gives it its own entry in the topology.
+    // A resize of the default N takes along all buckets that began with the default, unless they have `resized_from`.
+    // Suppose that this bucket began with the default of 3 and was then given its own N of 3, and the default rises to
+    // 5. The bucket must stay at 3, so it gets `resized_from`. If it did not begin with the default, `first_default` is
+    // `None`, and nothing changes.
     if state.has_own_n && defaults.was_resized() && state.resized_from.is_none() {
         state.resized_from = state.first_default;
     }
@@ -58,7 +73,8 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
 /// Works out which values are a bucket's own, for an entry that has every property. The releases that wrote this form
 /// could not change the defaults, so a value is the bucket's own if it differs from `at_bootstrap`.
 fn infer_from_older_form(state: &mut BucketState, bucket: &Bucket, at_bootstrap: &Bucket) {
-    // A linearizable bucket always has its own N, and so does one whose R or W is a number.
+    // A linearizable bucket always has its own N. So does one whose R or W is a number rather than a word such as
+    // `quorum`, because R + W > N might not hold with another N.
     let needs_own_n = bucket.is_linearizable() || has_a_number(bucket);
     state.has_own_n = bucket.n != at_bootstrap.n || needs_own_n;
     state.has_own_levels = bucket.r != at_bootstrap.r || bucket.w != at_bootstrap.w;
@@ -80,8 +96,8 @@ pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String
     }
     fields.extend(json_fields(state));
 
-    // Entries that the voters do not decide belong to the registry, which gets the older form. Every release that has a
-    // catalogue can read the newer one.
+    // `are_decided` is true for the catalogue, and false for the gossiped registry, which gets the older form. Every
+    // release that has a catalogue can read the newer one.
     if !entries.are_decided() || fields.is_empty() {
         return fields;
     }

@@ -4,13 +4,18 @@
 //! counts as deleted or replaced (S7), so a context may only be in force while this node has all rows of the partition.
 //! A context grows in two ways:
 //!
-//! - The replicas agree on a new one (`antientropy/src/stability.rs`). They report [`Stability::counters_used`] and
-//!   [`Stability::counters_seen`], repair each other, and then call [`Stability::join`].
-//! - This node copies the partition. It calls [`Stability::expect_copy`] with the source's context before the copy, and
-//!   [`Stability::accept_copies`] afterwards.
+//! - The replicas agree on a new one (`antientropy/src/stability.rs`). Nodes report up to which counter each storage
+//!   instance has written, say n1:500 ([`Stability::counters_used`], [`Stability::counters_seen`]). Then the replicas
+//!   repair each other, so all have seen n1's writes up to 500, and each records that with [`Stability::join`].
+//! - This node copies the partition. Before the copy, [`Stability::expect_copy`] keeps the source's context as the
+//!   *expected* one, which is not in force yet. Afterwards, [`Stability::accept_copies`] puts it into force.
 //!
 //! A context applies only to keys of which this node is a replica. [`Stability::follow_places`] and
 //! [`Stability::follow_replication`] tell the store which keys those are.
+//!
+//! Reaping a row also removes its receipts, so a retry of one of those requests would look like a new write.
+//! `removed_receipts` therefore records up to which time receipts may be gone, and the store refuses retries of older
+//! requests. `note_unknown` raises that time to the present for all keys.
 //!
 //! `self.core.serving` is unset until the store begins to serve. Until then, there are no contexts.
 
@@ -44,7 +49,8 @@ impl Stability<'_> {
         self.core.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
     }
 
-    /// The present moment, for [`join`](Self::join). Read it before you check that the new contexts are valid.
+    /// Returns a marker of the present moment for [`join`](Self::join), which fails if this node has lost rows of a
+    /// partition or given it up since then. Take it before you check that the new contexts are valid.
     pub fn moment(&self) -> StableMoment {
         self.core.serving.get().map_or(StableMoment(0), |serving| serving.stable.moment())
     }
@@ -91,13 +97,14 @@ impl Stability<'_> {
         Some(seen.actors().collect())
     }
 
-    /// The storage instances under which this node writes, as a replica and as a fallback, and a counter that none of
-    /// their dots has exceeded so far. Every write with such a dot has already begun, so a later call of
-    /// [`earlier_writes`](crate::store::Store::earlier_writes) includes it.
+    /// The two storage instances under which this node writes, as a replica and as a fallback, and the highest counter
+    /// that it has given to a dot so far.
+    ///
+    /// Every write up to that counter has already begun, but may not be stored yet. To wait for those writes, call
+    /// [`earlier_writes`](crate::store::Store::earlier_writes) afterwards.
     pub fn counters_used(&self) -> ([ActorId; 2], u64) {
         let session = self.core.dots.session(&*self.core.engine);
-        // `session` holds the present storage instance. The instance that `for_fallback` derives from it does not
-        // depend on the argument.
+        // The argument of `for_fallback` does not affect the `actor` that it returns, so any number will do.
         ([session.actor, session.for_fallback(0).actor], self.core.dots.last_counter())
     }
 
@@ -113,6 +120,7 @@ impl Stability<'_> {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         let stable = &self.core.serving()?.stable;
+        // This lock also orders the writes of contexts, so that they change on disk in the same order as in memory.
         let _in_order = stable.replication.lock();
 
         let mut joined = Vec::with_capacity(contexts.len());
@@ -131,8 +139,8 @@ impl Stability<'_> {
             done(written.and_then(|()| finish_join(&core, joined, since)));
         });
 
-        // The same batch stores the times up to which receipts were reaped. A restart that found a context without
-        // these times would have to assume that any receipt is gone, and refuse retries of earlier requests.
+        // `save` adds the times of `removed_receipts` to the same batch. A restart that found a context without these
+        // times would have to assume that any receipt is gone, and refuse all retries of earlier requests.
         self.core.writes.removed_receipts.save(|times| {
             batch.extend(times);
             Ok(self.core.engine.submit(self.core.engine.generation(), batch, Durability::Fsync, on_written)?)
@@ -158,7 +166,8 @@ impl Stability<'_> {
             expected.push((partition, (*context).clone()));
         }
 
-        // With a stable context, the sources may have reaped rows and their receipts, without this store's knowledge.
+        // If this node or a source has any stable context, the sources may have reaped rows whose receipts this store
+        // has never seen.
         if stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
             // So a retry of any request from before now may find no receipt, and must not be taken for a new write.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
@@ -185,7 +194,8 @@ impl Stability<'_> {
 
         let n_grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
         if known.keys().chain(replication.keys()).any(n_grows) && stable.allow_reaping() {
-            // An empty bucket is not copied, but its former replicas may have reaped rows with receipts.
+            // This node may become a replica of an empty bucket. That takes no copy, so `accept_copies` does not run,
+            // but the other replicas may have reaped rows with receipts.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
 

@@ -1,14 +1,23 @@
-//! Decides whether a write to an eventual bucket is applied again although the row has its receipt.
+//! Decides whether a write to an eventual bucket is applied again although the row has a receipt of its request.
 //!
-//! `retry.rs` asks when it has found a receipt. That normally means that the request is done. There are two exceptions:
+//! All *attempts* of a request share an id. It comes from the client's `Idempotency-Key`, or else from the node that
+//! has forwarded the request to a replica. A receipt with that id normally means that the request is done, and the
+//! attempt just gets the first response again. There are two exceptions.
 //!
-//! - **An overwrite can take two rounds.** A blind PUT must replace all earlier writes, but its coordinator may lack
-//!   some. The other replicas report such versions when they acknowledge the write. The coordinator may then write the
-//!   value again under the same id, with a context that covers those versions and its own first round.
-//! - **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
+//! **An overwrite can take two rounds.** A blind PUT must replace all earlier writes, but its coordinator may lack
+//! some:
 //!
-//! A *round* here is one such writing of the value, not a leader's term. The request is a `Change`: it has an `edit` if
-//! it changes a document, and `further_versions` if it stores further versions as siblings of its own.
+//! 1. A node forwards Ann's PUT of `new` to the replica n1, which stores it with a receipt: the first *round*.
+//! 2. n2 acknowledges the write, but reports that it also has `old`, which n1 has never seen.
+//! 3. n1 writes `new` again, under the same id and a later dot, with a context that covers `old` and the first round.
+//!    The receipt must not stop this second round, or `old` would stay.
+//!
+//! If n1 fails before step 3, the forwarding node sends the PUT to n2. n2 finds the receipt, but also still has `old`,
+//! so it applies the PUT again.
+//!
+//! **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
+//!
+//! In the code, `change` is the present attempt, and `earlier` is the receipt.
 
 use crate::row::value;
 use crate::{Change, Conflict, Metadata, Object, Receipt};
@@ -18,11 +27,9 @@ use crate::{Change, Conflict, Metadata, Object, Receipt};
 pub(super) enum RequestProgress {
     /// The attempt gets the first response again.
     Done,
-    /// See [`renews_again`].
+    /// A new renewal has the `Idempotency-Key` of an earlier one. See [`renews_again`].
     RenewsAgain,
-    /// A forwarded overwrite has missed a version at another replica, and its coordinator now writes it again to
-    /// replace that version. If it got the first response instead, the client would read the value that it has
-    /// overwritten.
+    /// The coordinator of an overwrite writes it again, to replace a version that the first round has missed.
     SecondRound,
     /// An overwrite needs its second round, but its coordinator has failed before that. The forwarding node has asked
     /// this replica instead.
@@ -31,7 +38,8 @@ pub(super) enum RequestProgress {
 
 /// Decides how far the request has come that left the receipt `earlier`. `change` is its present attempt.
 pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> RequestProgress {
-    // A write with an `Idempotency-Key` has read the replicas before it began, so it needs no second round.
+    // A write with an `Idempotency-Key` needs no second round. It reads the replicas before it begins, so its first
+    // round already replaces their versions.
     if Metadata::is_chosen_by_client(earlier.id) {
         if renews_again(change, row, earlier) {
             return RequestProgress::RenewsAgain;
@@ -39,7 +47,8 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::Done;
     }
 
-    // Edits, conditional writes and writes of several siblings also read the replicas first, and need no second round.
+    // Nor do the other writes that read the replicas first: edits of documents, conditional writes, and writes that
+    // store several siblings at once (`further_versions`).
     let stores_siblings = change.further_versions.is_some() && change.conflict != Conflict::Lww;
     if change.edit.is_some() || change.condition.is_some() || stores_siblings {
         return RequestProgress::Done;
@@ -50,20 +59,23 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::SecondRound;
     }
 
-    // 1. A retry has already finished the write (`is_retried`), and the client gets a context with its dot.
-    // 2. A further attempt arrives late. If it were applied, the value would get another dot.
-    // 3. The client's next write would not cover that dot, and it would get its own old value as a sibling.
+    // What remains is a repeated attempt of a forwarded write. It is done if the receipt shows that an earlier repeat
+    // has been here (`is_retried`). Otherwise:
+    //
+    // 1. That repeat finishes the write, and the client gets a context with its dot.
+    // 2. This attempt arrives late and is applied, so the value gets another dot.
+    // 3. The client's next write does not cover that dot, and gets its own old value as a sibling.
     if earlier.is_retried {
         return RequestProgress::Done;
     }
 
-    // Another client has replaced the version. A further attempt would bring it back.
+    // The row has no version with this id, so another client has replaced it. This attempt would bring it back.
     if row.written_as(earlier.id).is_none() {
         return RequestProgress::Done;
     }
 
-    // The write is unfinished if the row still has a version that the write should replace. `seen` covers all such
-    // versions.
+    // The write is unfinished if the row still has another request's version that the write should replace. `seen`
+    // covers the versions to replace: for an overwrite, all that this replica has.
     let seen = value::seen_by(change, row);
     let mut others = row.siblings.iter().filter(|version| version.metadata.write_id != earlier.id);
     let has_missed_version = others.any(|version| seen.contains(version.dot));
@@ -72,20 +84,22 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
 
 /// Whether a renewal with this receipt is applied once more.
 ///
-/// Earlier releases ignored the `Idempotency-Key` of a renewal, so a script may use one key for all its renewals. If the second one
-/// got the response of the first, its value would expire although each renewal succeeds.
+/// Earlier releases ignored the `Idempotency-Key` of a renewal, so a script may send the same one with all its
+/// renewals. If each only got the response of the first, all would seem to succeed, and the value would still expire.
 pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Receipt) -> bool {
     // Only a renewal that is not marked as a retry can be a new one.
     if !change.may_renew_again() {
         return false;
     }
 
+    // A delayed first attempt is not marked as a retry either, but must not be applied:
+    //
     // 1. Ann's renewal waits in a frozen node, and her retry succeeds elsewhere.
     // 2. She sets another TTL.
-    // 3. The frozen node wakes. Its attempt is not marked as a retry, and would undo the later TTL.
+    // 3. The frozen node wakes, and its attempt would undo the later TTL.
     //
     // If the client numbers its requests (`series`), such an attempt has the same number as the receipt. Otherwise the
-    // only sign is that the receipt was left by a client's retry (`is_resent`).
+    // only sign is that the client had marked the applied attempt as a retry (`is_resent`).
     let is_overtaken = match (earlier.series, change.attempt.series) {
         (Some(stored), Some(sent)) => stored == sent,
         _ => earlier.is_resent,
