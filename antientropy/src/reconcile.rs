@@ -1,21 +1,18 @@
-//! Repairs the rows under the Merkle leaves that differ between two nodes. This is the last part of an anti-entropy
-//! round.
+//! Repairs the rows under the Merkle leaves that differ between two nodes, as the last part of an anti-entropy round.
 //!
-//! The round creates a [`Reconciliation`] for those leaves, and passes its events on to it. The reconciliation works
-//! through them one page at a time:
+//! The round passes its events on to a [`Reconciliation`], which works through the leaves one page at a time:
 //! 1. **List.** Both nodes list their row keys with a digest of each object, and this node compares the listings.
-//! 2. **Drop.** A *complete* round, which must fetch all that the other node had, knows that node's stable context: the
-//!    writes that it has seen. If it has seen a version and no longer has the row, the version was replaced and reaped
-//!    there, so it is removed here too.
-//! 3. **Fetch** and merge the rows that are missing or different here. The request includes a summary of the local
-//!    object, so the other node sends a value only if this node lacks it (A5).
+//! 2. **Drop** deleted versions. Say only this node has a row with write x, although the other node's stable context
+//!    says that it has seen x. Then x was deleted and reaped there, so it is removed here too. Only a *complete* round,
+//!    which must fetch all that the other node had, knows that context. Other rounds skip this step.
+//! 3. **Fetch** and merge the rows that are missing or different here (`reconcile/fetch.rs`). The request includes a
+//!    summary of the local object, so the other node sends a value only if this node lacks it (A5).
 //! 4. **Send** the rows that the other node lacks, and those that still differ after the merge.
 //!
-//! A *push* is a round that must deliver all that this node had, and fetches nothing. Instead it **offers** summaries
-//! of the rows that differ, and sends those that the other node asks for.
+//! A *push* (`Direction::Outward`) only delivers this node's rows. Instead of step 3, it **offers** summaries of the
+//! rows that differ, and sends those that the other node asks for.
 //!
-//! A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and view together with the other
-//! node. The methods of step 3 (`fetch`, `on_values`, `after_merge`) are in `reconcile/fetch.rs`.
+//! A `LeafSpan` is a run of adjacent leaves. A `ReplicaPair` has this node's store and view, and the other node's id.
 
 mod fetch;
 mod overdue;
@@ -66,7 +63,7 @@ struct DifferingRow {
     is_held: bool,
 }
 
-/// The range of rows that one listing (a *page of versions*) covers.
+/// The range of one listing (a *page of versions*): the rows in `spans` from beyond `after` up to `upto`.
 #[derive(Clone, Debug, Default)]
 struct ListedRange {
     spans: Vec<LeafSpan>,
@@ -98,7 +95,7 @@ enum RepairStage {
     Merging { examined: Vec<DifferingRow> },
     /// The other node's choice among these rows.
     Offering { offered: Vec<DifferingRow> },
-    /// The other node's acknowledgement of the rows that were sent.
+    /// The other node's acknowledgement of the rows that were sent. Also the placeholder while no stage is set.
     Sending,
 }
 
@@ -110,8 +107,7 @@ pub(crate) struct Reconciliation {
     spans: VecDeque<LeafSpan>,
     /// The number of leaves in the spans at the beginning.
     total_leaves: u64,
-    /// Counts the rows that are too old to be writes in flight, so that the cluster status can say which node is
-    /// behind.
+    /// Counts the differing rows that are too old to be writes in flight. They show that a node is behind.
     overdue: OverdueRows,
     /// Detects that another round is moving the same rows. This round then pauses, and lists the page again.
     overlap: ConcurrentTransfers,
@@ -253,6 +249,7 @@ impl Reconciliation {
         let being_fetched = if let RepairStage::Fetching { asked } = &self.stage { asked.len() } else { 0 };
         let listed = (being_fetched + self.to_fetch.len() + self.to_send.len()) as u64;
 
+        // Split the keys between the two nodes in the proportion of the overdue rows that each has lacked so far.
         self.overdue.divide(listed + unlisted)
     }
 
@@ -393,9 +390,9 @@ impl Reconciliation {
         Ok(())
     }
 
-    /// Looks for versions of a row here that the other node has seen replaced: its stable context covers them, but its
-    /// object `theirs` does not have them. Returns `theirs`, encoded, with those versions added to its context, so that
-    /// merging it here removes them. Returns `None` if there are no such versions.
+    /// Returns an envelope whose merge removes the versions of a local row that the other node has seen replaced, or
+    /// `None` if there are none. Those are the versions that its stable context covers, but its object `theirs` lacks.
+    /// The envelope is `theirs` with their dots added to its context: a merge drops what is covered and absent.
     fn cover_replaced(
         &self,
         row: &Bytes,

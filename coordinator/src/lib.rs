@@ -6,7 +6,17 @@
 //! each action, and passes the result back as the next event. It is `node` in production, and the simulator in tests.
 //!
 //! A request begins by *planning*: it looks up the key's replicas in the current topology. It then *answers* the client
-//! as soon as enough replicas have replied, and may continue in the background with repairs and hints.
+//! as soon as enough replicas have replied, and may continue in the background with repairs and hints. For example, a
+//! PUT with W = 2 on replica A of A, B and C goes roughly like this:
+//!
+//! ```text
+//! event from the driver     actions of the state machine
+//! (start)                   UpdateHere
+//! Updated(Ok)               Send to B, Send to C
+//! Durable(Ok)               none: one vote of two
+//! Reply from B              AnswerWrite
+//! Reply from C: timed out   HintHere for C
+//! ```
 //!
 //! # Where to start reading
 //! Read [`Action`] and [`Event`] below, then `src/get.rs` and `src/put.rs`.
@@ -30,9 +40,14 @@
 //! Comments throughout the crate cite these by label. A write asserts the invariants that follow from its own state. No
 //! assertion depends on what a peer or a client sends.
 //!
-//! In C20 to C22, a node has *stalled* if it does not respond while others do, and the *failover delay* is how long a
-//! request waits for such a node. A replica is *prompt* if it keeps up with the others. A node's *successor* is the
-//! next replica in the key's preference list.
+//! A write's *second round* follows if the replicas report versions that the coordinator lacked: it sends the write
+//! again, so that it replaces those too. A `write_id` identifies a client's request, and is the same in all its
+//! attempts.
+//!
+//! C20 to C22 say when a request *bypasses* a replica, and goes to its *successor*, the next one in the key's
+//! preference list. A replica is *prompt* if it keeps up with the others, *slow* if it does not but may still vote in
+//! time, and *stalled* if it does not respond while others do. The *failover delay* is how long a request waits for a
+//! stalled node.
 //!
 //! - **C1** A client write has exactly one dot, unless its second round (`src/put/second_round.rs`) replaces that dot
 //!   with a later one. Only a replica coordinates a write. In a sloppy quorum, a fallback does if no replica can be
@@ -71,8 +86,9 @@
 //!   request follows at most four changes of one partition.
 //! - **C16** Blind PUTs whose W is a majority do not conflict while all replicas respond. A successful one is never
 //!   hidden by a version that was acknowledged before it began.
-//! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a
-//!   write to several replicas reports success only after an attempt that was marked as a retry (V12).
+//! - **C17** With W above 1, a write that may have been attempted before reads a quorum first, to find the receipt of
+//!   an earlier attempt. A node that has sent a write to several replicas reports success only after an attempt that
+//!   was marked as a retry. The mark makes the row keep the receipt until every replica has seen it (V12).
 //! - **C18** With the default settings, a sloppy request bypasses several unresponsive nodes within a second, even if
 //!   they are believed to be up. The limit on hedging (C9) does not hold it back.
 //! - **C19** `local-quorum` counts replicas in the [site](sites) of the node that the client asked, whichever replica
@@ -82,10 +98,11 @@
 //!   that node may still begin the request. A node that is only late keeps the request.
 //! - **C21** A node that [cannot write](rondo_ring::View::can_write) *steps down* if C22 allows it: other replicas
 //!   coordinate its clients' writes, evaluate conditions and lead registers. The last replica that is up never declines.
-//! - **C22** A node is never bypassed if its successor would need its vote. This applies to leaders, evaluators, the
-//!   coordinators of forwarded writes, and nodes that would step down. A slow node is needed unless the prompt replicas
-//!   make a quorum without it. A node that cannot vote is needed unless the prompt and slow replicas make one. However,
-//!   a request waits only 2 s for a completely unresponsive node.
+//! - **C22** A node is never bypassed if its successor would need its vote. For example, if A is slow and C is dead, B
+//!   needs A for a majority, so going to B gains nothing. This applies to leaders, evaluators, the coordinators of
+//!   forwarded writes, and nodes that would step down. A slow node is needed unless the prompt replicas make a quorum
+//!   without it. A node that cannot vote is needed unless the prompt and slow replicas make one. However, a request
+//!   waits only 2 s for a completely unresponsive node.
 //! - **C30** A drained node acknowledges a write only once another node has it too, unless the key has no other replica.
 //! - **C31** Two replicas that can reach each other never evaluate conditions on one key at the same time, and the later
 //!   one reads what the earlier one has written ([`evaluators`]). A node that stops finishes its conditional writes
@@ -261,7 +278,8 @@ pub enum Action {
 }
 
 impl Action {
-    /// The number to return with each event that results from this action.
+    /// The number to return with each event that results from this action. Answers, wake-ups and the actions of a read
+    /// get the default number. A read needs none, because it has only one request to each node at a time.
     pub fn step(&self) -> StepNumber {
         match self {
             Self::UpdateHere { step, .. }
@@ -287,7 +305,7 @@ impl Action {
 pub enum Event {
     /// The store queued the write of `UpdateHere`, or refused it.
     Updated(Result<Updated, StoreError>),
-    /// `CatchUp` finished.
+    /// `CatchUp` finished, with what the other replicas hold.
     CaughtUp(Box<Result<ReadAnswer, Failure>>),
     /// The response to `RequestPermission`.
     Permission(evaluators::EvaluationPermission),

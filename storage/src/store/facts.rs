@@ -2,11 +2,10 @@
 //!
 //! The rules are pure functions, so the store has to look up what they need: the time, counters for new dots, the
 //! stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds the
-//! key's lock. If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
+//! key's lock. The rules get the cheap values at once, as `WriteFacts`. They ask through the trait `LazyFacts` for
+//! those that need a lock or a clock.
 //!
-//! The rules get the plain values as `WriteFacts`, and ask for the others through the trait `LazyFacts`. Some of those concern
-//! retries: a row recognises a retry by its receipts, so the rules must know which receipts may have gone with an
-//! earlier row of the key.
+//! If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
 
 use super::partitions::stable::KeyContexts;
 use super::reclaim::removed_receipts::Removal;
@@ -20,21 +19,26 @@ pub(super) struct KeyKnowledge<'a> {
     store: &'a StoreCore,
     serving: &'a ServingState,
     key: &'a Key,
-    /// The key's stable context. While the partition is being copied or refilled, also the `expected` context, which
-    /// will hold afterwards.
+    /// The key's stable context. While this node copies or refills the partition, there is also an `expected` one: the
+    /// stable context that will hold once all rows have arrived.
     contexts: KeyContexts,
 }
 
 impl<'a> KeyKnowledge<'a> {
-    /// Call it while the key is locked, and after its row was read. A stable context that was read earlier might not
-    /// cover a row that has just been reaped (S7).
+    /// Looks up the key's contexts. Call it while the key is locked, and after its row was read.
+    ///
+    /// If the row has been reaped, only the stable context still shows its writes (S7). A context from before the read
+    /// might be older than the reaping, and the key would look as if it had never been written.
     pub(super) fn of(store: &'a StoreCore, key: &'a Key) -> Result<Self, StoreError> {
         let serving = store.serving()?;
         Ok(Self { store, serving, key, contexts: serving.stable.with_expected(key) })
     }
 
-    /// The facts for a write at this time. `session` names the storage instance of the write's dot, and the counter
-    /// above which the row has all of that instance's writes (`knows_after`).
+    /// The facts for a write at this time.
+    ///
+    /// `session.actor` is the storage instance for the write's dot. The row has all of that instance's writes with a
+    /// counter above `session.knows_after`. That is 0 on a replica, and higher on a fallback, which removes its writes
+    /// once it has delivered them.
     pub(super) fn facts(&self, session: Session, now_us: u64) -> WriteFacts<'_> {
         WriteFacts {
             now_us,
@@ -42,8 +46,11 @@ impl<'a> KeyKnowledge<'a> {
             knows_after: session.knows_after,
             stable: &self.contexts.stable,
             expected: self.contexts.expected.as_deref(),
+            // From cluster version 8 on, a write leaves a receipt in its row.
             has_exact_writes: self.store.features.has_exact_writes(),
+            // From cluster version 11 on, a fallback's receipts record `knows_after`.
             has_fallback_receipts: self.store.features.has_fallback_receipts(),
+            // False if this node may have lost writes of the key that it has acknowledged.
             is_trusted: self.store.is_trusted(self.key.token(), self.key.bucket()),
             node: self,
         }
@@ -67,7 +74,7 @@ impl LazyFacts for KeyKnowledge<'_> {
         self.store.clock.latest_us(now_us)
     }
 
-    /// A time that no member's clock has passed.
+    /// The time on the fastest clock of any member, and at least `now_us`.
     fn fastest_us(&self, now_us: u64) -> u64 {
         self.store.clock.fastest_us().max(now_us)
     }
@@ -77,20 +84,31 @@ impl LazyFacts for KeyKnowledge<'_> {
         self.store.keeps_hints(self.key)
     }
 
-    /// The time before which receipts may have gone with an earlier row of the key, because it was reaped or the bucket
-    /// was converted. The caller knows that no receipt from `reapable_us` or later was reaped.
+    /// The time before which the key may have lost receipts. The rules refuse a retry whose first attempt began earlier
+    /// and has no receipt, because it may have been applied already.
+    ///
+    /// Receipts are stored in the row, and go with it:
+    ///
+    /// 1. At 10:00 Ann PUTs a value, and her response is lost.
+    /// 2. Bob deletes the key, and later the row is reaped with her receipt.
+    /// 3. Ann retries. If that were taken for a new request, the deleted value would be back. So this must return a
+    ///    time after 10:00.
+    ///
+    /// `reapable_us` is the caller's own bound: no receipt from that time or later can have been reaped on any replica.
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
-        // The store remembers how recent the receipts were in the rows that it has removed: by reaping (`Reaped`), or
-        // because their bucket has changed its mode (`Ended`).
+        // Whenever the store removes a row, it notes the time of the latest receipt in it.
         let removed_receipts = &self.store.writes.removed_receipts;
         let reaped_here_us = removed_receipts.until_us(self.key, Removal::Reaped);
+        // A change of the bucket's mode also removes its rows, and with them their receipts.
         let generation_ended_us = removed_receipts.until_us(self.key, Removal::Ended);
 
         // If the bucket was converted to a higher N, its new replicas have never had the receipts from before.
+        // `widened_us` is the time of that conversion.
         let widened_us = self.store.buckets.gate(self.key.bucket()).rule.widened_us;
 
-        // While this node copies or refills the partition, its own record of reaped rows is not enough: the other
-        // replicas may have reaped a row that it has never had.
+        // A node that has the whole partition knows what it has reaped, and can use the earlier of the two bounds. A
+        // node that is copying it, or has lost rows of it (`covers` is false), cannot: the other replicas may have
+        // reaped a row that it does not know of.
         let is_copying = self.contexts.expected.is_some();
         let has_whole_partition = !is_copying && self.store.recovery.eligibility.covers(self.key.token());
         let reaped_us = if has_whole_partition { reaped_here_us.min(reapable_us) } else { reapable_us };
@@ -103,14 +121,15 @@ impl LazyFacts for KeyKnowledge<'_> {
         self.store.siblings.bytes_max()
     }
 
-    /// Whether the key is known to have had this request before its bucket changed its mode.
+    /// Whether the request with this id is known to have been applied to the key before a change of the bucket's mode
+    /// removed the row.
     fn has_ended_request(&self, id: u64) -> bool {
         self.store.writes.removed_receipts.has_ended_request(self.key, id, || self.store.clock.now_us())
     }
 }
 
 impl Counters {
-    /// Counts a refusal, and returns it as an error.
+    /// Converts a refusal of the rules to the store's error. Two kinds are also counted for the metrics.
     pub(super) fn refused(&self, refusal: Refusal) -> StoreError {
         match refusal {
             Refusal::TooManySiblings { count, max, context, citations } => {

@@ -1,19 +1,25 @@
 //! Carries out a replica's write: an envelope from another node is [merged](row::merge) into the stored object.
 //!
-//! Coordinators, hinted handoff, anti-entropy, partition transfers and the leaders of registers all send envelopes.
-//! Their entry points differ mainly in the [`MergeSource`] that they pass to [`StoreCore::merge`], which locks the key,
-//! checks that the write is allowed, merges, and queues the result like any other write ([`write`](super::write)).
+//! The public `merge…` functions differ mainly in the [`MergeSource`] that they pass to [`StoreCore::merge`], which:
 //!
-//! Often the replica already has everything in the envelope. It then writes nothing, but acknowledges only once the
-//! stored object is as durable as the sender has asked for ([`StoreCore::wait_for`]).
+//! 1. checks that the disk has room, locks the key, and reads the stored row;
+//! 2. checks that the sender may make this write;
+//! 3. merges the two objects;
+//! 4. queues the result like any other write ([`write`](super::write)). Often the replica already has everything in the
+//!    envelope. It then writes nothing, but acknowledges only once the stored object is as durable as the sender has
+//!    asked for ([`StoreCore::wait_for`]).
 //!
-//! The `MergeSender` decides which rules apply. `Source` is the replica from which this node copies a partition,
-//! `Leader` is the leader of a register, `Witness` is a node that knows that a majority has a register's version, and
-//! `Any` is every other sender.
+//! A merge normally drops an incoming version that the row lacks, if the stable context says that this replica has seen
+//! it: the version must have been replaced, or deleted and reaped (S7). The `MergeSender` decides which rules apply:
 //!
-//! A merge must also fit on the disk. The *reserve* is free space that ordinary writes leave alone, but that deletes
-//! and the outcomes of transactions may use. Repairs and transfers (*copies*) stop well before it, to leave room for
-//! clients.
+//! - `Any` is a coordinator, a node with a hint, or a repair. It may not bring a new version of a register.
+//! - `Source` is the replica from which this node copies a partition. This node lacks rows, so a version that is absent
+//!   here does not count as replaced.
+//! - `Leader` is the leader of a register. This node must have promised its round.
+//! - `Witness` knows that a majority has a register's version, so no promise is needed.
+//!
+//! As the disk fills, repairs and transfers (*copies*) are refused first, to leave room for clients. New values are
+//! refused next, when only the *reserve* is left. Deletes and the outcomes of transactions may use the reserve too.
 
 mod merged_object;
 
@@ -66,12 +72,16 @@ pub(super) enum UsableSpace {
 }
 
 impl Store {
-    /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
-    /// this replica has seen and that were replaced since are dropped (S7). A new version of a register is refused as
-    /// [`StoreError::Undecided`]: only its leader can tell whether it is valid. `planned` is the epoch of the topology
-    /// with which the coordinator chose the replicas. `mode` says whether the call may wait for the disk. `claim`
-    /// returns the callback for the result, or `None` if the caller has given up. It receives the stored values that
-    /// are [concurrent](Object::concurrent_with) with the envelope.
+    /// Performs a replica's write: merges an envelope into the stored object, or replaces a damaged row with it.
+    ///
+    /// A new version of a register is refused as [`StoreError::Undecided`], because only its leader can tell whether it
+    /// is valid.
+    ///
+    /// - `planned` is the epoch of the topology with which the coordinator chose the replicas.
+    /// - `mode` says whether the call may wait for the disk.
+    /// - `claim` is called once the merge has passed its checks, with the dots of the stored values that are
+    ///   [concurrent](Object::concurrent_with) with the envelope. It returns the callback that gets the result of the
+    ///   write. If the caller has given up in the meantime, it returns `None`, and the envelope is not stored.
     pub fn merge(
         &self,
         key: &Key,
@@ -156,15 +166,18 @@ impl Store {
     }
 }
 
-/// Whether the incoming version commits or ends the stored intent. Such a write needs only the room of a delete,
-/// because the intent has brought the value already. If it were refused, a full disk would keep the transaction's keys
-/// locked, also on other nodes, and no client could delete them.
+/// Whether the incoming version commits or removes the intent that a transaction has stored in the row.
+///
+/// Such a write needs only the room of a delete, because the intent has brought the value already. If it were refused,
+/// a full disk would keep the transaction's keys locked, also on other nodes, and no client could delete them.
 fn resolves_intent(held: &StoredState, incoming: &Object) -> bool {
     let has_intent = matches!(held, StoredState::Found { object, .. } if object.intent().is_some());
     has_intent && incoming.intent().is_none_or(|intent| intent.is_committed())
 }
 
-/// Classifies a merge for the check against its bucket's mode. Only a client's request is planned with an epoch.
+/// Says who writes, so that the bucket can refuse a writer that does not fit its mode: a leader, a client's request to
+/// an eventual bucket, or background work. Background work is planned with `Epoch::ANY`, and a client's request never
+/// is.
 fn writer(sender: MergeSender, planned: Epoch) -> Writer {
     match sender {
         MergeSender::Leader { n, .. } => Writer::Leader(n),
@@ -193,11 +206,12 @@ impl StoreCore {
 
         let needed = source.space.needed_for(&object);
         let (access, state) = self.admit_merge(key, &object, source.sender, needed, planned, mode)?;
-        // A call that must not block is refused if it would have to parse much JSON.
+        // A call that must not block is refused if it would have to parse much JSON. The caller repeats it on a disk
+        // thread.
         self.recovery.troubled.check_json(&access, key, &state, WriteInput::Envelope(incoming), mode)?;
 
-        // An object from before the bucket changed its mode changes no row (S10). `access` holds the key's lock, and
-        // its `gate` has the bucket's current mode.
+        // `access` holds the key's lock, and its `gate` has the bucket's current settings. An object that was written
+        // before the bucket last changed its mode must not change the row (S10).
         if access.gate.has_ended(&object) {
             // Its receipts are noted, so that retries are still recognised, and its values are set aside for an
             // operator, as a *late write*.
@@ -209,35 +223,41 @@ impl StoreCore {
 
         self.check_leader(key, source.sender)?;
         let is_register = access.gate.is_register(&object);
-        // `stable` covers the writes that every replica has seen. `expected` will do so after a copy that is under way.
+        // `stable` covers the writes that every replica has seen. While this node copies the partition, `expected` is
+        // the stable context that will hold afterwards.
         let contexts = &self.serving()?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
 
-        // Normally an old version that this replica lacks is dropped, as replaced and reaped. But the change feed keeps
-        // some deleted and expired rows from being reaped. If such a row is absent, this replica has lost it, so it is
-        // merged like a copy.
+        // Say a tombstone arrives that every replica has seen, and there is no row here. Normally the row was reaped,
+        // and the tombstone is dropped. But if the change feed still needs the row (`keeps_settled_row`), it cannot
+        // have been reaped, so this replica has lost it. Treating the sender as a `Source` makes the merge store it.
         let is_lost_row = source.sender == MergeSender::Any
             && matches!(state, StoredState::Nothing)
             && self.keeps_settled_row(key, &object);
         let sender = if is_lost_row { MergeSender::Source } else { source.sender };
         let cause = if sender == MergeSender::Source { source.cause } else { self.cause_of_merge(&state, &object) };
 
+        // The merge consumes `row`. `old` keeps what is needed of it afterwards, such as its digest (`replaced`). If
+        // the coordinator has built its write on exactly this row, the merge need not decode the receipts.
         let (row, old) = OldRow::take_apart(state);
         let is_built_on_stored_row = base.is_some_and(|digest| old.replaced == ReplacedRow::Digest(digest));
         let base = if is_built_on_stored_row { BaseRow::HeldRow } else { BaseRow::Unknown };
         let merged = row::merge(row, object, sender, base, &stable, expected.as_deref())
             .map_err(|refusal| self.counters.refused(refusal))?;
 
+        // Encode the result. The incoming bytes can save that work, unless expired values were dropped from them above.
         let reusable_envelope = if has_dropped_values { None } else { Some(incoming) };
         let Some(mut merged) = MergedObject::new(old, merged, reusable_envelope, source.sender) else {
+            // There was no row, and nothing is left of the incoming object, so there is nothing to store.
             let done = claim(None).ok_or(StoreError::GivenUp)?;
             done(Ok(()));
             add_one(&self.counters.unchanged);
             return Ok(MergeOutcome::Unchanged);
         };
 
-        // Check the room for copies before returning `Undecided` below. After that error the register's leader sends
-        // the version like a client's write, which would bypass this limit.
+        // `take` charges the row to the space that copies may use, and fails if that is used up. This must come before
+        // the `Undecided` below. After that error the register's leader sends the version like a client's write, which
+        // would bypass this limit.
         let needs_copy_room = matches!(source.space, UsableSpace::Copies) && merged.takes_room(needed);
         if needs_copy_room && !self.writes.guard.copies.take(merged.object.len()) {
             return Err(StoreError::LowDisk);
@@ -250,8 +270,9 @@ impl StoreCore {
 
         let mut done = claim(merged.concurrent.take()).ok_or(StoreError::GivenUp)?;
         if let MergeEffect::AlreadyStored { queued_write } = merged.effect {
-            // Rows from a partition copy are not durable until the copy syncs them. While there are such rows, the
-            // stored row may be one of them, so an acknowledgement needs an fsync.
+            // Rows from a partition copy may not even be in the commit log until the copy syncs them. While there are
+            // such rows, the stored row may be one of them, so an acknowledgement needs an fsync. The copy itself needs
+            // none, because it syncs at its end.
             let may_be_a_copy = sender != MergeSender::Source && self.writes.sync_progress.has_unsynced_copies();
             let required = if may_be_a_copy { Durability::Fsync } else { durability };
 
@@ -283,15 +304,20 @@ impl StoreCore {
         planned: Epoch,
         mode: IoMode,
     ) -> Result<(KeyAccess<'_>, StoredState), StoreError> {
-        // A register is not refused yet for lack of room. It may resolve an intent, which only the stored state shows.
+        // A write that resolves an intent needs only the room of a delete, but only the stored row shows whether this
+        // is one. So a register's version that lacks room for its value is let through for now, and is checked again
+        // below.
         let register_lacks_room = incoming.register().is_some() && self.check_space(needed).is_err();
         self.check_space(if register_lacks_room { AllowedWrites::Deletes } else { needed })?;
 
         let writer = writer(sender, planned);
+        // Large stored values need not be read if the incoming object replaces them. `state` is then only a `Head`: the
+        // object without its values.
         let old_values = OldValues::ReplacedBy(incoming);
         let (access, state) = self.admit_for(key, writer, Some(incoming.generation), old_values, planned, mode)?;
 
-        // The outcome of a transaction may use the reserve, or its key would stay unreadable.
+        // A write may use the disk's reserve unless `access.room` says otherwise. The outcome of a transaction keeps
+        // that right, or its key would stay unreadable. Any other write is held to `needed`.
         if !resolves_intent(&state, incoming) {
             if register_lacks_room {
                 return Err(StoreError::LowDisk);
@@ -330,8 +356,9 @@ impl StoreCore {
             self.record_lost_row(key)?;
         }
 
-        // In a partition that has lost writes, the stored index entries may belong to a newer row than the one read, so
-        // they count as unknown.
+        // `index` has the small rows by which the store finds the object, such as its name for listings, before and
+        // after the merge. In a partition that has lost writes (`covers` is false), the stored ones may belong to a
+        // newer row than the one that was read, so the "before" is treated as unknown.
         index.forget_unless(self.recovery.eligibility.covers(key.token()));
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
         self.commit(access, key, row, done)
@@ -349,7 +376,8 @@ impl StoreCore {
         if incoming.register().is_none() {
             return Cause::Write;
         }
-        // A register's appearance is what clients can observe of it. A version that leaves it the same is upkeep.
+        // A register's appearance is what clients can observe of it. A version that leaves it the same is upkeep, for
+        // example when a new leader writes the present value again.
         match held {
             StoredState::Nothing => Cause::of_register(Appearance::default(), incoming.appearance()),
             StoredState::Found { object, .. } | StoredState::Head(Head { object, .. }) => {
@@ -366,6 +394,7 @@ impl StoreCore {
     /// different moments, and repairs go both ways.
     fn repeats_expired_document(&self, document: &Object, incoming: &Object) -> bool {
         // An expiry has been reported once its value is due to be dropped, and the change feed has its entry.
+        // `unnoted_expiries_us` is the time from which expiries may still lack such an entry.
         let dropped_until_us = self.dropped_until_us();
         let in_feed_until_us = self.buckets.unnoted_expiries_us().saturating_sub(1);
         let reported_until_us = dropped_until_us.min(in_feed_until_us);
@@ -393,12 +422,14 @@ impl StoreCore {
                 return Err(done);
             }
 
+            // Attach `done` to the queued write. That fails if the write has finished in the meantime.
             match access.stripe.join(queued_write.id, done) {
                 Ok(()) => return Ok(MergeOutcome::Pending),
                 Err(not_called) => done = not_called,
             }
 
-            // The write has just left the queue. It has succeeded if the engine's generation is still the same (E6).
+            // The write has just left the queue. The engine's generation rises with each failed write (E6), so if it
+            // has changed, this write may have failed.
             if self.engine.generation() != access.session.generation {
                 return Err(done);
             }

@@ -7,11 +7,19 @@
 //! repair, moves and backups therefore does not have to know about rounds.
 //!
 //! A new leader may have to write the present value again, under a dot of its own round. Clients must not notice, so
-//! they know a version by its first dot, its [name](Sibling::name). The rules for a client's request are in
-//! `row/register.rs`.
+//! they know a version by its first dot, its [name](Sibling::name). With dots written as round.sequence:
 //!
-//! A version lists the write that made it as a `PastWrite`, which is where its name is stored. This file also tells
-//! whether a register has changed, for a watch or for a write with a context, and reads its value as a number.
+//! ```text
+//!                                       dot   name
+//! the leader of round 4 writes x        4.7   4.7
+//! the leader of round 5 writes x again  5.1   4.7    clients see no change
+//! a client writes y                     5.2   5.2
+//! ```
+//!
+//! The name is stored in the version's metadata, in the `PastWrite` of the request that made the version.
+//!
+//! This file also tells whether a register has changed, for a watch or for a write with a context, and reads its value
+//! as a number. The rules for a client's request are in `row/register.rs`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -34,9 +42,11 @@ impl Round {
     }
 }
 
-/// A marker in a client's context, which says that the register had no value when the client read it. Once a deleted
-/// row is reaped, its dots are gone. Only this marker then tells a client that has seen the delete from one that has
-/// seen only the deleted value.
+/// A marker in a client's context, which says that the register had no value when the client read it.
+///
+/// A write with a context succeeds only if the register is still as the client has seen it. Say Ann reads x, the key is
+/// deleted, Bob reads the tombstone, and the row is reaped. Bob's write must succeed and Ann's must fail, but no row is
+/// left to compare their dots with. Only this marker, in Bob's context, tells them apart.
 pub const NO_VALUE: Dot = Dot { actor: ActorId(u64::MAX), counter: 1 };
 
 /// The limits for the result of an addition to a register's number. Both ends are included.
@@ -58,9 +68,11 @@ impl Bounds {
     }
 }
 
-/// A write that is listed in a register's version. The last in the list is the write that made the version, and gives
-/// it its [name](Sibling::name). Before cluster version 8 the list also did the job of receipts, so that a retry got
-/// the first outcome.
+/// A request that has written the register, as listed in a version's metadata.
+///
+/// The last in the list is the write that made the version, and gives it its [name](Sibling::name). In a row with
+/// receipts (from cluster version 8 on), it is the only one. Otherwise the list has the earlier writes too, so that a
+/// retry is recognised and gets the first outcome. The constants below limit that longer list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastWrite {
     /// The id of the request. Never 0. If the client chose it, it has the form of
@@ -96,7 +108,8 @@ impl PastWrite {
         writes
     }
 
-    /// Whether the list may have forgotten a write with a higher counter than `after`.
+    /// Whether the list may have forgotten a write with a higher counter than `after`. A list that is shorter than
+    /// `KEPT` has forgotten nothing, and a longer one only writes before its first.
     pub(crate) fn may_be_forgotten(remembered: &[Self], after: u64) -> bool {
         remembered.len() >= Self::KEPT && remembered[0].counter > after
     }
@@ -122,8 +135,9 @@ pub struct Appearance {
 }
 
 impl Sibling {
-    /// Whether no client has written this version. A leader that refuses a request on an empty register can write such
-    /// a version, so that an earlier attempt of the request cannot take effect later.
+    /// Whether this is a placeholder that no client has written. A leader that refuses a request on an empty register
+    /// can write one. Its dot is higher than that of any earlier attempt of the request, so such an attempt cannot take
+    /// effect later from a replica that the leader has not heard from.
     fn is_unwritten(&self) -> bool {
         self.value.is_none() && self.metadata.past_writes.is_empty()
     }

@@ -4,8 +4,13 @@
 //! entries of the edition that it knows (G22). So if it hears of an edition whose base it neither has nor can compute,
 //! it first downloads that base from the sender, page by page, and learns the edition only then.
 //!
-//! The *known* edition is the latest that this node has learnt. A *position* is an edition's place in the chain of
-//! decisions, and a base is named by the position of the edition whose entries it holds.
+//! A *position* is an edition's place in the chain of decisions, and a base is named by the position of the edition
+//! whose entries it holds. The *known* edition is the latest that this node has learnt. Say that is edition 12, with
+//! base 10, and the node hears of edition 25:
+//!
+//! - If its base is 10, the node has that base.
+//! - If its base is 12, the node computes it, from base 10 and the changes in edition 12.
+//! - If its base is 20, the node fetches it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,9 +56,9 @@ impl Catalogue {
             return false;
         }
 
-        // Voters that were restored from old disks can decide a position a second time. The edition's base may then
-        // have the same position as this node's, but other entries. So the base is fetched unless the edition is known
-        // to descend from this node's.
+        // Voters that were restored from old disks can decide a position a second time, so two different bases can both
+        // be called 10. Positions can therefore be compared only if the edition is known to descend from this node's
+        // (`follows`). Otherwise the base is fetched.
         if !edition.follows(self.known()) {
             return true;
         }
@@ -78,6 +83,8 @@ impl Catalogue {
 
     /// Takes a page of the base. `page` is `None` if the sender has another base by now, which ends the fetch.
     pub(super) fn on_page(&mut self, request: &CatalogueRequest, page: Option<Page<(String, String)>>, now: Duration) {
+        // Ignore the response to any request but the current one. Taking the fetch ends it, unless `ask_for_page` puts
+        // it back.
         let Some(mut fetch) = self.fetch.take_if(|fetch| fetch.request() == *request) else { return };
         let from = fetch.from;
 
@@ -96,7 +103,7 @@ impl Catalogue {
             self.decisions.handle(decisions::DecisionRequest::Learn(fetch.edition));
         }
 
-        // More editions may have been decided in the meantime.
+        // Ask the sender for its latest edition, because more may have been decided in the meantime.
         self.decisions.ask([from]);
     }
 }

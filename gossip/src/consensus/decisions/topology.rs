@@ -1,11 +1,15 @@
-//! The parts of [`Decisions`] that are specific to the chain of topologies: when a node proposes a topology, and when
-//! it trusts its own disk.
+//! The parts of [`Decisions`] that are specific to topologies: when a node proposes one, and when it may vote after a
+//! start.
 //!
-//! A node that starts may have been restored from an old copy of its disk, and so may have forgotten votes. It abstains
-//! until the other members have confirmed its disk, or until a new topology has been decided (G14).
+//! `Decisions` is one node's Paxos state machine. Each topology is a separate decision, and `known()` is the latest
+//! decided one that the node has. The *driver* is the voter that proposes changes: the live one with the smallest id.
 //!
-//! `Decisions` is one node's Paxos state machine, and `known()` is the latest decided topology that it has. In this
-//! file, the *driver* is the voter that proposes changes: the live one with the smallest id.
+//! A node that starts may have been restored from an old copy of its disk, and so may have forgotten votes. Voting
+//! again could contradict them, so it abstains until one of two things happens (G14):
+//!
+//! - The other members remember nothing of its disk that the disk lacks, so no vote is forgotten (`assess_disk`).
+//! - A topology is decided after the start. Say the node may have voted on topology 8. Once 8 is decided, that vote no
+//!   longer matters, and the node cannot have voted on 9 before it started. `renew` brings such a decision about.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +26,8 @@ impl Decided for Topology {
     }
 
     fn recovery_id(&self) -> RecoveryId {
+        // A recovery is an operator's way to continue without a majority of the voters. Its id has the number of
+        // recoveries so far, and a random part.
         RecoveryId { count: Self::epoch(self).recovery().into(), random: Self::recovery_id(self) }
     }
 
@@ -35,8 +41,10 @@ impl Decided for Topology {
 }
 
 impl AcceptorState<Topology> {
-    /// The cluster version that a release must support to run with this state. An accepted topology counts, because it
-    /// may already be decided. So does a *pledge*, the node's promise not to be downgraded while the version is raised.
+    /// The cluster version that a release must support to run with this node's stored Paxos state.
+    ///
+    /// It is the highest of three: that of the known topology, that of an accepted one, which may already be decided,
+    /// and the *pledge*. Before the version rises, each member pledges not to be downgraded to a release that lacks it.
     pub fn version_needed(&self) -> ClusterVersion {
         let mut needed = self.known.cluster_version();
         if let Some((_, accepted)) = &self.accepted {
@@ -62,6 +70,7 @@ impl Decisions<Topology> {
             return;
         }
 
+        // `advance` returns the topology that should follow, or `None` if nothing has to change.
         if let Some(next) = self.known().advance(facts) {
             self.propose(next);
         }

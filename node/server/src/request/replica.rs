@@ -7,7 +7,10 @@
 //! replicas by now, the reply names them, so that the coordinator can continue with them (C15).
 //!
 //! The siblings of one key can be very large. So a read or a forwarded write of such a key first reserves memory for
-//! them, and is refused if there is no room.
+//! them, and is refused if there is no room. The store remembers which keys these are (`sibling_sizes`).
+//!
+//! In this file, the `Driver` has the node's services, such as its clock and its store (`local`). The `View` is the
+//! topology as this node currently knows it. A `Busy` refusal is temporary, so the sender may ask again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,10 +180,11 @@ fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Byt
         return reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
     }
 
-    // The store refuses an ordinary write if the bucket has changed its mode since the hint was made, or is being
-    // converted. The sender would then offer the hint for ever. `Epoch::ANY` makes the merge count as background work,
-    // which the store accepts. A value from before the change of mode is then set aside for the operator, as a *late
-    // write*.
+    // The store takes a merge with a real epoch for a client's write, and refuses it if the bucket has changed its mode
+    // since the hint was made, or is being converted. The sender would then offer the hint for ever.
+    //
+    // So such a hint (`is_open_for` is false) is merged with `Epoch::ANY`, which marks background work and is accepted.
+    // A value from before the change of mode is then set aside for the operator instead of being stored.
     let is_generation_open = driver.local.store().buckets().is_open_for(&key, &object);
     let planned = if is_generation_open { planned } else { Epoch::ANY };
 
@@ -200,7 +204,8 @@ fn read(driver: &Arc<Driver>, key: Key, want: ReplyContent, planned: Epoch, repl
         return read_digest(driver, key, planned, reply);
     }
 
-    // If the key is known to have large siblings and there is no memory for them, they are not even loaded.
+    // If the key is known to have large siblings and there is no memory for them, they are not even loaded. This
+    // reservation is only a test, and is released at once. `within_budget` makes the real one after the read.
     if let Some(siblings_bytes) = driver.local.store().sibling_sizes().get(&key)
         && want == ReplyContent::Object
         && reserve_reply(driver, siblings_bytes).is_none()
@@ -220,6 +225,7 @@ fn read(driver: &Arc<Driver>, key: Key, want: ReplyContent, planned: Epoch, repl
     });
 }
 
+/// Serves a read for which the coordinator wants only the checksum of the envelope.
 fn read_digest(driver: &Arc<Driver>, key: Key, planned: Epoch, reply: ReplyTo) {
     let local = driver.local.clone();
     let driver = driver.clone();
@@ -254,10 +260,13 @@ fn read_hints(driver: &Arc<Driver>, key: Key, reply: ReplyTo) {
 ///
 /// The read cannot wait for memory here, because earlier replies in its batch keep theirs until the batch is complete.
 fn within_budget(driver: &Driver, mut reply: ReplicaReply) -> ReplicaReply {
+    // `Unknown` is a copy that the replica does not trust, and may carry an envelope too. `counted_siblings_bytes` is
+    // `None` unless the siblings are large.
     if let ReplicaReply::Value(ReplicaValue::Object(envelope) | ReplicaValue::Unknown(Some(envelope))) = &mut reply
         && let Some(bytes) = counted_siblings_bytes(envelope)
     {
         let Some(memory) = reserve_reply(driver, bytes) else { return ReplicaReply::Refused(Refusal::Busy) };
+        // The reservation lasts until these bytes are dropped.
         *envelope = memory.attach(envelope.clone());
     }
     reply
@@ -270,6 +279,7 @@ fn reserve_reply(driver: &Driver, bytes: usize) -> Option<Reservation> {
     if memory.resize_at_once(2 * bytes) { Some(memory) } else { None }
 }
 
+/// Merges an envelope into the local store, and replies once it is as durable as `durability` demands.
 fn merge(
     driver: &Arc<Driver>,
     key: Key,
@@ -288,6 +298,8 @@ fn merge(
         }
 
         reply(Ok(match merged {
+            // `to_merge` builds the reply to a merge. `concurrent` names the stored values that the coordinator has not
+            // seen, so that a blind write can replace them too.
             Ok(concurrent) => ReplicaReply::to_merge(Ok(())).with_concurrent(concurrent),
             Err(error) => ReplicaReply::to_merge(Err(error)).with_concurrent(None),
         }));

@@ -6,13 +6,18 @@
 //! 3. [`Store::tick`] does the maintenance, once a second.
 //! 4. [`Store::close`] records a clean shutdown, so that the next start can keep the instance and the Merkle trees.
 //!
-//! Lost writes are found with the *mark* (`high_water_mark.rs`), a file beside the engine with the engine's last
-//! durable sequence number. A write can be *published*, which means visible to reads, before it is on disk. To learn
-//! which number is durable, the store writes a *barrier*: a small row with an fsync, which covers all writes before it.
+//! A node that has lost writes must not act as if it had them all. Two checks find such a loss:
 //!
-//! The peers' *verdict* compares this start with what they remember of the disk. It is `Confirmed` if the two agree,
-//! `Unconfirmed` if no peer could tell, and `Stale` if the directory is an old copy. A partition that may lack writes
-//! is *untrusted*: its reads do not count towards a quorum until it is refilled.
+//! - The *mark* is a file beside the engine with the engine's last durable sequence number. If the mark says 70 and the
+//!   engine opens at 60, writes are lost. The engine's own number (`published`) counts the writes that reads can see,
+//!   even if they are not on disk yet. So the tick first writes a *barrier*, a small row with an fsync, which covers
+//!   all writes before it. The next tick puts the number from before the barrier into the mark.
+//! - The peers' *verdict* reveals an old copy of the whole directory, in which the mark is as old as the engine. It is
+//!   `Confirmed` if the disk has all that the peers remember of it, `Unconfirmed` if no peer could tell, and `Stale`
+//!   for an old copy.
+//!
+//! After a loss, the node takes a new storage instance, and its partitions are *untrusted*: their reads do not count
+//! towards a quorum until they are refilled.
 //!
 //! This file also turns on the formats that a cluster version allows (`Store::follow_cluster_version`).
 
@@ -91,6 +96,7 @@ impl Lifecycle {
 
         let (mark_file, mark) = HighWaterMarkFile::open(&directory.file(MARK_FILE))?;
         let published = engine.published();
+        // The peers' verdict will compare this number with the last one that they remember.
         directory.note_opened(published);
 
         // A node that has never served has acknowledged no write, so it cannot have lost one.
@@ -173,6 +179,8 @@ impl Lifecycle {
         let never_served = !self.directory.starts().has_served();
         let current = self.directory.start().instance;
 
+        // After a crash, the node may have sent a write that never reached its own disk, so only a clean shutdown lets
+        // it keep the instance. An instance that this start has created has no writes to forget.
         let has_all_writes = verdict == StartVerdict::Confirmed && (self.clean_mark().is_some() || never_served);
         if has_all_writes || self.instance_is_new {
             return Ok(current);
@@ -183,6 +191,7 @@ impl Lifecycle {
     /// Loads the Merkle trees that an earlier process has saved. `None` if they have to be rebuilt from the rows.
     fn load_trees(&self, partitions: PartitionCount, engine: &dyn Engine) -> Option<Trees> {
         let last_barrier = engine.get(Keyspace::Meta, BARRIER_ROW);
+        // What the engine has replayed from its commit log when it was opened, if it can tell.
         let replay = engine.take_replay();
 
         // A clean shutdown saves the trees. They describe this engine only if its last barrier is the one in the mark.
@@ -191,8 +200,8 @@ impl Lifecycle {
             && barrier[..] == mark.published.to_le_bytes()
             && let Some(trees) = digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark)
         {
-            // `Store::tick` still needs to know whether the last flush has saved complete trees, to request another if
-            // not.
+            // The next start may follow a crash, and then needs the trees that are saved with each flush. Check whether
+            // the last flush has them, so that `Store::tick` can request another flush if not.
             self.flushed_trees.check_last_record(partitions, engine);
             return Some(trees);
         }
@@ -440,6 +449,8 @@ impl StoreCore {
     pub(in crate::store) fn serve(&self, actor: ActorId, trees: Trees) -> Result<(), DirectoryError> {
         self.dots.begin(&*self.engine, actor);
 
+        // A partition whose promises to the leaders of registers cannot be read counts as lost, like one that lacks
+        // rows.
         let (serving, without_promises) = ServingState::new(trees, &*self.engine, self.clock.steady());
         if !without_promises.is_empty() {
             tracing::error!(
@@ -449,8 +460,9 @@ impl StoreCore {
             self.record_loss(&serving, &without_promises)?;
         }
 
-        // A retry is refused if its receipt may have been removed with its row. If rows may have been reaped
-        // (`allow_reaping`) and the disk does not say when, assume that any receipt up to now may be gone.
+        // Reaping a row also removes its receipts, so the store refuses the retry of a request that is older than the
+        // latest removed receipt. If the disk does not have that time, and rows may have been reaped (`allow_reaping`
+        // only tests that), assume that any receipt up to now may be gone.
         let now_us = self.clock.now_us();
         let knows_removal_times = self.writes.removed_receipts.load(&*self.engine, now_us);
         if !knows_removal_times && serving.stable.allow_reaping() {

@@ -1,6 +1,8 @@
-//! Handles the damage that the engine has found, such as a block with a bad checksum. The engine reports it as a range
-//! of rows in one keyspace. The store first records what may be lost, and then *gives up* the range, which lets the
-//! engine drop what it cannot read. The consequences depend on the keyspace:
+//! Handles the damage that the engine has found, such as a block with a bad checksum.
+//!
+//! The engine reports damage as a range of rows in one keyspace, and keeps reporting it until the store *gives up* the
+//! range, which lets the engine drop what it cannot read. After that, the lost rows simply look absent. So the store
+//! must first record what may be lost, in a way that depends on the keyspace:
 //!
 //! - `Objects`: the affected partitions are *distrusted*: this node's reads of them do not count towards a quorum until
 //!   they have been refilled.
@@ -13,6 +15,8 @@
 //!
 //! Damage to objects or names can leave a secondary index incomplete. Such a range is given up only once the indexes
 //! are marked for a new build.
+//!
+//! `ServingState` has what the store keeps for each partition, such as its Merkle tree and its stable context.
 
 use rondo_ring::{PartitionCount, PartitionId, Token};
 
@@ -31,13 +35,16 @@ impl StoreCore {
         }
 
         for damage in &damaged_ranges {
-            // `can_lose` is false while a secondary index has yet to be marked for a new build.
+            // `name_index.rs` gives up damaged names, once it has written them again. Other ranges go here, as soon as
+            // any secondary index that they concern is marked for a new build (`can_lose`). Until then, each tick
+            // retries.
             if damage.keyspace != Keyspace::Names && self.indexes.can_lose(damage) {
                 self.give_up_range(serving, damage);
             }
         }
 
         if !lost.is_empty() {
+            // The cache must not return an object that the engine has dropped.
             self.writes.value_cache.clear();
         }
         Ok(())
@@ -51,8 +58,8 @@ impl StoreCore {
         );
         self.record_loss(serving, lost)?;
 
-        // Take and release every key lock. That waits for the writes that build on a lost row, or still use the storage
-        // instance that `record_loss` may have replaced.
+        // Wait for the writes in progress, by taking and releasing every key lock. They may build on a lost row, or
+        // still use the storage instance that `record_loss` may have replaced.
         self.writes.stripes.pass();
 
         for &partition in lost {
@@ -71,14 +78,20 @@ impl StoreCore {
 
         match damage.keyspace {
             Keyspace::Hints => {
-                // The damaged hints may contain writes that this node coordinated as a fallback. A dot stands for all
-                // earlier writes of its storage instance to the key, so the next one must not cover them, or they would
-                // count as replaced.
+                // As a fallback, this node keeps its own writes only in hints, and a new write normally covers all its
+                // earlier ones to the key:
+                //
+                // 1. It writes x with counter 5, and the hint is damaged after one replica has received it.
+                // 2. It writes y with counter 6. If y covered 1 to 5, it would replace x without having seen it.
+                //
+                // So note that the hints may lack any write up to the present counter. New writes then do not cover
+                // those.
                 self.writes.stripes.forget_hints(self.dots.last_counter());
                 // The totals of the hints are now uncertain, until they are counted again.
                 self.hints.lose();
             }
             Keyspace::Meta => {
+                // Write the essential records again: the reports about other nodes' disks, and the promises.
                 self.recovery.peer_disks.save_again();
                 if let Err(error) = serving.rounds.write_all_promises(&*self.engine) {
                     // The engine keeps reporting the range, so the next tick tries again.
@@ -101,10 +114,12 @@ impl StoreCore {
         partitions: &[PartitionId],
     ) -> Result<(), DirectoryError> {
         let partition_count = serving.trees.partitions();
+        // `eligibility` has the partitions whose reads count. `remove` first saves the new list of distrusted ones.
         self.recovery.eligibility.remove(partition_count, partitions, |untrusted| self.save_untrusted(untrusted))?;
         self.dots.forget_instance(serving, partitions);
 
-        // With its stable context, a partition that lacks writes would take the missing versions for replaced ones.
+        // If the stable context covers an incoming version that the row lacks, a merge drops the version as replaced.
+        // That would keep the lost rows from coming back, so the context is not used until the partition is refilled.
         for &partition in partitions {
             serving.stable.suspend(partition);
         }

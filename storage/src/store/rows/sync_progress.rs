@@ -1,17 +1,18 @@
 //! Tracks which of the queued writes are on disk.
 //!
-//! A write with `Durability::Fsync` waits for an fsync. An *interval write*, with [`Durability::Interval`], does not:
-//! it is *published* (visible to reads) before it is on disk. So is a *copy*, an interval write of a row from a
-//! partition transfer, which may even bypass the commit log. That matters in two places:
+//! A write with [`Durability::Interval`], an *interval write*, is *published* (visible to reads) without waiting for an
+//! fsync. So is a *copy*, a row from a partition transfer, which may even bypass the commit log. Finding a row
+//! therefore does not prove that it is durable. That matters in two places.
 //!
-//! - A replica that already has an incoming object may acknowledge it as durable without a write, but only if no such
-//!   write is outstanding.
-//! - Each message to a peer carries a numbered *disk report*, which says how much of this node's data is durable. Peers
-//!   remember the reports, so that the node can find out at its next start whether its disk was replaced by an older
-//!   copy.
+//! **Acknowledging a row that is already stored.** A replica may do so without a new write only if the row is on disk.
+//! Counters are enough to tell, because an fsync covers all writes that were queued before it. Say 7 interval writes
+//! are queued, then an fsync, then an eighth write. After the fsync, 7 of 8 are synced, so `all_synced` is still false.
 //!
-//! Counters are enough, because an fsync covers all writes that were queued before it. If it covers as many interval
-//! writes as were ever begun, all of them are on disk.
+//! **Disk reports.** Each message to a peer carries a numbered report of how much of this node's data is durable. A
+//! coordinator sends a write before it has synced it, so the peer remembers the write, in order to return it after a
+//! crash. If the write went out with report 4, the peer can forget it once a later report says that reports 0 to 4 are
+//! synced. Peers also remember the last durable sequence number, which reveals a disk that was replaced by an older
+//! copy.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -50,8 +51,8 @@ pub(in crate::store) struct SyncPoint {
 }
 
 impl SyncProgress {
-    /// Starts with one outstanding interval write. It represents the log found at the start, which is on disk after the
-    /// first fsync.
+    /// Starts with one outstanding interval write. It stands for the rows that were replayed from the commit log at the
+    /// start, which are certain to be on disk only after the first fsync.
     pub(in crate::store) fn new() -> Self {
         Self {
             total: AtomicU64::new(0),
@@ -92,7 +93,8 @@ impl SyncProgress {
         self.last_copy.fetch_max(queued, Ordering::SeqCst);
     }
 
-    /// Whether a published copy may be neither in the log nor in a table. Call this after the row was read.
+    /// Whether some copy is not covered by an fsync yet, and so may exist only in memory. To learn about a row, read
+    /// the row first: a copy that arrives between this call and a later read would be missed.
     pub(in crate::store) fn has_unsynced_copies(&self) -> bool {
         self.interval_synced.load(Ordering::SeqCst) < self.last_copy.load(Ordering::SeqCst)
     }
@@ -124,7 +126,8 @@ impl SyncProgress {
         self.reports_synced.fetch_max(sync_point.reports_sent, Ordering::SeqCst);
     }
 
-    /// The progress for a message about to be sent. The writes in the message must already be queued.
+    /// Creates the disk report for a message that is about to be sent, and counts it as sent. The writes in the message
+    /// must already be queued.
     ///
     /// `start` identifies this run of the node. In the result, `turn` is the number of this report, and the writes that
     /// were sent with a report numbered below `over` are on disk.
@@ -138,7 +141,8 @@ impl SyncProgress {
         DiskProgress { start, durable, turn: report_number, over: reports_synced }
     }
 
-    /// Returns true if everything published is on disk. Call this after the row was read.
+    /// Returns true if everything published is on disk. To learn about a row, read the row first: a write that arrives
+    /// between this call and a later read would be missed.
     pub(in crate::store) fn all_synced(&self) -> bool {
         self.interval_synced.load(Ordering::SeqCst) == self.interval_begun.load(Ordering::SeqCst)
     }

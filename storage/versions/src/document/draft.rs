@@ -1,23 +1,33 @@
 //! Carries out one edit of a document: it decides which stored entries go, and which entries are added.
 //!
+//! A document is stored as *entries*. Each has a path, a kind, data, and the dot of the write that made it. The basic
+//! rule is that a write replaces only entries that its client has seen (D1), so concurrent writes survive each other.
+//! Say Ann has read write 1, Bob has since set `price` to 4, and Ann now patches it to 5:
+//!
+//! ```text
+//! stored entry               Ann's patch (write 3)
+//! /       Object   write 1   keeps it
+//! /name   "pen"    write 1   keeps it: not at a patched path
+//! /price  4        write 2   keeps it: she has not seen it
+//!                            adds /price 5, which conflicts with Bob's value
+//! ```
+//!
+//! Had she read write 2, her patch would have removed Bob's entry.
+//!
 //! `write.rs` makes a [`Draft`] from the stored entries and calls [`Draft::finish`], which is the place to start
-//! reading. The draft never changes the stored entries. It flags those that go and collects the new ones, so a refused
-//! write leaves no trace.
+//! reading. The draft only flags the entries that go and collects the new ones, so a refused write leaves no trace.
 //!
-//! The basic rule is that a write replaces only entries that its client has seen (D1). Concurrent writes therefore
-//! survive each other. The rest of the draft is in other files:
+//! There are three sorts of entries:
 //!
-//! - `draft/save.rs` handles a PUT with a context, and `counter.rs` handles increments.
-//! - `draft/lives.rs` handles the TTL. A *life* is the writes from the creation of a document to its expiry, and the
-//!   stored entries can still include those of expired lives.
-//! - `draft/marks.rs` maintains the *marks*: entries that record for concurrent writes what this write has done.
+//! - A *field* contributes to the JSON: an object, a value, or a *tally*, the sum of one storage instance's increments
+//!   to a counter (`counter.rs`).
+//! - A *head* stands for a whole write, and holds the TTL. Every write adds one. A *life* is the writes from the
+//!   creation of a document to its expiry. Entries of expired lives can still be stored, because an absent replica may
+//!   have renewed the TTL in time (`draft/lives.rs`).
+//! - A *mark* tells concurrent writes what a write has done, such as removing an object (`draft/marks.rs`).
 //!
-//! An *entry* is a part of one write: a path, a kind, a dot and data. A *field* is an entry that contributes to the
-//! JSON: an object, a value, or a *tally*, which is the sum of one storage instance's increments. Every write also adds
-//! a *head*, the entry that stands for the whole write and holds the TTL.
-//!
-//! From cluster version 8 on, writes are *exact* (`footing.is_exact`): one whose context has too little information for
-//! a correct merge is refused.
+//! From cluster version 8 on, writes are *exact* (`footing.is_exact`): they keep marks, and are refused if this node
+//! knows too little of what the client has seen to merge them correctly. Before that, they go on with a best guess.
 
 mod lives;
 mod marks;
@@ -52,22 +62,27 @@ pub(super) struct Draft<'a> {
     edit: &'a Edit,
     /// Hashes of the values that the client has read, and the totals of its counters. They come with its context.
     pub(super) seen_fields: &'a SeenFields,
+    /// The row's records of the requests that have written it.
     receipts: Receipts,
-    /// The dots of all attempts of the requests that the client has seen, if those were carried out more than once.
+    /// A retried request can be carried out twice, under two dots. This has the dots of all attempts of each such
+    /// request of which the client has seen at least one.
     duplicates: CausalContext,
     /// Whether the document had unexpired fields before the write.
     is_alive: bool,
     /// Whether the client has seen writes that have not arrived here.
     pub(super) is_behind: bool,
-    /// The paths of the objects that the write leaves alone, although its client has removed them. Removing what the
-    /// client has seen would *tear* them: only the members that a concurrent PUT has changed would be left (D5).
+    /// The paths of the objects that the write leaves alone, although its client has removed them.
+    ///
+    /// An object must be whole or gone (D5). Say Ann's PUT changes only `count` in `{"count":1,"price":3}`, so it
+    /// writes only that entry. Bob, who has not seen her PUT, removes the object. Removing just the entries that he has
+    /// seen would *tear* it, and leave `{"count":2}`. The caller detects that, and makes a second draft that spares it.
     spared: Vec<&'a [u8]>,
     /// Like `spared`, but it protects only the entries of expired lives.
     spared_expired: Vec<&'a [u8]>,
     /// For each of `held`, whether it stays.
     kept: Vec<bool>,
     added: Entries,
-    /// How much the write has written, for its receipt.
+    /// How much the write has written, such as the number of values. It goes into the receipt.
     pub(super) trace: AttemptExtent,
     /// Set by an increment, for its receipt.
     pub(super) addition: Option<Addition>,
@@ -91,8 +106,8 @@ impl<'a> Draft<'a> {
         author: &'a Author<'a>,
         footing: ReplicaAssumptions,
     ) -> Self {
-        // Every replica has seen the writes in `stable`, so only the rest of the client's context can be missing here.
-        // `settle` leaves that rest.
+        // Find out whether the client has seen writes that this node lacks. Every replica has seen the writes in
+        // `stable`, so `settle` takes those out of the client's context, and the row must cover the rest.
         let mut unsettled = author.seen.cloned().unwrap_or_default();
         unsettled.settle(author.stable);
         let is_behind = !object.context.covers(&unsettled);
@@ -132,14 +147,16 @@ impl<'a> Draft<'a> {
 
     /// Applies the edit, and returns the entries after the write. `context` is the object's context before the write.
     pub(super) fn finish(&mut self, context: &CausalContext) -> Result<Entries, DocumentError> {
+        // Clean up first: drop the heads that this write replaces, the lives that have certainly ended, and the
+        // bookkeeping that counters no longer need. Also find the expired objects that the edit would tear.
         self.remove_obsolete_entries();
         self.spared_expired = self.torn_in_expired_lives();
         self.tidy_counters();
 
         self.apply_action()?;
 
-        // Record which objects the write has removed. Then drop each `Kind::Overruled` mark, which hides a conflicting
-        // value, if that value is gone.
+        // Mark the objects that the write has removed. A `Kind::Overruled` mark keeps one value from being reported as
+        // a conflict, so drop those marks whose value is gone.
         if self.footing.is_exact {
             self.mark_removed_objects();
             self.forget_overruled();
@@ -156,7 +173,8 @@ impl<'a> Draft<'a> {
         all.dedup();
 
         if self.footing.is_exact {
-            // Record whether the write has removed a field, and drop the marks of PUTs of which no field is left.
+            // Add a mark if the write has removed a field. A PUT that wrote only the changed values has left a mark
+            // too, which goes once none of those values is left.
             self.mark_removed_field(&mut all);
             marks::drop_spent_partial_put_marks(&mut all);
         }
@@ -165,6 +183,7 @@ impl<'a> Draft<'a> {
 
     fn apply_action(&mut self) -> Result<(), DocumentError> {
         match &self.edit.action {
+            // A PUT with a context writes only what its client has changed (`draft/save.rs`).
             Action::Replace(fields) if self.author.seen.is_some() => self.save(fields),
             Action::Replace(fields) => self.replace_blindly(fields),
             Action::Patch(fields) => self.patch(fields),
@@ -177,7 +196,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Carries out a PUT without a context.
+    /// Carries out a PUT without a context, whose client counts as having seen everything that is stored here.
     fn replace_blindly(&mut self, fields: &Fields) -> Result<(), DocumentError> {
         // An object that keeps one of its members also keeps its own entry, so that a concurrent PUT does not conclude
         // that the object was removed.
@@ -224,6 +243,8 @@ impl<'a> Draft<'a> {
 
     /// Adds `amount` to the number at a path.
     fn add_to(&mut self, path: &Path, amount: i64) -> Result<(), DocumentError> {
+        // Before cluster version 8, the receipt of an increment is one of the entries. If a request with an
+        // `Idempotency-Key` finds its own, it is a retry, and must not add again.
         let request_id = Some(self.author.metadata.write_id).filter(|id| Metadata::is_chosen_by_client(*id));
         if let Some(id) = request_id
             && self.has_receipt(id)?
@@ -262,14 +283,15 @@ impl<'a> Draft<'a> {
 
     /// Adds an entry for the object at a path, unless the client has seen one that is still there.
     ///
-    /// The existing entry is not renewed. So a patch that only removes members does not bring back an object that a
-    /// concurrent write deletes.
+    /// The existing entry keeps its old dot, so a concurrent delete that has seen it still removes it. A new entry
+    /// would survive that delete, and a patch that only removes members would bring back an empty object.
     fn ensure_object(&mut self, path: &[u8]) {
         let mut existing: Vec<_> = self.current_at(path).filter(|entry| entry.kind == Kind::Object).collect();
         if existing.len() < OBJECT_ENTRIES_MAX && !existing.iter().any(|entry| self.has_seen(entry)) {
             self.add(path, Kind::Object, &[]);
         }
 
+        // Beyond the limit, the latest entries go.
         existing.sort_unstable_by_key(Entry::rank);
         for surplus in existing.iter().skip(OBJECT_ENTRIES_MAX) {
             self.discard(surplus);
@@ -295,7 +317,8 @@ impl<'a> Draft<'a> {
         self.add(path, kind, &varints(numbers));
     }
 
-    /// Refuses a write whose context has too little information to merge it exactly.
+    /// Refuses the write as `ContextTooOld`. Callers use it when they know too little of what the client has seen to
+    /// merge the write correctly.
     ///
     /// Before cluster version 8, such a refusal cannot be forwarded between nodes. This then returns `Ok`, and the
     /// caller goes on with its best guess.
@@ -325,8 +348,9 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // A tally also includes the earlier increments of its instance. It counts as seen only if the client has seen
-        // those too, because a reset must not remove unseen increments.
+        // A tally also includes the earlier increments of its instance, and a reset must not remove unseen ones. So it
+        // counts as seen only if the client has also seen all earlier requests of that instance, which the instance's
+        // head records. A head has a dot of its own, and `fields_dot` gives the dot of the same write's fields.
         let is_seen = |head_dot| self.author.has_seen(fields_dot(head_dot));
         let mut heads_of_instance = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
         heads_of_instance.any(|head| head.are_earlier_requests_known(&self.receipts, is_seen))
@@ -347,14 +371,16 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
 
-        // The client may have seen only some of the increments in a tally.
+        // The client may have seen only some of the increments in a tally. If it has read 10 and the tally is 11 by
+        // now, `take_seen` keeps the tally, and records that 10 of it are removed.
         if entry.kind == Kind::Tally
             && let Some(seen) = self.author.seen
         {
             return self.take_seen(&Tally::of(entry), seen);
         }
 
-        // An expired value may have to stay, in case an absent replica has renewed its document.
+        // If the write gives an expired field a new value, the old one may have to stay (`keeps_expired_value`). An
+        // absent replica may have renewed the old document, which must then be whole.
         if self.has_seen(&entry) && !self.keeps_expired_value(&entry) {
             self.remove(index);
         }
@@ -364,8 +390,9 @@ impl<'a> Draft<'a> {
     /// Whether the entry is part of an object that must stay whole (D5).
     fn is_spared(&self, entry: &Entry<'_>) -> bool {
         let is_part_of = |object: &&[u8]| {
-            // A value or a counter (`kind > Kind::Object`) at the object's own path is concurrent with the object, and
-            // not a part of it. If it were spared, the client that has removed it would still find it as a conflict.
+            // The paths of an object's members begin with the object's path. But a value or a counter (`kind >
+            // Kind::Object`) at exactly that path is not a part of the object: a concurrent write has put it there
+            // instead. If it were spared, the client that has removed it would still find it as a conflict.
             let is_concurrent_value = entry.path == *object && entry.kind > Kind::Object;
             entry.path.starts_with(object) && !is_concurrent_value
         };
@@ -376,7 +403,8 @@ impl<'a> Draft<'a> {
         self.spared_expired.iter().any(is_part_of) && !self.life.has(entry)
     }
 
-    /// Removes `held[index]`. For a tally, it also records how much was removed.
+    /// Removes `held[index]`. For a tally, it also records how much was removed (`take`). Otherwise a concurrent
+    /// increment, which turns a tally of 10 into 11, would bring the 10 back.
     fn remove(&mut self, index: usize) {
         let entry = self.held[index];
         self.kept[index] = false;

@@ -4,7 +4,11 @@
 //! candidate becomes the leader once a majority of the replicas has *promised* its round, that is, to refuse all
 //! earlier rounds. The [`Election`] state machine decides whom to ask, and this file carries out its actions.
 //!
-//! Requests that need an election in the same group share one.
+//! For example, a request on node A finds that round 4 belongs to B:
+//!
+//! 1. The request calls `elect`. Further requests in the same group wait for the same election.
+//! 2. `hold_election` asks A's own store and the other replicas to promise round 5. Each does so in `promise`.
+//! 3. With a majority, the store notes that A leads round 5, and the waiting requests continue.
 //!
 //! A node also holds elections after a refill (`elect_after_refill`). It may have forgotten its earlier promises, so
 //! its votes count again only once all replicas have promised it a new round.
@@ -45,9 +49,12 @@ impl Driver {
     /// Makes this node the leader of a key's group, and then calls `elected`
     /// ([`RegisterAction::Elect`](rondo_coordinator::register::RegisterAction::Elect)).
     ///
-    /// No election is held if this node already leads a round that is at least `above`, and later than `failed_in`, the
-    /// last round in which this node has tried the request. Say the request failed in round 4, because this node has
-    /// won round 5 for another request. It can then use round 5.
+    /// `above` is the highest round that has outvoted the request, and `failed_in` is the highest in which this node
+    /// has tried it. A new election is for a round higher than `above`.
+    ///
+    /// No election is needed if this node itself leads `above` or a later round, and the request has not failed in that
+    /// round. Say the request was tried in round 4, and was outvoted by round 5, which this node has won for another
+    /// request. It can simply use round 5, whereas an election for round 6 would outvote the other request in turn.
     pub(crate) fn elect(
         self: &Arc<Self>,
         token: Token,
@@ -66,8 +73,9 @@ impl Driver {
             return waiting.push(Box::new(elected));
         }
 
-        // This is read while the elections are locked, so that an election that has just ended counts.
-        // `since` is the epoch from which the partition has had its present replicas.
+        // The round that this node leads, if it has won it with the partition's present replicas (from the epoch
+        // `since` on). It is read while the elections are locked, so that an election that has just ended is not
+        // missed.
         let led_round = store.registers().leads(group, view.placement(token, n).since);
         if led_round.is_some_and(|round| round >= above && round > failed_in) {
             drop(under_way);
@@ -137,8 +145,12 @@ impl Driver {
         let above = above.max(store.registers().promised(group));
         let (mut election, mut actions) = start(group, above, &view);
 
+        // `planned` is the epoch for which the election has chosen its replicas. `restraint` is how long to hold back
+        // after a competitor's request for a promise: a few round trips.
         let planned = election.planned();
         let restraint = election.restraint();
+        // A replica that may have forgotten its promises refuses a `New` candidate, because it could promise one round
+        // to two leaders. It does take part in the election that follows a refill.
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
 
         // `patience` is the election's time limit for a given *pace*, the time that the nodes currently take to
@@ -156,6 +168,8 @@ impl Driver {
                     ElectionAction::PromiseHere(round) => {
                         let driver = self.clone();
                         rondo_host::spawn(async move {
+                            // If competitors are active until the deadline, no event is sent, and the election times
+                            // out.
                             if driver.let_competitors_finish(group, restraint, deadline).await {
                                 let promised = driver.promise(group, round, candidacy, planned).await;
                                 drop(events.send(ElectionEvent::Promised(promised)));
@@ -178,7 +192,8 @@ impl Driver {
                 }
             }
 
-            // The machine is told whenever no event has arrived for `LATE_AFTER`, and the deadline is then adjusted.
+            // Wait for the next event. After each `LATE_AFTER` without one, extend the deadline to suit the current
+            // pace, and give the state machine a `Late` event with the newest view.
             let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
             let event = match timeout_at(self.clock.instant(until), received.recv()).await {
                 Ok(event) => event.expect("invariant: `events` keeps the channel open"),
@@ -215,8 +230,11 @@ impl Driver {
         }
     }
 
-    /// Promises a round, and waits until everything from earlier rounds is on disk. If another node has a lease, it
-    /// first waits for the lease to end.
+    /// Promises a round, and waits until the promise and all writes from earlier rounds are on disk, so that the new
+    /// leader finds those writes.
+    ///
+    /// If this node has granted the present leader a lease, it first waits for the lease to end, because that leader
+    /// serves reads alone until then.
     pub(super) async fn promise(
         &self,
         group: LeaderGroup,
@@ -246,6 +264,7 @@ impl Driver {
             }
         }
 
+        // Only from here on does the store accept the new leader's writes.
         store.registers().note_promise(group, round);
         Ok(())
     }

@@ -1,18 +1,22 @@
-//! Removes the duplicates from what the replicas report, so that a write gets one event, once reads show it.
+//! Turns the replicas' reports of a write into one event for watchers, which is sent once reads show the write.
 //!
-//! Each replica *reports* the state of a key after every write that it stores. The first report of a write makes it
-//! *wait*. Further reports add to its *holders*, the nodes that have it. When there are enough holders that a read
-//! would show the write, its event is *due*. A state *dominates* another if it contains or replaces all its writes.
+//! Each replica *reports* the state of a key after every write that it stores. An event at the first report would be
+//! too soon: a client that then reads the key could still get the old value. So the write *waits*, and collects
+//! *holders*, the nodes that have it. With N = 3 and R = 2:
 //!
-//! `Visibility` says whether reads show a write. It is `Partial` while a read can miss the write, `AmongThoseUp` if a
-//! read can miss it although every replica that is up has it, and `Everywhere` once no read can miss it. An event is
-//! due from `AmongThoseUp` on.
+//! 1. A reports write x. A read from B and C would miss it (`Visibility::Partial`), so it waits.
+//! 2. B reports x, or a state that *dominates* it, which means that it contains or replaces all its writes. No read can
+//!    miss x (`Everywhere`), so its event is *due*.
+//! 3. C reports x. It has had its event, so the report is ignored.
 //!
-//! A replica can die before it reports a write, so a write does not wait for ever. An event that is sent before its
-//! write is `Everywhere` is *early*. It is repeated for each further replica that reports, until reads do show the
-//! write. So a client that reads the key after each event always ends up with the last value.
+//! A write does not wait for replicas that are down: its event is also due once all that are up have it
+//! (`AmongThoseUp`), or after five seconds. Such an event is *early*, because a read can still miss the write. It is
+//! repeated for each further replica that reports, until the write is `Everywhere`. So a client that reads the key
+//! after each event always ends up with the last value.
 //!
-//! The live watchers of a bucket share one `KeyStates`, and a client that catches up on missed events has its own.
+//! The caller passes reports to `add`, and takes the due events from `events`. The live watchers of a bucket share one
+//! `KeyStates`, and a client that catches up on missed events has its own.
+//!
 //! Reports come from each node's *log* of recent writes, where each has a *stamp*, a time in µs. An event's *id* is a
 //! stamp from which a client can resume.
 
@@ -73,7 +77,7 @@ struct LastEvent {
     number: u64,
     /// The merge of all writes that have had an event.
     object: Object,
-    /// Set while the event is early. These are the nodes that have all of `object`.
+    /// Set while the event is early, to the nodes that have all of `object`.
     early_holders: Option<Vec<NodeId>>,
 }
 
@@ -141,6 +145,7 @@ impl KeyStates {
         }
 
         let mut writes = self.waiting.remove(key).unwrap_or_default();
+        // Comparing the contexts first is a quick way to rule out most of the waiting writes.
         let is_known = writes.iter().any(|write| write.object.context == object.context && write.object == object);
         if !is_known {
             self.last_number += 1;
@@ -154,7 +159,8 @@ impl KeyStates {
             writes.push(WaitingWrite { number: self.last_number, holders, object: object.clone() });
         }
 
-        // The report counts for every waiting write that it dominates. If too many are waiting, the oldest is due too.
+        // The node becomes a holder of every waiting write that its report dominates, and the writes that reads now
+        // show are due. If too many are waiting, the first, which is the oldest, is due in any case.
         let mut must_make_room = writes.len() > WAITING_OF_KEY_MAX;
         writes.retain_mut(|write| {
             let mut visibility = Visibility::Partial;
@@ -174,7 +180,8 @@ impl KeyStates {
         self.keep_waiting(key, writes);
     }
 
-    /// Adds a report of writes that have already had their event. Repeats the event if it was early.
+    /// Adds a report of writes that have already had their event. If that was early, and the node is not one of its
+    /// holders yet, the event is repeated, because a read may show more than it did before.
     fn add_late(&mut self, node: NodeId, key: &str, object: &Object, visibility_of: VisibilityCheck<'_>) {
         let Some(sent) = self.sent.get_mut(key) else { return };
         let Some(holders) = &mut sent.early_holders else { return };
@@ -221,7 +228,8 @@ impl KeyStates {
         std::mem::take(&mut self.due)
     }
 
-    /// The id of the next events, if the logs have been read up to this stamp. It never passes a waiting write.
+    /// The id for the next events, if the logs have been read up to this stamp. It stays before the oldest waiting
+    /// write, so that a client that resumes from it does not skip that write.
     pub(super) fn id(&self, read_upto: u64) -> u64 {
         match self.arrivals.values().next() {
             Some((_, oldest)) => oldest.id.min(read_upto),
@@ -229,9 +237,12 @@ impl KeyStates {
         }
     }
 
-    /// Adapts a live event for a client that has already got the events remembered here, while it caught up. Returns
-    /// `None` if the event tells the client nothing new.
+    /// Adapts a live event for a client that has just caught up. `self` has the events that the client got while it did
+    /// so. Returns `None` if the live event tells it nothing new, and otherwise merges the two states, so that the
+    /// client never goes back to an older one.
     pub fn after_these(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
+        // An event without a key tells the client that events may be missing. It is passed on, and so is an expiry that
+        // the client has not had.
         let is_gap = event.key.is_empty();
         if is_gap || event.expired_us.is_some() {
             return if self.expiries.has(&event) { None } else { Some(event) };
@@ -242,7 +253,7 @@ impl KeyStates {
         Some(Arc::new(WatchEvent { is_from_feed: event.is_from_feed, ..merged }))
     }
 
-    /// Whether the last event of a key may have come before reads show its write.
+    /// Whether the last event of a key may have come before reads show its write. True if the key is not remembered.
     pub(super) fn is_early(&self, key: &str) -> bool {
         self.sent.get(key).is_none_or(LastEvent::is_early)
     }
@@ -293,17 +304,20 @@ impl KeyStates {
             return;
         }
 
-        // A register's new leader writes again what its predecessor had sent only to some replicas. That is a new
-        // version, but clients see no difference. It gets no event. `appearance` is what a client can see of a
-        // register.
+        // A register's new leader writes the present value again, under a new dot. What clients can see of it
+        // (`appearance`) stays the same, so it gets no event, unless the last one was early.
         let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
         if !was_early && is_restated {
             sent.object.merge(write.object.clone());
             return;
         }
 
-        // The event carries the earlier writes of the key too. If this write dominates them, its holders have the whole
-        // event. Otherwise no node is known to have all of it, and an early event starts with no holders.
+        // The event has the merge of this write and the key's earlier ones, so it is early if a read can miss any of
+        // them.
+        //
+        // - If this write dominates the earlier ones, its holders have the whole event.
+        // - Otherwise no node is known to have all of it. Say x had an early event, and this is a concurrent y. The
+        //   event has both, so it is early even if y is `Everywhere`, and starts with no holders.
         let dominates_earlier = write.object.dominates(&sent.object);
         let can_miss_earlier = was_early && !dominates_earlier;
         let is_early = visibility < Visibility::Everywhere || can_miss_earlier;
