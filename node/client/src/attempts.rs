@@ -5,6 +5,9 @@
 //! it may have been applied although it got no success. Later attempts are then marked as retries, and an error of the
 //! call says `maybe_applied`.
 //!
+//! Nodes are reached in two ways. An *endpoint* is an address that the program has configured, and may be a proxy. A
+//! *member* is a node whose address the client has learnt from the cluster's routing table.
+//!
 //! This file has the state and the loop. One turn of the loop goes through these files:
 //!
 //! | file | step |
@@ -53,7 +56,7 @@ pub struct Attempts {
 
     began: Instant,
 
-    /// When the time limit began to count, measured from `began`. Progress moves it under [`TimeLimit::RetryFor`].
+    /// When the time limit began to count, measured from `began`. Under [`TimeLimit::RetryFor`], progress restarts it.
     limit_counts_from: Duration,
 
     /// The random key that all attempts of a write share.
@@ -62,22 +65,24 @@ pub struct Attempts {
     /// The access token of the current attempt, if the client has a token file.
     file_token: Option<String>,
 
-    /// The source of the write's `Idempotency-Series` header. A retry or a hedge [ends](Series::end) the series.
+    /// The write's *series*, a sequence of writes that are sent one at a time. Its `Idempotency-Series` header tells
+    /// the nodes that the earlier writes will not be retried. A retry or a hedge [ends](Series::end) the series.
     series: Mutex<Option<Series>>,
 
     /// The failure of the first attempt that is in doubt.
     in_doubt: Option<Error>,
 
-    /// The time from which `Idempotency-Age` counts: when the attempt in doubt began, or else the latest attempt.
+    /// When the attempt in doubt began, or else the latest attempt. A retry has the time since then in its header
+    /// `Idempotency-Age`.
     age_counts_from: Instant,
 
     /// Whether another attempt may follow one that is in doubt.
     is_idempotent: bool,
 
-    /// The farthest that any attempt has got.
+    /// The farthest that any attempt has got, from `Distrusted` (the certificate was rejected) up to `Sent`.
     best_delivery: Delivery,
 
-    /// The last failure that a node has described. It says more about the cluster than another node's silence.
+    /// The last failure for which a node sent an error response. It is reported in preference to a later timeout.
     described_failure: Option<Error>,
 
     /// Set if the last attempt was hedged, and the loser of that race may have written something.
@@ -154,6 +159,7 @@ impl Attempts {
         let mut spares = Vec::new();
 
         if let Some(router) = &client.shared.router {
+            // This token is the hash of the request's key on the ring.
             if let Some(token) = request.token {
                 replicas = router.replicas(client, token);
             }
@@ -166,7 +172,7 @@ impl Attempts {
 
         let mut attempts = Self::with_members(client, replicas, spares);
 
-        // Begin at the first node that has not recently lost to a hedge.
+        // Begin at the first node that was not recently so slow that a hedge overtook it.
         let hedging = client.shared.hedging.lock();
         let is_healthy = |&node: &usize| !hedging.is_avoided(attempts.endpoint(node), attempts.began);
         attempts.current = (0..attempts.nodes.len()).find(is_healthy).unwrap_or(0);
@@ -179,9 +185,11 @@ impl Attempts {
     pub(crate) fn once(client: &Client, request: &Request, wait: Duration) -> Self {
         let mut attempts = Self::with_members(&client.retrying_for(wait), Vec::new(), Vec::new());
         attempts.policy = RetryPolicy::Once;
+        // Only for a write that sets or deletes a key does the `Idempotency-Key` make a retry harmless.
         attempts.is_idempotent = request.sets_key;
 
-        // Unlike an `Error`, an `Answer` cannot tell the caller that another attempt is in doubt.
+        // The caller gets a raw `Answer`, which cannot say that another attempt is in doubt. So if one attempt of a
+        // hedged write is rejected, wait for the outcome of the other.
         attempts.settings.needs_certainty |= request.is_write;
 
         attempts
@@ -307,6 +315,7 @@ impl Attempts {
                 self.age_counts_from = Instant::now();
             }
 
+            // The *kind* groups requests of similar latency. A request without one is not hedged.
             let may_run_twice = self.is_idempotent || !request.is_write;
             let hedged_kind = if may_run_twice { self.settings.hedged_kind(request) } else { None };
             let (answer, lines) = self.race(request, hedged_kind, self.settings.attempt_timeout, body_mode).await?;
@@ -330,8 +339,8 @@ impl Attempts {
 
         *self.series.get_mut() = match body_mode {
             BodyMode::Whole => Some(self.client.shared.series.take(request.token)),
-            // The next write of a series declares this one finished. But the writes behind a streamed response go on
-            // after its attempts have ended.
+            // A streamed write joins no series. It is still running when `Attempts` is dropped, and the next write of
+            // the series would wrongly declare it finished.
             BodyMode::Streamed => None,
         };
         Ok(())

@@ -1,6 +1,8 @@
 //! The [`Client`] type, the settings of each clone, and the methods that send a raw [`Request`].
 //!
-//! The typed calls, such as `get` and `put`, are in `calls/`.
+//! The typed calls, such as `get` and `put`, are in `calls/`. An *endpoint* is an address that the program has
+//! configured: a node or a proxy. For each request, an `Attempts` tries node after node, until it has an `Answer`
+//! (a raw HTTP response) or gives up.
 
 pub(crate) mod builder;
 
@@ -67,10 +69,11 @@ pub(crate) struct Shared {
     /// The counter behind [`Client::retries`].
     pub(crate) retries: AtomicU64,
 
-    /// The sources of `Idempotency-Series` headers that no write is using.
+    /// The *series* that no write is using. A series numbers consecutive writes in the header `Idempotency-Series`, so
+    /// that nodes can forget the earlier ones.
     pub(crate) series: IdleSeries,
 
-    /// When a node last said that the cluster is too old to keep receipts, by which it would recognise retries.
+    /// When a node last said that the cluster's version is too old to recognise the retry of an addition.
     pub(crate) lacked_receipts_at: Mutex<Option<Instant>>,
 
     pub(crate) on_warning: WarningHandler,
@@ -140,8 +143,8 @@ impl Client {
         Self { preferred_endpoint: Some(index % self.shared.endpoints.len()), ..self.clone() }
     }
 
-    /// Returns a clone that can use a bucket which rejects other clients with `bucket-lost`. It needs the scope
-    /// `admin`, and nodes of release 0.4.0 or later.
+    /// Returns a clone for a restore. It can use a bucket that has lost keys, and so rejects other clients with
+    /// `bucket-lost`. It needs the scope `admin`, and nodes of release 0.4.0 or later.
     #[must_use]
     pub fn restoring(&self) -> Self {
         Self { is_restoring: true, ..self.clone() }
@@ -157,7 +160,8 @@ impl Client {
     pub async fn send(&self, request: &Request) -> Result<Answer> {
         let mut attempts = Attempts::new(self, request);
 
-        // Unlike an `Error`, an `Answer` cannot tell the caller that another attempt may have been applied.
+        // An `Answer` cannot say that another attempt may have been applied. So if one attempt of a hedged write is
+        // rejected, wait for the outcome of the other.
         attempts.settings.needs_certainty |= request.is_write;
 
         attempts.send(request).await
@@ -210,7 +214,8 @@ impl Client {
         Self { settings, ..self.clone() }
     }
 
-    /// Returns a clone for a write whose caller cannot act on a rejection while another attempt may still be applied.
+    /// Returns a clone that, if one attempt of a hedged write is rejected, waits for the outcome of the other. That is
+    /// for callers such as `update`, which may start over only if the write was certainly not applied.
     pub(crate) fn needing_certainty(&self) -> Self {
         self.with_settings(RetrySettings { needs_certainty: true, ..self.settings })
     }

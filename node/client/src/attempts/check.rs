@@ -1,6 +1,8 @@
 //! Checks a node before it gets a request, for a client from [`Client::checking`](crate::Client::checking).
 //!
 //! The check reads the node's view of the ring. That shows both that the node responds, and which members it sees.
+//!
+//! `Attempts` is the state of one request: `nodes` are the nodes that could serve it, and `current` is the next to try.
 
 use std::time::Instant;
 
@@ -21,6 +23,7 @@ impl Attempts {
         let request = Request::get("/v1/partitions");
 
         while !self.nodes[self.current].is_checked {
+            // `race` sends the check. If the node is slow, it also asks another, and the winner becomes `current`.
             let is_cut_off = match self.race(&request, RequestKind::of(&request), timeout, BodyMode::Whole).await {
                 Ok((answer, _)) => answer.json().is_ok_and(|ring: Ring| is_cut_off(&ring)),
                 // The only endpoint has responded with an error. It gets the request all the same, because a node that
@@ -28,12 +31,14 @@ impl Attempts {
                 Err(error) if error.0.answer.is_some() && !error.is_busy() && self.nodes.len() == 1 => false,
                 Err(error) => return Err(error),
             };
+            // A node was reached, so a later failure must not be reported as "unreachable".
             self.best_delivery = Delivery::Sent;
 
             let node = &mut self.nodes[self.current];
             node.is_checked = true;
 
-            // A node that has already failed is tried only when all have, so no better one is left to move to.
+            // Move on from an endpoint that is cut off, and make later requests try it last. But stay if it has already
+            // failed in this request: such a node is tried only when all have failed, so no better one is left.
             if is_cut_off
                 && !node.has_failed()
                 && let Target::Endpoint(index) = node.target

@@ -1,7 +1,9 @@
 //! Sends one attempt to one node, with the client's own headers and within the timeouts.
 //!
 //! `race.rs` calls this for each attempt, and for its *hedge*: the second attempt that runs beside a late one. A
-//! response after which another attempt may succeed comes back as an error.
+//! response after which another attempt may succeed, such as a 503, comes back as an error.
+//!
+//! `Attempts` is the state that all attempts of one request share: its `nodes`, its time limit and its idempotency key.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -63,6 +65,7 @@ impl Attempts {
         let mut time_left = Duration::MAX;
 
         if let TimeLimit::Within(total) = self.settings.time_limit {
+            // With 9 s in total and three or more nodes, each node may be silent for at most 3 s.
             let share = total / self.nodes.len().min(NODES_PER_TIMEOUT) as u32;
             attempt_timeout = attempt_timeout.min(share);
             time_left = total.saturating_sub(self.began.elapsed());
@@ -79,13 +82,14 @@ impl Attempts {
 
     /// Fails unless this response is the result of the request.
     fn require_final(&self, request: &Request, answer: &Answer) -> Result<()> {
-        // Outside the API, the caller wants the response as it is, such as the 503 of `/readyz` or a page of the
-        // console.
+        // Outside the API, a caller of `send_once` wants the response as it is, such as the 503 of `/readyz` or a page
+        // of the console.
         let is_outside_api = !request.path.starts_with("/v1/");
         if self.policy == RetryPolicy::Once && is_outside_api && answer.status != StatusCode::TOO_MANY_REQUESTS {
             return Ok(());
         }
 
+        // A proxy may send its login form with the status 200.
         answer.reject_web_page()?;
         if answer.status.is_success() {
             return Ok(());
@@ -98,6 +102,7 @@ impl Attempts {
             return Err(error.with_kind(ErrorKind::Unavailable));
         }
 
+        // `may_pass` means that the failure is temporary. Any other error status is the final response.
         if error.may_pass() { Err(error) } else { Ok(()) }
     }
 
@@ -129,6 +134,7 @@ impl Attempts {
         ];
 
         let (mut answer, mut lines) = match &self.nodes[attempt.node].target {
+            // An endpoint is an address that the program has configured. A member is one from the routing table.
             Target::Endpoint(_) => {
                 let transport = attempt.connection.as_ref().unwrap_or(&self.client.shared.transport);
                 transport.exchange(endpoint, request, &headers, timeout, &attempt.connection_status).await?
@@ -148,8 +154,8 @@ impl Attempts {
 
     /// The value of `Idempotency-Series` for a write.
     fn series_header(&self, request: &Request) -> Option<String> {
-        // A series lets the nodes forget a write once it has its response. But a caller that has chosen its own
-        // idempotency key may retry the write even after that (K1).
+        // This header numbers the client's writes, so that nodes can forget a write once the next one arrives. But a
+        // caller that has chosen its own idempotency key may retry the write even after that, so it gets none (K1).
         if request.has_header(KEY_HEADER) {
             return None;
         }

@@ -3,6 +3,10 @@
 //!
 //! Every node is tried once without a pause. After that, each has its own time for a retry (`retry_at`), and the node
 //! with the earliest one is next. An attempt is *in doubt* if it may have been applied although it failed.
+//!
+//! `Attempts` is the state of one request. Each of its `nodes` is an *endpoint* (an address that the program has
+//! configured) or a *member* (one from the routing table), and `current` is the node being tried. `best_delivery` is
+//! how far any attempt has got: `Distrusted` (a bad certificate), `NotConnected`, `Silent` or `Sent`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,14 +18,16 @@ use super::{Attempts, JitteredBackoff, RetryPolicy, Target, TimeLimit};
 use crate::error::Delivery;
 use crate::{Answer, Error, ErrorKind, Result};
 
-/// How long [`RetryPolicy::Once`] follows the `Retry-After` of responses other than 429. A missing quorum seldom
-/// returns soon, and the caller wants to hear of it.
+/// How long [`RetryPolicy::Once`], the policy of `send_once`, obeys the `Retry-After` of responses other than 429. A
+/// missing quorum seldom returns soon, and the caller wants to hear of it.
 const OUTAGE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Attempts {
     /// Records a failed attempt, moves to the next node, and waits until that may be tried. If there is no next
     /// attempt, returns the error of the whole request.
     pub async fn failed(&mut self, error: Error) -> Result<()> {
+        // A later write in the same `Idempotency-Series` would let the replicas forget this one. They must remember it,
+        // to recognise its attempts as one write.
         if let Some(series) = self.series.get_mut() {
             series.end();
         }
@@ -29,6 +35,7 @@ impl Attempts {
             self.in_doubt.get_or_insert_with(|| error.clone());
         }
 
+        // Give up if the error is not temporary (`may_pass`), or if a retry could apply the write twice.
         let could_apply_twice = self.maybe_applied() && !self.is_idempotent;
         if !error.may_pass() || could_apply_twice {
             return Err(error.or_maybe_applied(self.maybe_applied()));
@@ -98,6 +105,7 @@ impl Attempts {
         self.best_delivery = self.best_delivery.max(error.0.delivery);
         self.postpone_current_node(error);
 
+        // A *problem* is a node's own description of an error. The caller learns more from it than from a timeout.
         if error.problem_name().is_some() {
             self.described_failure = Some(error.clone());
         }
@@ -108,7 +116,7 @@ impl Attempts {
     fn postpone_current_node(&mut self, error: &Error) {
         let was_silent = error.0.delivery == Delivery::Silent;
 
-        // Behind a load balancer, other pooled connections may lead to the same silent node.
+        // Retry on a new connection. Behind a load balancer, other pooled connections may lead to the same silent node.
         if was_silent {
             let connection = self.client.shared.transport.for_new_connection();
             self.nodes[self.current].connection = Some(Arc::new(connection));
@@ -121,8 +129,8 @@ impl Attempts {
         let backoff_ends_at = self.began.elapsed() + self.nodes[self.current].backoff.next_pause();
         let retry_at = backoff_ends_at.saturating_add(extra_wait);
 
-        // A node can be a candidate twice: as an endpoint, and as a member from the routing table. A failure usually
-        // counts for both. But a member can fail for reasons of routing alone, and then still serve as an endpoint.
+        // One address can be in `nodes` twice: as an endpoint and as a member. A failure usually counts for both. But a
+        // member can fail for reasons of routing alone, and its address may then still work as an endpoint.
         let is_fault_of_address = self.nodes[self.current].is_endpoint() || has_hung || error.problem().is_some();
         let address = self.endpoint(self.current).clone();
 
@@ -138,12 +146,13 @@ impl Attempts {
     fn avoid_in_later_requests(&self, node: usize, error: &Error) {
         match &self.nodes[node].target {
             Target::Endpoint(index) => {
+                // A 429 shows that the endpoint is up.
                 if !error.is_busy() {
                     self.client.shared.failed_at.lock()[*index] = Some(Instant::now());
                 }
             }
             Target::Member(member) => {
-                // A member that describes any other problem is up and serves clients.
+                // Avoid a member that gave no description, or is not ready. With any other problem, it is serving.
                 if matches!(error.problem_name(), None | Some("not-ready")) {
                     member.avoid();
                 }
@@ -166,6 +175,7 @@ impl Attempts {
             return true;
         }
 
+        // The caller has asked not to wait if no node accepts a connection.
         if have_all_failed && self.settings.fails_fast && !self.best_delivery.may_have_arrived() {
             return true;
         }
@@ -173,6 +183,7 @@ impl Attempts {
         let time_used = self.began.elapsed() - self.limit_counts_from;
         let next_attempt_at = time_used.saturating_add(pause);
 
+        // `Within` is a hard deadline. Under `RetryFor`, every node gets its first attempt, however late.
         match self.settings.time_limit {
             TimeLimit::Within(timeout) => next_attempt_at >= timeout,
             TimeLimit::RetryFor(time) => have_all_failed && self.is_too_late_to_retry(next_attempt_at, time),

@@ -2,6 +2,9 @@
 //!
 //! The request itself must be sent only twice, but the next connection may lead to the same frozen node. So the client
 //! searches with *probes*: cheap requests for `/readyz`, of which it can send many.
+//!
+//! `Attempts` is the state of one request. Its `nodes` could serve the request, and `current` is the one that is late.
+//! Only *endpoints* are probed: the addresses that the program has configured, which may be load balancers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +38,7 @@ impl Attempts {
     /// Probes the other endpoints and then the current one, again and again, until one responds. Earlier probes keep
     /// running. `measured_delay` is the time after which such a request is late, by the client's measurements.
     pub(super) async fn probe_until_response(&self, measured_delay: Duration) -> HedgeTarget {
-        // On a slow cluster, a probe needs more time. Further ones would only add handshakes to the load.
+        // Leave at least the usual latency between probes. On a slow cluster, more of them would only add to the load.
         let usual_latency = measured_delay / 2;
         let mut probes = FuturesUnordered::new();
 
@@ -55,7 +58,7 @@ impl Attempts {
     fn endpoints_to_probe(&self) -> Vec<usize> {
         let mut nodes = Vec::from_iter((0..self.nodes.len()).filter(|&node| self.is_alternative_endpoint(node)));
 
-        // Endpoints that have not lost a race against a hedge come first, and then those whose loss is oldest.
+        // First come the endpoints that no hedge has ever overtaken, and then those where that happened longest ago.
         let hedging = self.client.shared.hedging.lock();
         nodes.sort_by_key(|&node| hedging.lost_at(self.endpoint(node)));
 

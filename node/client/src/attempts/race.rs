@@ -4,7 +4,12 @@
 //! waits for that during a *grace period*. If the other attempt stays silent, the write is *in doubt*, and its error
 //! says `maybe_applied` (K6).
 //!
-//! [`crate::hedging`] decides when an attempt is late, and whether the client can afford a hedge.
+//! Each result gets a `Verdict`: `Failure` (no response, or a node that cannot serve), `Rejection` (such as a failed
+//! condition) or `Success`. The higher one wins. [`crate::hedging`] decides when an attempt is late, and keeps a budget
+//! that limits the number of hedges.
+//!
+//! `Attempts` is the state of one request. Each of its `nodes` is an *endpoint* (an address that the program has
+//! configured, perhaps a proxy) or a *member* (one from the routing table), and `current` is the node being tried.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +27,7 @@ use crate::hedging::{GRACE_MIN, LateAttempt, RequestKind, Verdict};
 use crate::http::transport::{BodyMode, Transport};
 use crate::{Answer, Error, Lines, Request, Result};
 
-/// How often per hedge delay a late attempt checks whether it may be hedged by now.
+/// A late attempt that may not be hedged yet asks again this many times per hedge delay.
 const ADMISSION_CHECKS_PER_DELAY: u32 = 4;
 
 type Response = Result<(Answer, Lines)>;
@@ -66,8 +71,9 @@ impl RetrySettings {
     pub(super) fn hedged_kind(&self, request: &Request) -> Option<RequestKind> {
         self.hedge_after?;
 
-        // A hedge bypasses the check of `Client::checking`, so it may reach a node that is cut off. That is safe only
-        // for a request on keys, which needs a quorum. A count needs one too, but costs too much to run twice.
+        // `Client::checking` (`check_timeout`) keeps requests from nodes that are cut off, but a hedge skips its check.
+        // That is safe only for a request on keys, for which such a node would lack a quorum. A count needs a quorum
+        // too, but costs too much to run twice.
         let may_bypass_check = request.path.starts_with("/v1/kv/") && !request.path.contains("count=");
         if self.check_timeout.is_some() && !may_bypass_check {
             return None;
@@ -152,6 +158,8 @@ impl Attempts {
         };
 
         // 3. Run both attempts.
+        // A later write in the same `Idempotency-Series` would let the replicas forget this one. They must remember it,
+        // to recognise the two attempts as one write.
         if let Some(series) = self.series.lock().as_mut() {
             series.end();
         }
@@ -198,6 +206,7 @@ impl Attempts {
         sleep(late.delay).await;
 
         loop {
+            // A response that is still arriving is not late.
             let is_silent = first.received_at.lock().elapsed() >= late.delay;
             if is_silent && self.client.shared.hedging.lock().admit(late, Instant::now()) {
                 return;
@@ -224,7 +233,8 @@ impl Attempts {
         let others = untried.filter(|&node| self.endpoint(node) != late.node);
 
         let best = others.min_by_key(|&node| {
-            // An endpoint can be another name of a member, or a proxy for it. Two members are certainly two nodes.
+            // Prefer a node that never lost a race, or lost longest ago. Then prefer one of the same sort as the late
+            // node: an endpoint can be another name of a member, or a proxy for it, but two members are two nodes.
             let may_be_late_node = is_member(node) != is_member(self.current);
             (hedging.lost_at(self.endpoint(node)), may_be_late_node)
         })?;
@@ -255,6 +265,7 @@ impl Attempts {
             return Duration::ZERO;
         }
 
+        // The caller cannot handle "may have been applied", so the other attempt gets a whole timeout.
         if self.settings.needs_certainty {
             return self.settings.attempt_timeout;
         }

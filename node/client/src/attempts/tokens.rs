@@ -1,4 +1,7 @@
 //! Retries an attempt that got a 401, if the client's token file offers another access token (K7).
+//!
+//! The token file can be replaced while the client runs. `Attempts` is the state of one request, and its `file_token`
+//! is the token that the last attempt has sent.
 
 use std::time::Duration;
 
@@ -41,7 +44,7 @@ impl Attempts {
             return false;
         }
 
-        // Half of the remaining time is kept for the request itself.
+        // A new token may be about to arrive in the file. Wait for it, but keep half of the time left for the request.
         let wait_max = match self.settings.time_limit {
             TimeLimit::Within(total) => total.saturating_sub(self.began.elapsed()) / 2,
             TimeLimit::RetryFor(_) => Duration::MAX,
@@ -50,6 +53,7 @@ impl Attempts {
 
         self.file_token = match replacement {
             Replacement::New(token) => Some(token),
+            // This is the last token that has worked. The one in the file may be incomplete, or not valid yet.
             Replacement::Previous(token) => {
                 let warning =
                     format!("the access token in {} was rejected; trying the previous one", file.path().display());

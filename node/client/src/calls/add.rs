@@ -1,8 +1,8 @@
-//! Adds to a number, so that the addition counts at most once even if it is retried (K2).
+//! Sends `Client::add`, the addition to a number, so that it counts at most once even if it is retried (K2).
 //!
 //! From cluster version 8 on, a key keeps a *receipt* of each recent write, by which it recognises a retry. It rejects
-//! a retry whose first attempt it may have forgotten. An addition requires that version in a header, and is then
-//! retried like any other write.
+//! a retry whose first attempt it may have forgotten. So an addition carries a header that demands that cluster
+//! version, and can then be retried like any other write.
 //!
 //! An older cluster rejects that header. The client then reads the key first, and sends the context of that read with
 //! each retry, in the parameter `repeats`. From it, a node can tell whether it may have forgotten the first attempt.
@@ -65,6 +65,7 @@ impl Call<Add> {
         self.set(|operation| operation.max = Some(highest))
     }
 
+    /// Runs the addition when the call is awaited, and returns the sum.
     pub(super) async fn add_once(self) -> Result<i64> {
         let operation = self.operation?;
         let request = operation.request_without_value();
@@ -87,6 +88,8 @@ impl Call<Add> {
 }
 
 /// Adds in a cluster below version 8.
+///
+/// `attempts.attempt` sends one request. `attempts.failed` moves on to the next node, or gives up with an error.
 async fn add_without_receipts(mut attempts: Attempts, operation: &Operation) -> Result<i64> {
     let addition = operation.request_without_value();
 
@@ -96,8 +99,8 @@ async fn add_without_receipts(mut attempts: Attempts, operation: &Operation) -> 
     let mut unknown_outcomes = 0;
 
     loop {
-        // A retry needs the context from before the attempt that may have been applied, so it does not read again.
-        // Neither does a call that is rate-limited: each further read could use up what the limit allows.
+        // Read the context first, with two exceptions. A retry needs the context from before the attempt that may have
+        // been applied. And in a rate-limited call, each further read could use up what the limit allows.
         let is_retry = is_sent && attempts.maybe_applied();
         if !is_retry && !is_rate_limited {
             match read_context(&mut attempts, operation).await {
@@ -132,6 +135,7 @@ async fn add_without_receipts(mut attempts: Attempts, operation: &Operation) -> 
                 return Err(error.with_kind(ErrorKind::Unavailable));
             }
 
+            // The failure may be temporary (`may_pass`), but without a context a retry could count twice.
             let cannot_retry = context.is_none() || unknown_outcomes > UNKNOWN_OUTCOMES_MAX;
             if error.may_pass() && cannot_retry {
                 return Err(error.with_kind(ErrorKind::Unavailable));

@@ -4,7 +4,7 @@
 //! is *open* until it has a final result, and a retry sends only the open lines.
 //!
 //! Operations on one key must keep their order, even if one of them is retried. So they go into separate requests, each
-//! of which is finished before the next begins.
+//! of which is finished before the next begins. A key is identified here by its `token`, its hash on the ring.
 
 mod slot;
 
@@ -40,7 +40,7 @@ pub(super) struct WrittenLine {
     /// Whether the node has marked the result as that of an earlier attempt.
     pub(super) is_replayed: bool,
 
-    /// Whether this call has retried or hedged the write.
+    /// Whether this call has retried the write, or *hedged* it: sent a second attempt beside a slow one.
     pub(super) was_resent: bool,
 }
 
@@ -48,7 +48,8 @@ pub(super) struct WrittenLine {
 struct PreparedRequest {
     request: Request,
 
-    /// Whether it requires a cluster that keeps receipts. Only such a cluster recognises the retry of an addition.
+    /// Whether it demands a cluster that keeps *receipts*, a key's records of its recent writes. Only such a cluster
+    /// recognises the retry of an addition.
     requires_receipts: bool,
 }
 
@@ -133,7 +134,7 @@ impl Client {
         let requests = if headers.is_empty() || slots.is_empty() {
             split_into_requests(&mut slots)
         } else {
-            // A node recognises a line by the idempotency key of its request and its position in that. So a batch with
+            // A node recognises a retried line by the request's idempotency key and the line's number. So a batch with
             // the caller's own key must be one request.
             vec![slots.iter_mut().collect()]
         };
@@ -170,6 +171,7 @@ impl Client {
         headers: &BatchHeaders,
         has_results: &mut bool,
     ) -> Result<()> {
+        // `attempt` sends one request. `failed` moves on to the next node, or gives up with an error.
         let mut attempts = Attempts::new(self, &build_request(slots, headers));
 
         loop {
@@ -201,6 +203,7 @@ impl Client {
             };
 
             for slot in slots.iter_mut() {
+                // Without receipts, an addition that may have been applied is not retried.
                 slot.close_if_unsafe_to_retry(requires_receipts);
             }
             give_up_overtaken(slots);
@@ -209,7 +212,7 @@ impl Client {
                 return Err(attempts.final_error(failure, &request));
             }
 
-            // A rate limit lets other keys through meanwhile, so it is no reason to give up.
+            // A rate limit is no reason to give up: the cluster is working, and lets other keys through meanwhile.
             if failure.problem_name() == Some("rate-limited") {
                 attempts.restart_time_limit();
             }
@@ -277,13 +280,16 @@ impl PlannedRequest<'_> {
     }
 }
 
-/// Distributes the lines over requests, so that no request is too large or has a key twice. A node goes on after a line
-/// that it rejects, so the retry of that line would come after later lines of the same request.
+/// Distributes the lines over requests, so that no request is too large or has a key twice.
+///
+/// With two lines on one key in a request, the first could fail and the second succeed. The retry of the first would
+/// then reverse their order.
 fn split_into_requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
     let mut requests: Vec<PlannedRequest<'_>> = Vec::new();
 
-    // The index of the first request that may take a further line: of any key, and of each key that has one already.
+    // The index of the first request that may still have room.
     let mut first_with_room = 0;
+    // For each key, the index of the request after the one that has its latest line.
     let mut first_for_key = HashMap::new();
 
     for slot in slots {

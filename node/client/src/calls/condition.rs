@@ -12,6 +12,7 @@ const IMPOSSIBLE_ETAG: &str = "no-value";
 /// The conditions that a caller has set. The node rejects those that contradict each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Condition {
+    /// The version that `if_unchanged` has named. It has no ETag if the key had no value.
     pub(crate) unchanged_since: Option<Version>,
     pub(crate) needs_value: bool,
     pub(crate) needs_absence: bool,

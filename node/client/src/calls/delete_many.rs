@@ -37,11 +37,14 @@ struct Line {
 }
 
 impl Client {
-    /// Deletes the keys that begin with `prefix`. An empty prefix matches all keys, but a strict bucket rejects it.
+    /// Deletes the keys that begin with `prefix`.
+    ///
+    /// An empty prefix matches all keys. A *strict* bucket, which refuses likely mistakes, rejects it.
     ///
     /// A value that is written meanwhile may be deleted too. The client's timeout counts from the last progress.
     pub fn delete_many(&self, bucket: &str, prefix: &str) -> DeleteMany {
         let request = Request::new(Method::DELETE, format!("/v1/kv/{}", encoded(bucket)));
+        // If the prefix lies within one group, the request goes straight to a replica of that group.
         let request = request.routed_to_group(KeyGroup::of_prefix(bucket, prefix));
 
         DeleteMany { client: self.clone(), request, prefix: Some(prefix.into()) }
@@ -101,8 +104,9 @@ impl DeleteMany {
     }
 
     async fn send(&self, request: &Request) -> Result<u64> {
-        // Each node is checked before it gets the request. A frozen node would run it when it wakes up, and delete the
-        // values that the keys have by then.
+        // `checking` makes sure that a node responds before it gets the request. A frozen node would run the request
+        // when it wakes up, and delete the values that the keys have by then. `retrying_for` makes the timeout count
+        // from the last progress.
         let settings = self.client.settings;
         let client = self.client.retrying_for(settings.time_limit.duration()).checking(settings.attempt_timeout);
 
@@ -118,7 +122,7 @@ impl DeleteMany {
                 attempts.record_progress();
             }
 
-            // The node had begun, so it may have deleted more keys than it has reported.
+            // Move on to the next node, or give up. This node had begun, so it may have deleted more than it reported.
             attempts.failed(error.or_maybe_applied(true)).await?;
         }
     }

@@ -21,6 +21,7 @@ const PAGE_VALUES: u64 = 100;
 
 /// The keys of a listing with their values. Read them with [`next`](Self::next).
 pub struct Dump {
+    /// Chooses the node for each request, and decides after a failure whether to try another.
     attempts: Attempts,
     request: Request,
 
@@ -48,7 +49,7 @@ struct QueryPage {
 
     is_last: bool,
 
-    /// The number of keys that the index has skipped, as the first page has reported it.
+    /// The number of keys that the index has left out because they exceed its limits. Only the first page reports it.
     skipped: usize,
 }
 
@@ -189,6 +190,7 @@ impl Dump {
                 }
                 Err(error) => {
                     self.response = None;
+                    // Unless this gives up, the next turn of the loop resumes at another node, after the last key.
                     self.attempts.failed(error).await?;
                 }
             }

@@ -25,7 +25,8 @@ const NANOSECONDS_PER_SECOND: u128 = 1_000_000_000;
 /// The kinds of a [`Call`]. Each enum is a kind, and each trait is a group of kinds that share some options.
 #[allow(missing_docs, reason = "the methods of `Client` and `Call` describe them")]
 pub mod kinds {
-    /// Takes the list of groups, and then each kind with the groups that it belongs to.
+    /// Takes the list of groups, and then each kind with the groups that it belongs to. `Delete: Writes, Replaces`
+    /// gives a `Call<Delete>` the options in the blocks `impl<K: Writes>` and `impl<K: Replaces>` below.
     macro_rules! kinds {
         ($($group:ident),+; $($kind:ident: $($of:ident),+;)+) => {
             $(pub trait $group {})+
@@ -177,8 +178,8 @@ impl<K> Call<K> {
         let mut attempts = Attempts::new(&self.client, &request);
         let answer = attempts.send(&request).await?;
 
-        // A delete or renewal that expects no value is sent with a condition that always fails (`condition.rs`). It has
-        // succeeded if the 412 has no ETag.
+        // Nodes reject `If-None-Match` on a delete or a renewal. If one of these expects that the key has no value, it
+        // is sent with an `If-Match` that always fails instead. A 412 without an ETag then confirms the absence.
         let is_absent = answer.status == StatusCode::PRECONDITION_FAILED && answer.etag().is_none();
         let confirms_absence = is_absent && operation.condition.only_confirms_absence(operation.op);
 

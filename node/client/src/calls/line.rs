@@ -1,4 +1,7 @@
-//! A *line*: one operation of a batch or a transaction, as a line of JSON. The response has a line with each result.
+//! Builds a *line*, one operation of a batch or a transaction as a line of JSON, and interprets its result.
+//!
+//! A line comes from a typed call such as `client.put(…)`, or from the caller's own JSON. The response has a line with
+//! each result, which is parsed as a `Stored`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -29,8 +32,8 @@ pub(super) struct Line {
     /// The hash of the line's key on the ring. The client also uses it to find lines on the same key.
     pub(super) token: Token,
 
-    /// Whether the line deletes a key on the condition that it has no value. It is sent with a condition that always
-    /// fails, and that failure counts as a success if the key has no value (`condition.rs`).
+    /// Whether the line deletes a key on the condition that it has no value. Nodes reject that condition on a delete,
+    /// so the line has an `if_match` that always fails. A 412 without an ETag then confirms the absence.
     pub(super) only_confirms_absence: bool,
 }
 

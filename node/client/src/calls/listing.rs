@@ -1,4 +1,4 @@
-//! Lists or counts the keys of a bucket, a page at a time.
+//! Lists or counts the keys of a bucket, a page at a time, for `Client::list`.
 //!
 //! Each page ends with a cursor, from which any node can serve the next page. `query.rs` adds the options that make a
 //! listing a *query* on a secondary index, and `dump.rs` reads a listing with its values.
@@ -16,7 +16,7 @@ use crate::{Client, Item, Items, Page, Request, Result, encoded};
 /// The most keys in one page.
 const PAGE_KEYS: u64 = 1_000;
 
-/// The most keys that one request counts, so that it ends well within a timeout. Any node can count the next ones.
+/// The most keys that one request counts, so that it ends well within a timeout. A further request continues the count.
 const COUNTED_KEYS: u64 = 10_000;
 
 /// A listing. Its methods set options, and [`keys`](Self::keys) or [`pages`](Self::pages) reads it.
@@ -35,7 +35,7 @@ pub struct Listing {
     pub(super) is_query: bool,
 }
 
-/// A key or a folder.
+/// A key, or a *folder*: the common prefix of several keys in a listing with a `delimiter`.
 #[derive(Clone, Debug)]
 pub enum Listed {
     /// A key, with its ETag and size.

@@ -1,7 +1,8 @@
 //! A distributed lock: its options ([`Locking`]) and the handle of its holder ([`Lock`]).
 //!
 //! A lock is a key with a TTL in a linearizable bucket. A counter under `fences/` gives each holder a higher *fencing
-//! number* than the one before. `lease.rs` takes, renews and releases the lock, and `queue.rs` orders the waiters.
+//! number* than the one before. A `Lease` (`lease.rs`) takes, renews and releases the lock. A `Waiter` (`queue.rs`) is
+//! this client's place in the queue of those who wait for it.
 
 mod lease;
 mod queue;
@@ -42,6 +43,7 @@ pub struct Locking {
 #[must_use = "a lock is released when it is dropped"]
 pub struct Lock {
     fence: u64,
+    /// The time until which no other client can hold the lock. The task advances it with each renewal.
     until: watch::Receiver<Instant>,
     renewal_error: watch::Receiver<Option<Error>>,
 

@@ -70,7 +70,8 @@ pub(crate) struct Operation {
     #[serde(skip)]
     pub(crate) value: Option<Value>,
 
-    /// Whether a value without an expiry time never expires, instead of getting the TTL of its bucket.
+    /// Whether a value without an expiry time never expires, instead of getting the TTL of its bucket. `update` sets
+    /// this to keep the expiry of the old value.
     #[serde(skip)]
     pub(crate) is_expiry_exact: bool,
 }
@@ -172,6 +173,7 @@ impl Operation {
             line.push(b',');
 
             let field_start = line.len();
+            // This appends `"base64":"…"` for a put, or `"value":…` for a patch.
             payload.push(&mut line);
 
             // `ValueForm` calls the field `value`, but a JSON Patch has a field of its own.

@@ -1,4 +1,6 @@
-//! Reads one key: its values, including all siblings, or only its metadata.
+//! Runs `Client::get`, which reads one key: its values, including all siblings, or only its metadata.
+//!
+//! A node responds with 409 if the key has several siblings. The client then fetches each with a request of its own.
 
 use std::fmt::Display;
 
@@ -129,7 +131,7 @@ fn parse_date(text: &str) -> Option<Timestamp> {
     time.try_into().ok()
 }
 
-/// Fetches each sibling that a 409 response lists, because that response does not have JSON values byte for byte.
+/// Fetches each sibling that a 409 response lists, because that response does not keep the exact bytes of JSON values.
 /// Returns `None` if one of them is gone by now.
 async fn read_siblings(client: &Client, request: &Request, conflict: &Answer) -> Result<Option<Vec<Value>>> {
     /// The response, or one of its siblings, with only the ETags. The values are skipped, because their JSON may be too

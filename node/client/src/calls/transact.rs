@@ -57,8 +57,9 @@ impl Client {
                 Err(error) => return Err(error),
             };
 
-            // An attempt that got no response may still be on its way. It is certain to fail only if it needs an ETag
-            // that has been replaced, because an ETag never returns. The absence of a value can return.
+            // An earlier attempt that got no response may still be on its way, and starting over could then apply the
+            // change twice. That attempt is certain to fail only if it needs an ETag that has been replaced, because an
+            // ETag never returns. "The key has no value", in contrast, can become true again.
             let changed = index_of_changed_key(&error, keys);
             let has_lost_etag = changed.is_some_and(|index| seen[index].version.etag.is_some());
             if error.maybe_applied() && !has_lost_etag {
@@ -68,8 +69,8 @@ impl Client {
             sleep(backoff.next_pause()).await;
             let current = self.run_transaction(None, &reads).await?;
 
-            // A node names only one of the lines that fail. That may be a call which `decide` has derived from an
-            // outdated value. So its rejection is the result only if the keys are still as they were read.
+            // Return a rejection for another cause only if the keys are still as they were read. A node names only one
+            // of the lines that fail, and `decide` may have derived that line from an outdated value.
             if changed.is_none() && have_same_etags(&current, &seen) {
                 return Err(error);
             }
@@ -92,8 +93,8 @@ impl Client {
         let call_count = calls.len();
         let lines = with_conditions(calls, keys, seen)?;
 
-        // A key without a value has no ETag whose replacement would rule out a late attempt. So after a rejection, the
-        // client has to wait for the other attempt of a hedged request.
+        // A slow request is sent twice (*hedged*). If one attempt is rejected, a replaced ETag rules out the other too.
+        // A key without a value has no ETag, so the client must then wait for the other attempt's outcome.
         let lacks_etag = seen.iter().any(|entry| entry.version.etag.is_none());
         let client = if lacks_etag { &self.needing_certainty() } else { self };
         let mut results = client.run_transaction(None, &lines).await?;
@@ -157,8 +158,8 @@ fn require_unchanged(fields: LineFields, entry: &Entry) -> Result<Line> {
         return Line::of_fields(fields, &[("if_match", etag.as_str())]);
     }
 
-    // The delete of a key without a value has no effect, so a node rejects `if_none_match` on it. A check does the
-    // same.
+    // Deleting a key without a value has no effect, so a node rejects `if_none_match` on a delete. Send a check of that
+    // condition instead.
     if rondo_text::is_word(&string_field(&fields, "op"), "delete") {
         return Line::of_fields(fields, &[("op", "check"), ("if_none_match", "*")]);
     }

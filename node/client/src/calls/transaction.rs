@@ -65,14 +65,16 @@ impl Client {
     /// Sends a transaction, and returns the result of each line as JSON.
     ///
     /// Every cluster that has transactions also recognises retries by their `Idempotency-Key`. So a transaction is
-    /// retried and hedged like a put, even if it has additions (K2).
+    /// retried like a put, even if it has additions (K2).
     async fn send_transaction(&self, key: Option<IdempotencyKey>, lines: &[Line]) -> Result<Vec<Bytes>> {
         let body = Vec::from_iter(lines.iter().map(|line| &line.text[..])).join(&b'\n');
 
         let mut request = Request::new(Method::POST, PATH).header("Content-Type", "application/x-ndjson").body(body);
         request.is_write = lines.iter().any(|line| line.verb != Verb::Get);
+        // For the same reason, a second attempt may run beside a slow one.
         request.may_overlap = true;
         request.keys = lines.len().max(1);
+        // The request is routed to a replica of the key with this hash.
         request.token = primary(lines).map(|line| line.token);
         if let Some(key) = key {
             request = request.idempotency_key(key)?;
@@ -140,7 +142,7 @@ fn primary(lines: &[Line]) -> Option<&Line> {
     Some(line)
 }
 
-/// Orders the lines of a transaction so that the primary comes first.
+/// Orders the lines of a transaction so that the primary comes first: writes before reads, then by bucket and key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PrimaryRank<'a> {
     only_reads: bool,

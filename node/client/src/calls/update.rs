@@ -14,7 +14,8 @@ use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request,
 /// How often the caller's function is called at most.
 pub(super) const ATTEMPTS_MAX: usize = 100;
 
-/// The first cluster version whose nodes mark the response to a retry as replayed.
+/// The first cluster version whose nodes mark a *replayed* response: the response to an earlier write with the same
+/// idempotency key, which a node repeats instead of writing again.
 const REPLAYS_VERSION: &str = "10";
 
 /// The success of an update's write.
@@ -79,8 +80,8 @@ impl Client {
     ) -> Result<Entry> {
         let idempotency_key = idempotency_key.into();
 
-        // A retry reads the result of the first call, so it writes another value under the same idempotency key. After
-        // later writes, only a linearizable key still recognises that.
+        // If a first call has changed 5 to 6, its retry reads 6 and tries to write 7, under the same idempotency key.
+        // After further writes, only a linearizable key still recognises that write as a retry.
         let properties = self.bucket_properties(bucket).await?;
         if properties["mode"] != "linearizable" {
             let why = format!("an update with an idempotency key needs the bucket {bucket} to be linearizable");
@@ -103,12 +104,14 @@ impl Client {
         mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
         let mut backoff = JitteredBackoff::default();
+        // If a write was sent twice and one attempt is rejected, this client waits for the outcome of the other.
         let writer = self.needing_certainty();
 
         for _ in 0..ATTEMPTS_MAX {
             let old = self.get(bucket, key).await?;
             let mut new = change(&old).map_err(Error::of_value)?.into_value()?;
 
+            // Unless `change` returns a whole `Value`, the new data gets the metadata and the expiry of the old.
             let mut keeps_expiry = false;
             if !V::IS_WHOLE
                 && let Some(old_value) = old.values.last()
@@ -165,8 +168,10 @@ impl Client {
         Err(Error::new(ErrorKind::Conflict, why))
     }
 
-    /// Writes under the caller's idempotency key. The write is always sent as a line of a batch, which some values need
-    /// for their expiry time, because a node does not recognise a line as the retry of a plain request.
+    /// Writes under the caller's idempotency key, always as a batch of one line.
+    ///
+    /// A value with an expiry time can be sent only as a line. All values use that form here, because a node does not
+    /// recognise a line as the retry of a plain PUT.
     async fn write_with_key(&self, put: Operation) -> Result<Written> {
         match self.write_line(put.clone(), &[(MIN_VERSION_HEADER, REPLAYS_VERSION)]).await {
             Ok(line) => Ok(Written { stored_by: StoredBy::of(&line), version: line.version }),

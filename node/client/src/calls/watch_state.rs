@@ -15,7 +15,7 @@ use crate::{Error, Result};
 /// A longer file is not a state file.
 const FILE_BYTES_MAX: u64 = 8 << 10;
 
-/// The lowest id from a change feed. Lower ids are times in microseconds.
+/// An id is a time, in one of two forms. Ids from a change feed are at least this. Lower ids are plain microseconds.
 const FEED_ID_MIN: u64 = 10_u64.pow(17);
 
 /// An id from a change feed is a time in microseconds with three more digits.
@@ -70,6 +70,7 @@ impl WatchState {
 
         let path = self.path.clone();
         let line = format!("{position} {}\n", self.watched);
+        // After this watch has written the file once, it knows the layout, and can use the faster overwrite.
         let is_own_file = self.saved.is_some();
 
         let writing = tokio::task::spawn_blocking(move || {

@@ -1,4 +1,7 @@
 //! Tracks one line of a batch, that is, one operation, through the attempts of its request.
+//!
+//! A retry sends only the lines that are still *open*. Once any attempt may have applied a line, its later errors
+//! keep saying so (`maybe_applied`).
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -20,7 +23,7 @@ pub(super) struct Slot {
     /// Whether the next attempt sends the line.
     pub(super) is_open: bool,
 
-    /// Whether the line was retried or hedged.
+    /// Whether the line was sent more than once.
     pub(super) was_resent: bool,
 }
 
@@ -53,6 +56,7 @@ impl Slot {
 
     /// Makes an error say whether this or an earlier attempt may have applied the line.
     fn with_outcome(&self, error: Error) -> Error {
+        // `infer_outcome(true)` sets `maybe_applied` if this error leaves the outcome of a write unknown.
         let mut error = error.infer_outcome(true).or_maybe_applied(self.maybe_applied());
 
         // A read applies nothing. But the error may be that of a whole request, in which other lines write.

@@ -1,8 +1,8 @@
-//! Takes, renews and releases a lock.
+//! Takes, renews and releases a distributed lock, for `Client::lock`.
 //!
 //! The lock is a key with a TTL. Every write of it is conditional: the first requires that the key has no value, and
 //! each later one requires the ETag of the write before. The lock is *safe* until the TTL could have expired on any
-//! node, and is renewed well before that.
+//! node, and is renewed well before that. With a TTL of 30 s, it is safe for 28 s, and is renewed every 7 s.
 
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
 /// One client's claim to a lock. Once the lock is taken, this belongs to the task that renews it.
 pub(super) struct Lease {
+    /// The lock's bucket, name and `ttl`, how long to `wait` for it, and the minimum time to `hold` it.
     pub(super) options: Locking,
 
     /// The fencing number, or zero until the lock has one.
@@ -62,6 +63,7 @@ impl Lease {
                 return Err(error);
             }
 
+            // Queue for a lock that is taken, back off after a temporary failure, and give up after any other.
             let pause = if error.kind() == ErrorKind::Locked {
                 waiter.join().await;
                 waiter.poll_interval()
@@ -77,6 +79,7 @@ impl Lease {
     }
 
     async fn try_acquire(&mut self, waiter: &mut Waiter) -> Result<()> {
+        // The bucket is not checked again in each poll while others are ahead in the queue.
         if !waiter.is_behind() {
             self.check_bucket().await?;
         }
@@ -95,8 +98,8 @@ impl Lease {
         self.fence = self.next_fencing_number().await?;
         self.taken_at = Some(Instant::now());
 
-        // If the lock expired before the counter was incremented, a later holder may have a lower number. This second
-        // write then fails, so the number is never used.
+        // The lock may have expired before the increment above. Another client could then have taken it, and drawn a
+        // lower number than this client's. In that case this second write fails, so the higher number is never used.
         let until = self.write_lock().await?;
         self.until.send_replace(until);
         Ok(())
@@ -119,7 +122,7 @@ impl Lease {
     async fn next_fencing_number(&self) -> Result<u64> {
         let counter = format!("{FENCES}{}", self.options.name);
 
-        // A skipped number does no harm, so this addition can be retried and hedged even if it may count twice.
+        // A skipped number does no harm, so this addition can be sent more than once even if it may then count twice.
         let request = Request::object(Method::POST, &self.options.bucket, &counter).query("add", Some("1"));
         let request = request.allowing_hedge();
 
@@ -235,6 +238,7 @@ impl Lease {
         client.with_settings(RetrySettings {
             time_limit: TimeLimit::Within(timeout),
             fails_fast: false,
+            // If a write was sent twice and one attempt is rejected, wait for the outcome of the other.
             needs_certainty: true,
             ..client.settings
         })

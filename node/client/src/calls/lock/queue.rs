@@ -5,12 +5,12 @@
 //!
 //! The waiters poll three kinds of keys in the lock's bucket:
 //!
-//! - The *queue* has the ids of the waiters, one in each line.
+//! - The *queue* has the ids of the waiters, one in each line. It is replaced with a conditional write.
 //! - Each waiter renews a short-lived key of its own, its *heartbeat*. A waiter without one is removed by the next in
 //!   line. The heartbeats of dead waiters expire side by side, so many of them hold up a queue no longer than one does.
-//! - The [*tickets*](super::tickets) are a second list of ids. A write of the queue has a condition, and a distant
-//!   waiter can lose that race again and again. So a waiter first appends a ticket, which needs no condition. Waiters
-//!   with only a ticket stand behind the queue. When one enters the queue, it also enters those before it.
+//! - The [*tickets*](super::tickets) are a second list of ids. A distant waiter can lose the race to write the queue
+//!   again and again. So a waiter first appends a ticket, which needs no condition. Waiters with only a ticket stand
+//!   behind the queue. A waiter that adds itself to the queue also adds the ticket holders before it.
 //!
 //! Tickets alone would not do, because clients of release 0.3.0 know only the queue.
 
@@ -42,7 +42,7 @@ const WAITERS_MAX: usize = 1_000;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// While the queue stands still, a waiter polls this many times in the time for which it has not moved.
+/// While the queue stands still, the poll interval grows to the length of the standstill divided by this number.
 const POLLS_PER_STANDSTILL: u32 = 8;
 
 /// One client's place in the queue of a lock.
@@ -113,8 +113,8 @@ impl Waiter {
             return;
         }
 
-        // A client does not queue for a lock that is merely reserved. Otherwise, clients that are killed after a short
-        // wait could keep each other from a free lock for ever:
+        // A client does not queue for a lock that is merely *reserved*: free, but with another waiter ahead. Otherwise,
+        // clients that are killed after a short wait could keep each other from a free lock for ever:
         //
         // 1. Ann dies in the queue, and her heartbeat lasts a few more seconds.
         // 2. Bob joins behind her, and dies before her heartbeat has expired.
@@ -160,7 +160,7 @@ impl Waiter {
         let _ = timeout(HEARTBEAT_TTL, leaving).await;
     }
 
-    /// Brings the queue up to date, and returns the number of waiters before this client. This enters or removes the
+    /// Brings the queue up to date, and returns the number of waiters before this client. This adds or removes the
     /// client itself, and removes the dead waiters directly before it.
     async fn poll(&mut self) -> Result<usize> {
         self.renew_heartbeat().await?;
@@ -177,6 +177,7 @@ impl Waiter {
 
         // A client that is in neither list stands behind all others.
         let position = waiters.iter().position(|id| *id == self.id).unwrap_or(waiters.len());
+        // `waiters[ahead..position]` are dead. In [Ann, dead, dead, this client], `position` is 3 and `ahead` is 1.
         let ahead = self.count_through_last_living(&waiters[..position]).await?;
 
         let belongs_in_queue = self.is_waiting && ahead < WAITERS_MAX;
@@ -191,6 +192,7 @@ impl Waiter {
         }
         self.tickets.remove(&tickets_entry, &removed).await;
 
+        // The new queue has those ahead, then this client, and then those who were behind it in the old queue.
         let mut new_queue = waiters[..ahead].to_vec();
         if belongs_in_queue {
             new_queue.push(&self.id);
@@ -204,7 +206,7 @@ impl Waiter {
         Ok(ahead)
     }
 
-    /// Returns how many of these waiters remain without the dead ones at the end.
+    /// Counts these waiters up to and including the last one that still has a heartbeat.
     async fn count_through_last_living(&self, waiters: &[&str]) -> Result<usize> {
         for (index, id) in waiters.iter().enumerate().rev() {
             let heartbeat = self.client.get(&self.bucket, &heartbeat_key(id)).await?;

@@ -1,7 +1,7 @@
-//! Keeps the *tickets* of a lock: a JSON list with the ids of its waiters.
+//! Keeps the *tickets* of a lock: a JSON list with the ids of its waiters, in the order of their arrival.
 //!
-//! A JSON Patch appends an id without a condition, so no waiter can lose a race. The waiters are in the order in which
-//! their requests arrive, however far away they are.
+//! The lock's main queue is changed by conditional writes, and a distant waiter can lose that race again and again. So
+//! a waiter first secures its place here, with a JSON Patch that appends its id without a condition.
 //!
 //! Errors are ignored here, because the lock works without tickets. A waiter that has none, as below cluster version 8,
 //! still gets a place in the [queue](super::queue). A ticket that is left behind is removed by a later poll.

@@ -48,9 +48,11 @@ pub(super) async fn start(mut options: Watching) -> Result<Items<Event>> {
 }
 
 struct RunningWatch {
-    /// The caller's options. Their `position` advances with each block.
+    /// The caller's options. Their `position` advances with each block. `is_once` means that the watch ends when it has
+    /// caught up, and `state` is the file in which the position is saved, if there is one.
     options: Watching,
 
+    /// Chooses the next node after a failure, pauses before it, or gives up when the time limit is used up.
     attempts: Attempts,
 
     /// The current node's response. `None` while the watch has no node.
@@ -115,7 +117,8 @@ impl RunningWatch {
                 Err(error) => error,
             };
 
-            // For a watch that ends, only a new position counts as progress.
+            // For an endless watch, a response that has lasted counts as progress, which resets the pauses between
+            // attempts. A watch that ends makes progress only by a new position (`handle_block`).
             if response.began.elapsed() > STEADY_AFTER && !self.options.is_once {
                 self.attempts.record_progress();
             }
@@ -184,7 +187,7 @@ impl RunningWatch {
 struct Block {
     id: Option<String>,
 
-    /// A more exact position than `id`, which does not advance while a replica is down.
+    /// A more exact position than `id`. It is sent while a replica is down, because `id` then does not advance.
     resume: Option<String>,
 
     kind: String,
