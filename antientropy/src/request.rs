@@ -1,17 +1,38 @@
 //! Defines the requests and responses between two nodes that compare, repair or transfer their data.
 //!
-//! Anti-entropy rounds (`round.rs`), partition transfers (`transfer.rs`) and the agreement before reaping
-//! (`stability.rs`) each send an [`AntiEntropyRequest`], and `responder.rs` returns an [`AntiEntropyResponse`].
+//! A node sends an [`AntiEntropyRequest`], and gets an [`AntiEntropyResponse`]. The requests belong to four
+//! conversations, in this order:
+//!
+//! ```text
+//! anti-entropy round     Compare     do the Merkle roots differ?
+//!                        Digests     which leaves differ?
+//!                        Versions    which rows in those leaves differ?
+//!                        Values      fetch them
+//!                        Merge       send them
+//!
+//! a new replica copies   Rounds, StableContexts    take over what the source has promised and seen
+//! from an old one        Leaves                    which leaves differ?
+//! (its source)           Rows or ManyRows          fetch their rows
+//!
+//! a former replica       Leaves      which leaves differ?
+//! gives up its rows      Offer       which of these rows do you lack?
+//!                        Keep        store them
+//!
+//! extending the stable   Standing        what has each member written and seen?
+//! context, before        Seal            close the counters of deleted registers
+//! reaping                CompleteRound   make the replicas repair each other
+//!                        JoinStable      record that all of them have seen it
+//! ```
 //!
 //! Every partition has a Merkle tree, whose leaves each cover a range of tokens. A row key begins with its token, so a
 //! run of adjacent leaves, a [`LeafSpan`], is also a range of rows. Rows travel in *pages* of limited size.
 //!
+//! A node has *installed* a topology once it refuses operations that were planned for older ones, and has finished
+//! those that it had accepted. A source must have done so, or it could still accept a write that the copy would miss. A
+//! partition is not *trusted* while it may lack writes and awaits a refill.
+//!
 //! These types are the wire format, encoded with postcard. New variants go at the end, so that a node of an earlier
 //! release still understands the existing ones.
-//!
-//! A *source* is an old replica from which a new one copies a partition. A node has *installed* a topology once it
-//! refuses operations that were planned for older ones, and has finished those that it had accepted. A partition is not
-//! *trusted* while it may lack writes and awaits a refill.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -41,7 +62,8 @@ pub enum AntiEntropyRequest {
     Compare {
         /// The hash of the partitions and their Merkle roots, from [`crate::Roots::hash`].
         hash: u64,
-        /// Whether the last round of the two nodes ended in agreement. The other node reports this too.
+        /// Whether the last round of the two nodes ended in agreement. Only the asking node knows that, and the other
+        /// node shows it in its status too.
         in_sync: bool,
     },
     /// Asks for digests of nodes in Merkle trees. The answer has the same order.
@@ -59,8 +81,8 @@ pub enum AntiEntropyRequest {
     Values(Vec<ValueRequest>),
     /// Asks the other node to merge these objects: row key and envelope.
     Merge(Vec<(Bytes, Bytes)>),
-    /// Asks the other node to start a round soon. Only one node of each pair starts its scheduled rounds, and its peer
-    /// sends this.
+    /// Asks the other node to start a round soon. Only one node of each pair starts their scheduled rounds, and the
+    /// other node sends this when it wants one.
     StartExchange,
     /// Asks for all leaves of a partition that is being transferred. The answer is [`AntiEntropyResponse::Digests`]
     /// with one entry.
@@ -107,7 +129,8 @@ pub enum AntiEntropyRequest {
         contexts: Vec<(PartitionId, StableContext)>,
         /// The topology's epoch and the `replication` number for which the contexts hold.
         configuration: Configuration,
-        /// The storage instance that the replica had when it reported its [`MemberReport`].
+        /// The storage instance in the replica's [`MemberReport`]. If it has another one by now, it may have lost
+        /// writes since, and refuses.
         instance: ActorId,
     },
     /// Asks a source which consensus rounds it has promised to the leaders of registers, in a partition that is being
@@ -163,7 +186,8 @@ pub enum AntiEntropyResponse {
         /// How many of the requested rows this answer covers: at least one.
         examined: u32,
     },
-    /// All objects are durable on the answering node.
+    /// The request has been carried out. After `Merge` or `Keep`, all objects are durable on the answering node. It
+    /// also acknowledges `CompleteRound`, `JoinStable` and `Seal`.
     Merged,
     /// The answering node will start a round soon.
     Starting,
@@ -269,7 +293,8 @@ impl AntiEntropyRequest {
         }
     }
 
-    /// Whether the request belongs to the transfer of a partition between a new or former replica and a current one.
+    /// Whether the request compares or moves the rows of a partition between a new or former replica and a current one.
+    /// The throttle is told of such requests.
     pub fn is_transfer(&self) -> bool {
         matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_))
     }

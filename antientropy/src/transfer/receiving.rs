@@ -4,10 +4,18 @@
 //! or the number of replicas changes, there are several, and `Transfers` runs one exchange with each in turn. An
 //! *exchange* copies what this node lacks from one source.
 //!
-//! A bucket is stored on the first N nodes of a partition's replica list. *Later sources* are in a region that comes
-//! after this node's region in that list, so buckets with a small N do not need them. If one is unreachable, the copy
-//! skips them all, so that only the buckets with replicas in that region have to wait (T11). The partition is then
-//! *distrusted*: this node's reads of it do not count until a refill has fetched the rest.
+//! Some sources can be skipped, so that a region which is cut off holds up only its own buckets (T11). A bucket is
+//! stored on the first N nodes of a partition's replica list:
+//!
+//! ```text
+//! slot     1   2   3     4   5
+//! region   eu  eu  eu    us  us      N=3 uses slots 1 to 3, and N=5 uses all
+//! ```
+//!
+//! Suppose that this node replaces a lost member in slot 2. Its sources in slots 4 and 5 are *later sources*: their
+//! region comes after this node's, so buckets with N up to 3 (`n_without`) do not need them. If one is unreachable, the
+//! copy skips them all. The partition is then *distrusted*: this node's reads of it do not count in a quorum until a
+//! refill has fetched what they need. The copy is complete once they count again for buckets with N up to 3.
 
 use rondo_ring::topology::LaterSources;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
@@ -15,7 +23,7 @@ use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 use super::exchange::ExchangeStatus;
 use super::progress::{PartitionProgress, TransferObstacle};
 
-/// The value of `n_trusted` (see `is_complete`) for a partition in which this node's reads count for all buckets.
+/// The value of `n_trusted` in `is_complete` if this node's reads of the partition count for all buckets.
 pub(super) const FULLY_TRUSTED: u8 = u8::MAX;
 
 /// A partition that this node copies.
@@ -42,16 +50,17 @@ pub(super) struct Receiving {
     pub(super) later_state: LaterSourcesState,
 }
 
-/// How a copy deals with its later sources.
+/// How a copy deals with its later sources. It goes through these states in order. `skip_absent_sources` enters
+/// `Skipped`, and `Transfers` makes the other two steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LaterSourcesState {
     /// They are copied from like the other sources, or there are none.
     Included,
     /// One of them does not respond, so they are skipped and the partition must be distrusted.
     Skipped,
-    /// The partition is being distrusted.
+    /// The store has been told to distrust the partition, but that is not yet durable.
     Distrusting,
-    /// The partition is distrusted, and a refill asks them.
+    /// The distrust is durable, and a refill will fetch the rows of the skipped sources.
     LeftToRefill,
 }
 
@@ -76,6 +85,7 @@ impl Receiving {
         }
     }
 
+    /// Whether the copy has started. One without sources has nothing to wait for, so it counts as started.
     pub(super) fn has_begun(&self) -> bool {
         self.exchange.is_some() || self.sources_done > 0 || self.sources.is_empty()
     }
@@ -97,13 +107,15 @@ impl Receiving {
         }
     }
 
-    /// Whether the copy is complete. `n_trusted` is the greatest N of the buckets whose reads count in the partition.
+    /// Whether the copy can be reported to the voters as complete. `n_trusted` comes from the store: this node's reads
+    /// of the partition count for buckets up to that N.
     pub(super) fn is_complete(&self, n_trusted: u8) -> bool {
         match (self.later_state, &self.later) {
+            // All sources must be done, and the partition must not be awaiting a refill for another reason.
             (LaterSourcesState::Included, _) => self.source().is_none() && n_trusted == FULLY_TRUSTED,
-            // It is enough that the buckets which need no later source are trusted (A8). `n_without` is their greatest
-            // N.
+            // It is enough that the buckets which need no later source are trusted (A8).
             (LaterSourcesState::LeftToRefill, Some(later)) => n_trusted >= later.n_without.get(),
+            // The distrust is not yet durable, so this node's reads could count although it lacks rows.
             _ => false,
         }
     }
@@ -113,8 +125,8 @@ impl Receiving {
         self.sources.get(self.sources_done).copied()
     }
 
-    /// Whether the copy `earlier`, planned for a previous topology, is still valid and can take the place of this new
-    /// one.
+    /// Whether the copy `earlier` can be kept, with its progress, in place of this one. Each new topology plans all
+    /// copies afresh, and `earlier` is this partition's copy from the previous plan.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         if self.since != earlier.since {
             return false;

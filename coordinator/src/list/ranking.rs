@@ -1,23 +1,20 @@
 //! Collects the hits of an index query, and puts them in order, each key once (X3).
 //!
 //! A *hit* is a key that matches the query. Its *position* in the index consists of the indexed values, followed by the
-//! key. A replica *nominates* a key by reporting an index entry for it.
+//! key. A replica *nominates* a key by reporting an index entry for it. The query then *evaluates* the key: it merges
+//! what a quorum holds of it, and checks whether that matches.
 //!
-//! Replicas are read at different times, so a key is not always where a replica has nominated it:
+//! Replicas can disagree on a key's position. Take a query for scores in ascending order:
 //!
-//! 1. n1 sends a page with Ann's score of 20.
-//! 2. A write raises it to 80, and n2 sends a page with that score.
-//! 3. The query, in descending order, reaches 80 and asks n1 what it holds of Ann. By then she has 90, a position that
-//!    neither page has.
+//! 1. n1 has missed a write, and nominates Ann at 20. n2 has her present score, 80.
+//! 2. At 20, the query evaluates her key. The merged row has 80, so the hit *waits* at that position.
+//! 3. At 80, n2's nomination is ignored, because a key is evaluated only once. The waiting hit enters the answer.
 //!
-//! So a key is evaluated once, at its first nomination, and takes the position that the merged row has. If that
-//! position is further on, the hit waits until the query gets there.
+//! A hit whose merged position the query has already passed need not wait, and is sorted into the current answer.
 //!
-//! [`Ranking`] does this within one answer (one page of hits). [`QueryProgress`] carries it from one answer to the
-//! next.
-//!
-//! A *response* is all that the client gets for one request. A count or a stream needs several answers. The client's
-//! *cursor* is the position after which the response begins.
+//! [`Ranking`] does this within one *answer*, which is one page of hits. A client's request can need many answers, such
+//! as for a count or a stream. Together they are its *response*, and [`QueryProgress`] carries the shown keys and the
+//! waiting hits from each answer to the next. The client's *cursor* is the position after which the response begins.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -43,7 +40,7 @@ pub struct QueryProgress {
     pub(super) began: Now,
     /// The client's cursor.
     after: Option<String>,
-    /// The hashes of the keys in the answers so far. Two keys have the same hash with a probability of 2⁻⁶⁴.
+    /// The hashes of the keys in the answers so far. Two keys collide with a probability of 2⁻⁶⁴.
     shown: BTreeSet<u64>,
     /// The hits that the last answer has left for later ones.
     waiting: Vec<ListItem>,
@@ -92,7 +89,8 @@ impl QueryProgress {
         SHOWN_BYTES * self.shown.len() + waiting.sum::<usize>()
     }
 
-    /// The time is part of the hash, so that two keys which collide in one response do not in the next.
+    /// Hashes a key for `shown`. The time is part of the hash, so that two keys which collide in one response do not in
+    /// the next.
     fn hash_of(&self, key: &str) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.began, key).hash(&mut hasher);
@@ -121,11 +119,12 @@ pub(super) struct Ranking {
     progress: Option<Arc<QueryProgress>>,
     /// The keys that were evaluated, whether they are hits or not.
     evaluated: HashSet<String>,
-    /// A quorum has reported everything up to here, and all keys that it has nominated are evaluated.
+    /// How far the query has come: a quorum has reported all its nominations up to here, and they are evaluated. A
+    /// `Position` compares in the order of the query, so a later one is greater even in a descending query.
     through: Position,
     /// The hits up to `through`, which are ready for the answer. They are sorted in `finish`.
     reached: Vec<ListItem>,
-    /// The hits beyond `through`.
+    /// The hits beyond `through`, each under the value of `through` at which it is reached.
     waiting: BTreeMap<Position, ListItem>,
 }
 
@@ -140,6 +139,7 @@ impl Ranking {
             waiting: BTreeMap::new(),
         };
 
+        // Take over the hits that the previous answer has left waiting.
         if let Some(progress) = &request.progress {
             for hit in &progress.waiting {
                 ranking.add(&hit.key, Some(hit.clone()));
@@ -206,8 +206,8 @@ impl Ranking {
         // `through`.
         let end = match self.reached.last() {
             Some(last) if !surplus.is_empty() => {
-                // The last hit can be a key that has moved to before the beginning of this answer. The next answer must
-                // not go back there.
+                // The last hit can lie before the beginning of this answer: say the answer begins after 50, and a key
+                // that was nominated at 60 turns out to be at 20. The next answer must not go back to 20.
                 let after_last = Position::after(last.position.clone(), self.order);
                 after_last.max(request.beginning())
             }

@@ -1,12 +1,19 @@
-//! Hands a write over to the other replicas if this node cannot write, because its disk is full or slow (C21).
+//! Forwards a write to the other replicas if this node cannot coordinate it, because its disk is full or slow (C21).
 //!
-//! The write is forwarded to the other replicas in turn. This node is the last candidate, so it still serves or refuses
-//! the write if none of them does better. A node that is about to stop hands over its conditional writes in the same
-//! way (C31).
+//! A coordinator stores a write on its own disk first, so one bad disk would hold up a write that the other replicas
+//! could serve. With the replicas n1, n2 and n3, and a stalled disk on n1, n1 therefore *hands over*: it forwards the
+//! write to n2, then to n3, and tries itself only if both fail. This is unrelated to the handover of a drained node.
 //!
-//! The check is made when the write begins. A conditional write checks again while it waits for its own store to sync
-//! what it has read from a quorum, because the disk may stall during that wait. Handing over a write is unrelated to
-//! the glossary's handover, in which a drained node copies its data.
+//! The `Write` state machine hands over at four points:
+//!
+//! - When the write begins, if `avoids_own_disk`.
+//! - When the store has refused the write for lack of space, if `may_hand_over`.
+//! - When the disk stalls in the middle of a conditional write. Such a write reads the key from a quorum, and syncs the
+//!   result to this node's disk (`ReplicaTask::MergeRead`) before it evaluates the condition. At each wake-up during
+//!   that sync, `notice_own_stall` and then `check_own_sync` are called.
+//! - When a conditional write finds that this node is about to stop (C31).
+//!
+//! `plan` has the key's replicas and the quorum, and `plan.this` is this node. A *vote* is an acknowledgement.
 
 use rondo_ring::View;
 use rondo_simulation::reached;
@@ -32,14 +39,16 @@ impl Write {
             return false;
         }
 
-        // All nodes must choose the same replica to evaluate a condition, so a stricter rule applies.
+        // All nodes send a key's conditional writes to the same replica, and must agree on when to turn to the next
+        // one. So the rule for those writes is stricter, and applies even if a peer has forwarded the write.
         if self.kind.is_conditional() {
-            // This node steps down if the others can do without its vote, and a later replica is fitter than it is.
+            // True if a majority can do without this node, and a later replica in the preference list has a healthier
+            // disk.
             return self.plan.steps_down(view);
         }
 
-        // `passes_over` is true if this node is slow or full, and another coordinator would not need its vote
-        // (acknowledgement).
+        // `passes_over` is true if this node is slow or full, and another coordinator could get its votes without this
+        // node. If it could not, the write would wait for this disk anyway.
         self.plan.passes_over(self.plan.this, self.votes_of_coordinator(), view) && self.may_hand_over()
     }
 
@@ -61,7 +70,8 @@ impl Write {
         self.own_disk = OwnDisk::Avoided;
         self.phase = Phase::Unwritten;
 
-        // The sender of a forwarded write asks the other replicas itself.
+        // A forwarded write is not forwarded again. `LowDisk` makes its sender ask the next replica, whatever this
+        // node's reason is.
         if matches!(self.request.origin, Origin::Peer { .. }) {
             return self.answer(Err(Failure::LowDisk), actions);
         }
@@ -72,7 +82,7 @@ impl Write {
 
         let mut candidates = self.other_coordinators();
         candidates.push(self.plan.this);
-        // `Stall::None`: no candidate has yet declined because of a slow disk or a fenced bucket.
+        // `Stall::None` says that no candidate has declined yet.
         self.forward(candidates, Stall::None, now, actions);
     }
 
@@ -82,15 +92,15 @@ impl Write {
         !self.is_answered && self.steps.awaits(self.plan.this, ReplicaTask::MergeRead)
     }
 
-    /// Checks in the newest view whether the disk has stalled during that sync, while no node can have stored the
-    /// write. The next wake-up acts on the result, in `check_own_sync`.
+    /// Notes whether the disk has stalled during that sync, according to the newest view. It does so only while no node
+    /// can have stored the write (`NotApplied`). `check_own_sync` acts on the result.
     pub(super) fn notice_own_stall(&mut self, view: &View) {
         if self.awaits_own_sync() && self.outcome() == Outcome::NotApplied && self.avoids_own_disk(view) {
             self.own_disk = OwnDisk::Stalled;
         }
     }
 
-    /// Stops waiting for the sync if the disk has stalled, and otherwise checks again soon.
+    /// Hands the write over if the disk has stalled, and otherwise asks for a wake-up to check again.
     pub(super) fn check_own_sync(&mut self, now: Now, actions: &mut Actions) {
         if self.own_disk == OwnDisk::Stalled {
             self.steps.close_all(ReplicaTask::MergeRead);

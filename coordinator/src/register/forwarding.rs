@@ -1,18 +1,24 @@
 //! Takes a client's request on a register to the leader, which may be this node.
 //!
-//! The *candidates* are the key's replicas, in an order on which all nodes agree. The first one that seems to be up is
-//! asked. If it cannot be reached, refuses, stays silent or is far slower than the other replicas, the next one is
-//! asked, and takes over. The [`Forwarder`](crate::forwarder::Forwarder) decides how long each candidate has; this file
-//! decides what their replies mean.
+//! The *candidates* are the key's replicas, in an order on which all nodes agree. Any of them takes over as the leader
+//! when it gets a request. The first one that seems to be up is asked, and if it fails, the next one. For example:
 //!
-//! A request is carried out at most once, even if several candidates get it (L3). It has an id, which its key remembers
-//! for a while, so a replica recognises a request that another replica has already carried out.
+//! 1. This node sends a write to n1, with a time limit within which n1 must begin it or refuse it.
+//! 2. n1 stays silent. This node waits out the limit, so that n1 cannot begin the write any more.
+//! 3. But n1 may have begun in time. So this node asks n2, and tells it of the earlier attempt (`note_attempt`).
+//! 4. n2 takes over, and looks for the write's id among the key's receipts. It carries out the write only if n1 has
+//!    not, so the write takes effect at most once (L3).
 //!
-//! A candidate must begin the request within the time that it is given, or refuse it. The `Forwarder` tracks:
+//! This file decides what the replies mean. The [`Forwarder`](crate::forwarder::Forwarder) decides how long each
+//! candidate's *turn* lasts, and tracks:
 //!
 //! - `candidates`: the nodes that are yet to be asked, in reverse order.
 //! - `waiting`: the nodes that were asked and have not replied.
 //! - `may_begin()`: whether the node that was asked last has not replied, and still has time to begin.
+//!
+//! `Register` is the state machine of the request. Its `plan` has the key's replicas (`read_set`), and `plan.this` is
+//! this node. Its `outcome` is what a failure tells the client: `NotApplied` until some node may have carried out the
+//! write, and `Unknown` from then on. To `pause` or `retry` is to wait briefly, and then plan the request afresh.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -36,8 +42,8 @@ use crate::pace::ReplicaTimings;
 pub(super) struct Forwarding {
     /// The last failure that a replica has reported.
     failure: Option<Failure>,
-    /// Whether a replica that was asked earlier may have become the leader since. That is possible if it has only
-    /// declined, or if the order of the candidates has changed.
+    /// Whether a replica that was asked earlier may have become the leader since, through another request. That is
+    /// possible if it is up and has only declined (`Busy`), or if the order of the candidates has changed.
     may_have_missed_leader: bool,
     /// The newest epoch in which a node has replied that it is not a replica of the key.
     moved_in: Option<Epoch>,
@@ -82,20 +88,21 @@ impl Register {
         }
     }
 
-    /// Whether the last candidate has failed for lack of votes, and asking the next one is unlikely to help.
+    /// Whether the request should start again from the first candidate: the last one has failed for lack of votes, and
+    /// asking the next one is unlikely to help.
     fn is_exhausted(&self) -> bool {
         let RegisterPhase::Forwarding(forwarding) = &self.phase else { return false };
         if !matches!(forwarding.failure, Some(Failure::Unavailable { .. })) {
             return false;
         }
 
-        // If an earlier candidate has become the leader, it and the next candidate would keep deposing each other. So
-        // stop, unless a candidate may still begin the request.
+        // If an earlier candidate has become the leader, the next one would depose it by taking over, and be deposed by
+        // that leader's next request. So start again, unless a candidate may still begin the request.
         if forwarding.may_have_missed_leader && !self.forwarder.may_begin() {
             return true;
         }
 
-        // Also stop if every replica that seems able to vote has already replied.
+        // Also start again if every replica that seems able to vote has already replied.
         let replicas = self.plan.read_set.iter().map(|replica| replica.node);
         let mut able = replicas.filter(|replica| self.can_vote(*replica));
         !able.any(|replica| self.forwarder.candidates.contains(&replica) || self.forwarder.waiting.contains(&replica))
@@ -140,7 +147,8 @@ impl Register {
 
     /// Turns to the next candidate, as soon as that is safe.
     fn ask_next(&mut self, now: Now, actions: &mut RegisterActions) {
-        // Start again from the first candidate, after a pause.
+        // Start again from the first candidate, after a pause. `may_retry` limits how often, and requires that a
+        // majority seems to be up.
         if self.is_exhausted() && self.may_retry() {
             // A candidate that has not replied may have carried out the request.
             if !self.forwarder.waiting.is_empty() {
@@ -149,8 +157,9 @@ impl Register {
             return self.retry(now, actions);
         }
 
-        // The next candidate's response goes to the client, and a late write by an earlier candidate could contradict
-        // it. So wait while the earlier one may still begin the write.
+        // While the previous candidate may still begin a write, the next one is not asked. Otherwise the next one could
+        // refuse the write, the client would be told so, and the write could still take effect afterwards. `advance`
+        // brings `may_begin` up to date with the time.
         self.forwarder.advance(now);
         if self.forwarder.may_begin() && self.request.operation.writes() {
             return self.wake_for_next(actions);
@@ -158,12 +167,13 @@ impl Register {
 
         match self.forwarder.candidates.pop() {
             None => self.on_no_candidate(now, actions),
-            // A replica that was asked before may still be carrying out the request at the same time.
+            // This node leads the request itself, even if an earlier candidate is still carrying it out.
             Some(candidate) if candidate == self.plan.this => self.lead(actions),
             Some(candidate) => self.ask_to_lead(candidate, now, actions),
         }
     }
 
+    /// Sends the request to a candidate, and begins its turn.
     fn ask_to_lead(&mut self, to: NodeId, now: Now, actions: &mut RegisterActions) {
         let Limits { remaining_ms, start_within_ms } =
             self.forwarder.ask(to, &self.plan.scope.view, &self.timers, now, self.request.deadline);
@@ -193,12 +203,14 @@ impl Register {
             return actions.push(RegisterAction::WakeAt(self.request.deadline));
         }
 
-        // The partition has moved. After a pause, this node may know its new replicas.
+        // The partition has moved. After the shortest pause (0 extra ones), this node may know its new replicas.
         if forwarding.moved_in.is_some() {
             return self.pause(now, 0, actions);
         }
 
-        // The last failure tells only of one candidate, so the outcome must come from all attempts (L4).
+        // The last failure tells only of one candidate, while an earlier one may have carried out the write. So the
+        // client gets this request's own `outcome` (L4). A failure that cannot carry an outcome is passed on only if
+        // that is `NotApplied`. Otherwise `fail` reports that too few replicas are available.
         match forwarding.failure.take() {
             Some(Failure::Unavailable { required, acked, n, .. } | Failure::TimedOut { required, acked, n, .. }) => {
                 self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome }), actions);
@@ -250,14 +262,16 @@ impl Register {
         match result {
             Ok(ReplicaReply::Register(RegisterReply::Answered(Ok(answer)))) => {
                 if let RegisterAnswer::Written { write, .. } = &answer {
+                    // Tell this node's store that a majority has the version. Round 0 means that no leader has
+                    // confirmed it as the latest.
                     actions.push(RegisterAction::NoteVersion { dot: write.dot, confirmed_in: Round(0) });
                 }
                 self.answer(Ok(answer), actions);
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
                 if matches!(failure, Failure::Unavailable { .. }) {
-                    // The candidate has not got its votes. It is asked again if it had only the short time limit of a
-                    // first attempt, or if no other replica would be quicker.
+                    // The candidate has not got its votes. `ask_again` puts it back as the next candidate if it had
+                    // only the short time limit of a first attempt, or if no other replica would be quicker.
                     self.forwarder.ask_again(from, ForwardingFailure::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
@@ -269,6 +283,7 @@ impl Register {
                 let failure = self.unavailable(Outcome::NotApplied);
                 self.on_failure(from, failure, now, actions);
             }
+            // The candidate has refused the message or never got it, so it has done nothing.
             Ok(_) | Err(ReplicaError::NotSent) => self.ask_next(now, actions),
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => {
                 self.note_attempt(self.request.reached);
@@ -281,9 +296,9 @@ impl Register {
     fn on_failure(&mut self, from: NodeId, failure: Failure, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Forwarding(forwarding) = &mut self.phase else { return };
 
-        // A refusal is final only if it comes from the candidate that was asked last, because a later candidate may
-        // have carried out the request. The last candidate knew of the earlier ones, and has made sure that whatever
-        // they may have begun never takes effect.
+        // A refusal, such as a failed condition, is final only if it comes from the candidate that was asked last.
+        // After a refusal by an earlier one, a later one may still have carried out the request. The last candidate
+        // knew of the earlier ones, and has made sure that whatever they may have begun never takes effect.
         let is_last = self.forwarder.asked.last() == Some(&from);
 
         match failure {
@@ -295,6 +310,7 @@ impl Register {
                 forwarding.failure = Some(failure);
                 self.note_attempt(self.request.reached);
             }
+            // The candidate is no longer a replica, and names those that it knows. They date from the epoch `since`.
             Failure::Moved(replicas) => {
                 let is_news =
                     replicas.since > self.plan.epoch && forwarding.moved_in.is_none_or(|known| replicas.since > known);
@@ -307,8 +323,8 @@ impl Register {
             Failure::Busy => {
                 forwarding.failure = Some(failure);
                 forwarding.may_have_missed_leader = true;
-                // A slow replica is ranked last only if the quick ones make a majority. This candidate's disk is unfit,
-                // so it no longer counts as quick, and the order can change.
+                // A slow replica is ranked last only while the quick ones make a majority. This candidate has declined
+                // because of its disk, so it no longer counts as quick. A slow replica may then be needed, and move up.
                 self.sort_candidates(&self.plan.leaders_after_decline(from));
             }
             _ => forwarding.failure = Some(failure),
@@ -327,10 +343,11 @@ impl Register {
         self.forwarder.candidates.splice(..0, new_replicas.rev());
     }
 
-    /// Notes that a replica may have carried out the request, in a version whose counter is above `counter_before`.
+    /// Notes that a replica may have carried out a write, which makes the request's outcome `Unknown`.
     ///
-    /// Callers pass `request.reached`, the key's version counter when the request began. The next leader gets the
-    /// lowest such counter (`attempted_after`), and checks whether a later version came from this request.
+    /// `counter_before` is a version counter that the key had reached before that attempt, such as `request.reached`,
+    /// which dates from the start of the request. The next leader gets the lowest such counter (`attempted_after`), and
+    /// checks whether a version above it came from this request.
     pub(super) fn note_attempt(&mut self, counter_before: u64) {
         if !self.request.operation.writes() {
             return;

@@ -1,12 +1,21 @@
 //! Ends one attempt of a transaction, by a commit or by an abort.
 //!
 //! By now, the attempt has locked its keys with *intents*, which hold the new values. The intent on the lowest key, the
-//! *primary*, records the decision. The others are *secondaries*.
+//! *primary*, records the decision. The others are *secondaries*. A transaction on the keys `a`, `b` and `c` ends in
+//! one of two ways:
 //!
-//! - After a commit, the secondaries are *applied*: their values become the keys' values. Then the client is answered,
-//!   and the primary is removed (*released*).
-//! - An abort removes the primary, and then the secondaries. The [`AbortReason`] decides what follows: an answer,
-//!   further calls to find the answer, or another attempt.
+//! ```text
+//! commit:  Commit a  ->  Apply b and c   ->  answer the client, and Remove a
+//! abort:   Abort a   ->  Remove b and c  ->  an answer, more calls, or another attempt (see `finish_abort`)
+//! ```
+//!
+//! To *apply* an intent makes its value the key's value, and leaves a receipt of the request there. The commit does
+//! that for the primary, but `a` stays locked until it is removed (*released*), so that `b` and `c` can look up the
+//! decision.
+//!
+//! This coordinator is not alone. Any request that meets an intent may abort an undecided primary, or complete a
+//! committed transaction. A retry by the client may also be running on another node. So each reply can show that
+//! another node was quicker.
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
 //! methods return a `TransactionStep`: the calls on registers that the driver makes next, and possibly the client's
@@ -62,6 +71,7 @@ impl Transaction {
         self.intents_above(self.primary)
     }
 
+    /// Handles the reply to a commit. `was_attempted` is true if an earlier call may have carried out the same commit.
     pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: ClockReading) -> TransactionStep {
         match &reply {
             Ok(RegisterAnswer::Written { .. }) => {
@@ -69,7 +79,7 @@ impl Transaction {
                 self.note_result(self.primary, reply);
                 self.apply(self.secondaries())
             }
-            // The primary is no longer there, so this attempt has not committed and never will.
+            // The primary is gone and has left no receipt, so another request has aborted it.
             Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => self.on_lost_primary(moment),
             // The key has the receipt of a commit, so some attempt has committed and is complete. Remove any leftover
             // intents, and then *recall* the results from the keys' receipts. If it was this attempt, its secondaries
@@ -78,11 +88,13 @@ impl Transaction {
                 self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
             }
             Err(Failure::OutcomeForgotten) => {
-                // The primary's key may have discarded its receipt. The other written keys may still have theirs.
+                // The primary is gone, and its key may have discarded the receipt. The other written keys may still
+                // have theirs.
                 let failure = self.failure(self.primary, reply, Outcome::Unknown);
                 self.look_for_commit_receipts(failure, moment)
             }
-            // Some attempt of the request has committed, and has yet to apply its secondaries.
+            // `Locked` means that some attempt of the request has committed, and has yet to apply its secondaries. Any
+            // other successful reply is unexpected, and proves nothing.
             Err(Failure::Locked(_)) | Ok(_) => self.on_uncertain_commit(reply, moment.now),
             // This call or an earlier one may have committed the primary.
             Err(failure) if was_attempted || failure.outcome() == Outcome::Unknown => {
@@ -129,6 +141,7 @@ impl Transaction {
         release.with_answer(Ok(TransactionAnswer::Written(self.results())))
     }
 
+    /// Answers the client if all secondaries are applied, and otherwise retries those that have failed.
     pub(super) fn on_applied(&mut self, replies: Vec<(usize, Reply)>, now: Now) -> TransactionStep {
         let mut failed = Vec::new();
         for (entry, reply) in replies {
@@ -181,7 +194,8 @@ impl Transaction {
         self.fail(failure)
     }
 
-    /// Ends an attempt that has sent no commit.
+    /// Ends an attempt that has sent no commit. Unlike `fail`, it answers only after the abort of the primary. If that
+    /// abort still finds the primary, the attempt has held its locks throughout, so what it has read is valid (N9).
     pub(super) fn abort(&mut self, reason: AbortReason, moment: ClockReading) -> TransactionStep {
         if self.holds_primary() { self.abort_primary(reason) } else { self.finish_abort(reason, moment) }
     }
@@ -207,6 +221,8 @@ impl Transaction {
                 self.on_lost_primary(moment)
             }
             Err(_) => {
+                // It is unknown whether the locks have held, so the client gets this error instead. This attempt has
+                // changed nothing. But if an earlier one has committed, the client must not be told `NotApplied`.
                 let has_committed_before = matches!(reason, AbortReason::AlreadyCommitted);
                 let outcome = if has_committed_before { Outcome::Unknown } else { Outcome::NotApplied };
                 let failure = self.failure(self.primary, reply, outcome);
@@ -217,6 +233,7 @@ impl Transaction {
 
     /// Starts over after another request has aborted this attempt.
     fn on_lost_primary(&mut self, moment: ClockReading) -> TransactionStep {
+        // This raises the transaction's priority against other transactions.
         self.was_aborted = true;
         self.remove_secondaries(AfterRemoval::BeginAgain, moment)
     }
@@ -224,10 +241,12 @@ impl Transaction {
     /// Continues an abort once the attempt has no primary.
     fn finish_abort(&mut self, reason: AbortReason, moment: ClockReading) -> TransactionStep {
         match reason {
+            // The attempt has an answer that needs no commit, such as the result of a transaction that only reads.
             AbortReason::Answer(answer) => self.remove_secondaries_and_answer(answer, moment),
             // A line's condition has failed. Before the client is told, `refuse` checks that no earlier attempt has
             // committed, and that no earlier line fails too.
             AbortReason::Refused(refusal) => self.refuse(refusal, moment),
+            // A key has the receipt of an earlier attempt, so the client gets the results of that attempt.
             AbortReason::AlreadyCommitted => self.remove_secondaries(AfterRemoval::Recall(Committer::Earlier), moment),
             // A key that the attempt has read without a lock has changed, or another transaction holds it.
             AbortReason::Invalidated => self.remove_secondaries(AfterRemoval::BeginAgain, moment),
@@ -255,6 +274,7 @@ impl Transaction {
         self.act_on_intents(TransactionPhase::Removing(next), secondaries, &Action::Remove)
     }
 
+    /// Continues with `next`, once the removal of the secondaries has succeeded or failed.
     pub(super) fn on_removed(&mut self, next: AfterRemoval, moment: ClockReading) -> TransactionStep {
         for entry in &mut self.entries {
             entry.intent = None;

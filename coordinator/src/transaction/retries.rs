@@ -1,15 +1,26 @@
-//! Finds out whether some attempt of a transaction has already committed, so that it commits only once (N8).
+//! Finds out whether a transaction has already committed, so that it commits only once (N8).
 //!
-//! A commit leaves a receipt on every written key. A key keeps only its latest receipts, so a busy key soon forgets
-//! one, while a rarely written key keeps it. So every written key is asked, and any key that remembers far enough back
-//! decides: if it has the receipt, the transaction has committed, and otherwise the request is *new*.
+//! A commit leaves a receipt on every written key. A key keeps only its latest receipts, so the lack of one proves
+//! nothing by itself. Suppose that a client retries a transaction that writes a busy key `stock` and a quiet key
+//! `order`:
 //!
-//! If the transaction has committed, its results are *recalled* from the receipts, and the client gets them again.
+//! - `stock` has no receipt, but has discarded some since the first attempt. It fails with `OutcomeForgotten`.
+//! - `order` remembers far enough back, so it decides. It replies `Repeated` if it has the receipt, and otherwise
+//!   `New`.
 //!
-//! A key replies `Repeated` if it has the receipt, and `New` if it has none and cannot have forgotten one. The keys are
-//! asked when a client retries, and also when this coordinator cannot learn the outcome of its own commit from the
-//! *primary*, the intent that records the decision. An *entry* is one line of the transaction, and is named by its
-//! index in `entries`.
+//! So every written key is asked. After `Repeated`, the results are *recalled* from the receipts, and the client gets
+//! them again. After `New`, the request may commit. If all keys may have forgotten, the outcome is unknown.
+//!
+//! The question comes up in two situations:
+//!
+//! - The client may be retrying. A key then replies when it takes its *intent*, the lock that holds its new value. If a
+//!   failed condition leaves some keys without an intent, those get a `receipt_call`.
+//! - This coordinator has sent its commit, and cannot learn the outcome. The *primary*, the intent that records the
+//!   decision, is gone, and its key may have forgotten the receipt (`look_for_commit_receipts`).
+//!
+//! An *entry* is one line of the transaction, and is named by its index in `entries`. The other intents are
+//! *secondaries*. A `TransactionStep` has the calls that the driver makes next, and the `on_` methods take their
+//! replies. A call with `waits` waits if another transaction has locked its key.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
@@ -44,20 +55,21 @@ impl Transaction {
         self.terms.cluster_version >= ClusterVersion::OPTIMISTIC_CHECKS
     }
 
-    /// Whether the client may have sent the request before, and the keys can be asked about that.
+    /// Whether the client may have sent the request before, and the keys can be asked about that. Only a request with
+    /// an `Idempotency-Key` has the same write id each time.
     pub(super) fn may_be_retry(&self) -> bool {
         let leaves_receipts = self.kind == TransactionKind::Writes;
         leaves_receipts && Metadata::is_chosen_by_client(self.write_id) && self.can_ask_any_key()
     }
 
-    /// Whether it is certain that no other attempt has committed.
+    /// Whether the request may commit: a key has shown that no earlier attempt did, or there is no such check to make.
     pub(super) fn is_known_to_be_new(&self) -> bool {
         if !self.may_be_retry() {
             return true;
         }
 
-        // A key takes an intent only if it has no receipt. That is proof, unless the key may have forgotten the receipt
-        // (`is_in_doubt`).
+        // A key takes an intent only if it has no receipt of the request. So one intent is proof, unless its key has
+        // also replied that it may have forgotten the receipt (`is_in_doubt`).
         self.entries.iter().any(|entry| entry.writes() && entry.intent.is_some() && !entry.is_in_doubt)
     }
 
@@ -73,12 +85,14 @@ impl Transaction {
 
     /// The call that asks a written key whether the request has committed since `attempt.since_us`.
     pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> RegisterCall {
-        // The line is an empty check, which only carries the write id and the times.
+        // The question is sent as a `Prepare` with the purpose `Recall`, which lays no intent. Its line is an empty
+        // check, which only carries the write id and the times in `attempt`.
         let mut line = Operation::check(None);
         let change = line.change_mut().expect("invariant: a check has a change");
         change.metadata.write_id = self.write_id;
         change.attempt = attempt;
 
+        // `self.attempt` is something else than the argument: the number that this coordinator's intents carry.
         let recall = Prepare { line, attempt: self.attempt, primary: None, purpose: PreparePurpose::Recall };
         RegisterCall {
             waits: true,
@@ -101,6 +115,7 @@ impl Transaction {
         self.call_each(TransactionPhase::Doubting(failure), writes, Self::commit_receipt_call)
     }
 
+    /// The call that asks a written key whether this coordinator's commit has taken effect.
     fn commit_receipt_call(&self, entry: usize) -> RegisterCall {
         // Only this coordinator's commit is in question. So the key's receipts only have to reach back (`since_us`) to
         // when this coordinator got the request (`asked_us`).
@@ -110,7 +125,8 @@ impl Transaction {
         let mut call = self.receipt_call(entry, attempt);
         call.was_attempted = true;
 
-        // If the bucket's mode has changed since the intent was laid (a new generation), the receipt is gone.
+        // The call names the generation in which the intent was laid. If the bucket's mode has changed since, the
+        // receipt is gone, and its absence proves nothing.
         call.generation = Some(self.intent_id(entry).serial.generation);
         call
     }
@@ -126,6 +142,7 @@ impl Transaction {
         if any_reply_is(replies, IntentAnswer::Repeated) {
             self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
         } else if any_reply_is(replies, IntentAnswer::New) {
+            // The primary was aborted instead of committed, so another attempt is safe.
             self.remove_secondaries(AfterRemoval::BeginAgain, moment)
         } else {
             self.remove_secondaries_and_answer(Err(failure), moment)
@@ -142,6 +159,7 @@ impl Transaction {
         self.call_each(TransactionPhase::Recalling(committer), writes, Self::recall_call)
     }
 
+    /// The call that fetches the result of an entry's write from its receipt.
     fn recall_call(&self, entry: usize) -> RegisterCall {
         // The call is about a receipt, so it names no real intent.
         let id = IntentId { key: self.entries[entry].key.clone(), serial: IntentSerial::default() };

@@ -3,15 +3,21 @@
 //! Objects are stored in the order of their tokens, so a listing walks the *index of names* instead. That has a row for
 //! each key with a value, in byte order. The page gets each key together with a summary of its object.
 //!
+//! With a delimiter, keys that share the text up to that delimiter form a *folder*, which the client sees as one item.
+//! So a page needs only one live key of each folder. For the keys `a/1`, `a/2`, `b` and `c`, the delimiter `/` and a
+//! limit of two rows, the page is:
+//!
+//! ```text
+//! rows:    a/1, b
+//! skips:   a/1      the rest of its folder was not read
+//! through: b        the next page begins after this key
+//! ```
+//!
 //! A query (a [`Search`]) works the same way, but walks a secondary index. There, a *position* takes the place of the
 //! key: the encoded values of the indexed fields, followed by the key. In a plain listing, a position is just the key.
 //!
-//! With a delimiter, keys that share the text up to that delimiter form a *folder*, which the client sees as one item.
-//!
-//! `selection` describes what is listed, `names` walks the index, and `reader` reads the objects. `nominations` and
-//! `departed` serve only queries, and `hinted` lists the hints of a fallback.
-//!
-//! A write can move a key into a part of the index that a query has passed, so a page also names such *departed* keys.
+//! A write can move a key within an index. If Ann's score falls from 80 to 20 while a query has read up to 50, no page
+//! has her row. So the page that covers 80 names her as *departed*, and the coordinator looks her up.
 //!
 //! Instead of a page, a replica can return only the page's digest, for the coordinator to compare. `planned` is the
 //! epoch of the topology with which the coordinator chose the replicas.
@@ -194,6 +200,7 @@ impl Store {
 }
 
 impl StoreCore {
+    /// Reads the page of `reader.range`. A bucket with an invalid name has no keys, so its page is empty.
     fn list(
         &self,
         reader: &mut RowReader<'_>,
@@ -217,7 +224,8 @@ impl StoreCore {
             }
         }
 
-        // A partition that has moved or become untrusted meanwhile may have lost rows before they were read.
+        // Check again. If a partition has moved away or lost data while the page was read, some of its rows may be
+        // missing from the page, and the coordinator must not conclude that those keys do not exist.
         for partition in self.untrusted_among(range, planned).iter() {
             page.untrusted.insert(partition);
         }
@@ -225,12 +233,13 @@ impl StoreCore {
         Ok(page)
     }
 
-    /// Adds the rows of [`ListRange::keys`].
+    /// Adds the rows of [`ListRange::keys`]. A key that has no object here is left out.
     fn fill_with_requested_keys(&self, page: &mut ListPage, reader: &mut RowReader<'_>, bytes_max: usize) {
         let range = reader.range;
         let mut page_bytes = 0;
 
         for (index, key) in range.keys.iter().enumerate() {
+            // The reader calls `upcoming` to learn which rows to prefetch.
             let upcoming = |count| range.keys[index + 1..].iter().take(count).map(String::as_str).collect();
             let Some(SizedRow { row, bytes }) = reader.read(key, None, upcoming) else { continue };
             page_bytes += bytes;
@@ -256,6 +265,8 @@ impl StoreCore {
     ) -> Result<(), StoreError> {
         let range = reader.range;
         let id = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() };
+        // `Err` has the percentage that is built. `Ok` has a number that changes whenever an index is reset, so two
+        // equal results show that the index was not rebuilt in between.
         let readiness = self.indexes.check(&id);
 
         if mutant("searches an unfinished index") {
@@ -290,7 +301,8 @@ impl StoreCore {
         let began = self.clock.steady();
         self.fill_by_walk(page, reader, rows_max, bytes_max)?;
 
-        // This comes after the rows, because keys also move within the index while the rows are read.
+        // This comes after the walk, so that it includes the keys that were moved during the walk. It can shorten the
+        // page, or mark its partitions as untrusted if too little is known about those moves.
         self.add_departed(page, range, search, began, bytes_max);
 
         let is_first_page = range.after.is_none();
@@ -299,7 +311,8 @@ impl StoreCore {
         Ok(())
     }
 
-    /// Whether the index has left out any key because it exceeds a limit. Each such key has a special entry (X4).
+    /// Whether the index has left out any key because it exceeds a limit. The index has a marker entry for each such
+    /// key (X4), so this looks for the first marker.
     fn has_skipped_keys(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
         let skipped = ListRange { selection: range.selection.skipped_by(search), ..range.clone() };
         let first =
@@ -327,9 +340,10 @@ impl StoreCore {
             walk.expect_at_least(rows_max);
         }
 
-        // A page normally skips a folder after one live key. If another replica has a delete of that key, the
-        // coordinator asks again from inside the folder. The next keys may be deleted too, so that folder is not
-        // skipped.
+        // The folder in which the page begins is not skipped:
+        // 1. An earlier page had the live key `a/1`, and skipped the rest of `a/`.
+        // 2. Another replica has a delete of `a/1`, so the coordinator asks for the keys after it.
+        // 3. `a/2` and the following keys may be deleted there too. Skipping again would cost a round trip for each.
         let entered_folder = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let mut examined = 0;
         let mut page_bytes = 0;
@@ -349,6 +363,7 @@ impl StoreCore {
             let rows_left = rows_max.saturating_sub(page.rows.len() + 1);
             let upcoming = |count: usize| range.next_to_read(&walk, count.min(rows_left));
             let mut is_live = false;
+            // There is no row if the key is of another partition or has no object, or if `nominations` rejects it.
             if let Some(SizedRow { row, bytes }) = reader.read(&position, Some(&mut nominations), upcoming) {
                 is_live = row.summary.as_ref().is_some_and(|object| object.live(now_us).next().is_some());
                 page_bytes += bytes;

@@ -1,20 +1,19 @@
 //! The cluster's side of a backup (docs/decisions/0037-backups.md).
 //!
-//! A backup is written by `rondo backup`, or by a node itself (`backup/job.rs`). This *writer* copies each partition in
-//! *pages* of rows, and may request a page from any node. That node passes the request on to one replica of the
-//! partition, the *source*. Before its first page, the source *catches up*: it fetches what the other replicas have, so
-//! that its rows include every write that a majority has acknowledged.
+//! `rondo backup`, or a node itself (`backup/job.rs`), copies each partition in *pages* of rows. It may ask any node:
 //!
-//! This file defines [`Backups`], which the HTTP server calls, and the requests that nodes send each other. It also
-//! chooses the source of each page. The submodules do the rest:
+//! 1. It asks n1 for the first page of partition 7. n1 chooses a replica as the *source*, say n2 (`find_page`).
+//! 2. n2 *catches up*: it fetches the other replicas' rows and the hints that members keep for them. It then has every
+//!    write that a majority has acknowledged, and returns the page.
+//! 3. The requests for further pages name n2 as their `source`, so that no replica has to catch up again.
 //!
-//! - `source` catches up and reads pages. `survey` runs *surveys*, which catch up in many partitions at once.
-//! - `gaps` finds the regions that are out of reach. Requests list them as `without`, and their members are not asked.
-//! - `snapshot` takes a *snapshot* of the linearizable buckets at a moment when no transaction is half done.
-//! - `hold` delays transactions during a *hold*. `marks` reads *marks*, counters that show if a transaction has run.
-//! - `last` records the last complete backup, `progress` follows a running one, and `check` reports problems.
+//! This file chooses the sources, and defines and dispatches the requests between nodes. Each `own_…` method is in a
+//! submodule, and serves one of them from this node's data. The requests use these terms:
 //!
-//! Each `own_…` method is defined in a submodule, and serves a request from this node's own data.
+//! - A *survey* makes a source catch up in many partitions at once.
+//! - `without` lists the regions that are out of reach. Their members are not asked.
+//! - A *snapshot* is the state of the linearizable buckets at a moment when no transaction is half done.
+//! - A *hold* makes new transactions wait. A member's *mark* is a number that changes if a transaction writes there.
 
 mod check;
 mod gaps;
@@ -279,9 +278,9 @@ impl Backups {
         self.requested.lock().share(self.parts.clock.now())
     }
 
-    /// Whether a page or a survey that has taken this long is still worth waiting for. Such work can hang only on this
-    /// node's disk, since its transfers have timeouts. So it is given up if this node is *stuck*: completes no write in
-    /// time.
+    /// Whether to keep sending heartbeats to the requester of a slow page or survey. Without them, its timeout expires.
+    ///
+    /// Such work can hang only on this node's disk, so they stop if this node is *stuck*: completes no write in time.
     pub fn is_at_work(&self, waited: Duration) -> bool {
         waited < WORK_MAX && self.view().is_ok_and(|view| !view.is_stuck(view.this()))
     }
@@ -407,7 +406,8 @@ impl Backups {
         let must_catch_up = request.source.is_none();
         let limit = if must_catch_up { FIRST_PAGE_LIMIT } else { PAGE_LIMIT };
 
-        // Use the oldest variant that can carry the request, because earlier releases do not know the later ones.
+        // Use the oldest variant that can carry the request, because earlier releases do not know the later ones. Serde
+        // skips `without` and `snapshot` in a `PageRequest`, so they travel beside it, and `serve` puts them back.
         let without = request.without.clone();
         let message = match request.snapshot {
             Some(id) => BackupRequest::PageOfSnapshot(partition, request, without, id),

@@ -1,8 +1,14 @@
 //! Merges rows from another node into the local store, for anti-entropy, refills and partition transfers.
 //!
 //! A row arrives as a pair of its key in the storage engine and its encoded object. [`merge_rows`] queues the rows for
-//! the engine's writer in batches, and waits until each batch is written. The [`SenderRole`] determines which of the
-//! store's merge rules applies.
+//! the engine's writer in batches, and waits until each batch is written.
+//!
+//! The [`SenderRole`] selects one of two merge rules. They differ for a version that this node lacks, although the
+//! stable context says that every replica has seen it:
+//!
+//! - In a *repair*, this node must once have had the version. So it was replaced or deleted here, and is dropped.
+//! - In a *copy*, this node is new to the partition or has lost rows. The absence proves nothing, and the version is
+//!   stored.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,21 +27,23 @@ use tokio::sync::oneshot;
 /// Maximum number of these merges in the writer's queue, which client requests use too.
 const MERGES_MAX: usize = 64;
 
-/// When each row last changed on its source, by its key in the engine. The change feed needs this (`origins.rs`).
+/// When each row last changed on the sender, by its key in the engine. With that time, a copied row keeps its position
+/// in the change feed, and does not appear there as a new change.
 pub(crate) type Origins = HashMap<Bytes, Origin>;
 
 /// The role of the node that sends the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SenderRole {
-    /// Another replica, in an ordinary repair. A version is dropped if this node knows that it has been replaced.
+    /// Any node whose rows are merged by the rule for repairs.
     Any,
-    /// The replica from which this node copies the rows, because it lacks some.
+    /// A replica from which this node copies rows that it may lack, as in a refill.
     Source,
-    /// A replica whose partition moves to this node.
+    /// A replica whose partition moves to this node. This is a copy too.
     Predecessor(Arc<Origins>),
-    /// A member that the cluster has forgotten. Voters with old disks can decide a second history, or *branch*, of the
-    /// topology, and only one branch survives (G26). This member joined in the other. No leader can ask it for its
-    /// registers, so they are taken as they are.
+    /// A node that is giving up its rows, because the cluster has no record that it ever was a member. That happens if
+    /// voters that were restored from old disks discard the decision that admitted it (G26).
+    ///
+    /// Its registers are copied, because no leader will ever ask this node for them. Its other rows are repairs.
     Forgotten,
 }
 
@@ -44,8 +52,9 @@ pub(crate) enum SenderRole {
 pub(crate) struct MergedRows {
     /// The number of rows that brought something new.
     pub(crate) changed: u64,
-    /// The keys of linearizable buckets that differ, each with the counter of the version that has arrived. They were
-    /// not merged, because only a key's leader may decide which version the replicas get.
+    /// The registers that a repair has found to differ, each with the counter of the version that has arrived. They
+    /// were not merged: it is unknown whether a majority has accepted that version, and only the key's leader may
+    /// decide.
     pub(crate) undecided: Vec<(Key, u64)>,
 }
 
@@ -120,6 +129,7 @@ enum PartOutcome {
 }
 
 impl MergeBatch {
+    /// Starts the merge of one row. Its part is finished exactly once, by `done` or by this method.
     fn merge_row(
         self: &Arc<Self>,
         store: &Store,
@@ -133,16 +143,14 @@ impl MergeBatch {
             return;
         };
 
-        // The store calls this if, and only if, it accepts the merge.
+        // The store calls this if the merge returns `Ok`, even for an unchanged row, and never after an `Err`.
         let batch = self.clone();
         let done = Box::new(move |result: Result<(), EngineError>| match result {
             Ok(()) => batch.finish_part(PartOutcome::Succeeded),
             Err(_) => batch.finish_part(PartOutcome::Failed),
         });
 
-        // `merge_repair` may conclude from the absence of a version that it was replaced. `merge_copy` may not, because
-        // this node lacks rows. `merge_moved` is `merge_copy` with a position in the change feed, where `Origin::NEW`
-        // counts as a new change.
+        // `merge_moved` is `merge_copy` with a position in the change feed. `Origin::NEW` counts as a new change.
         let outcome = match sender {
             SenderRole::Forgotten if register_counter(object) > 0 => {
                 store.merge_moved(&key, object, Some(Origin::NEW), durability, done)
@@ -161,8 +169,8 @@ impl MergeBatch {
             }
             // The row brings nothing that is not stored or queued already.
             Ok(MergeOutcome::Pending | MergeOutcome::Unchanged) => {}
-            // This node is still copying the partition, and cannot tell whether the object has been replaced. If it has
-            // not, the copy brings it.
+            // A repair has brought an old object while this node is still copying the partition, and cannot tell
+            // whether the object has been replaced. Skipping it is safe: if it is still current, the copy brings it.
             Err(StoreError::Late) => self.finish_part(PartOutcome::Succeeded),
             Err(StoreError::Undecided) => {
                 self.undecided.lock().push((key, register_counter(object)));

@@ -7,13 +7,17 @@
 //! A machine runs in the task of its client's request. After the response, or when the client disconnects, it continues
 //! in a task of its own. So the remaining work, such as writing to the third replica or a repair, is always completed.
 //!
-//! The file also has the helpers with which a running machine reacts to two things:
+//! The methods after `read_as` are helpers that running machines call in two situations:
 //!
 //! - A replica is late. A read may then *hedge*, that is, ask an additional replica. Timeouts stretch with the *pace*
 //!   of the other nodes, which is the time that they currently take to respond or to sync their disks.
 //! - The key's partition has moved, or its bucket's N has changed, since the request chose its replicas.
 //!
 //! A `View` is this node's immutable snapshot of the topology and of which members are up.
+//!
+//! A request does not carry the N in force, but its bucket's *first N* (`FirstN`). For example, a bucket that got its
+//! data with N=3 and was then resized to 5 keeps the first N 3, and the view knows of the resize. Only an empty bucket
+//! can get another first N.
 
 mod conversions;
 mod fences;
@@ -91,7 +95,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Starts a client's write, or one forwarded by another node. It has begun when this returns.
+    /// Starts a client's write, or one forwarded by another node. Its first actions are carried out before this
+    /// returns, even if the future is never polled.
     pub(crate) fn write(
         self: &Arc<Self>,
         mut request: WriteRequest,
@@ -100,12 +105,13 @@ impl Driver {
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Write for {:?}", request.key);
 
-        // The N of an empty bucket may have changed while the value was being received. Requests carry the bucket's
-        // `first_n`, the N with which it began, from which the view derives the N in force.
+        // An empty bucket may have got another first N while the value was being received. The request adopts it, and
+        // adapts its W to it.
         request.follow_n(self.buckets.first_n(request.key.bucket()));
 
         if request.change.condition.is_some() {
-            // These two fields decide which replica evaluates the condition. A stopping node leaves it to another.
+            // One replica evaluates all conditions of a key. The bucket's `conditions` says whether that is one in the
+            // cluster or one in each region, and a stopping node leaves the task to another replica.
             request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
             request.locality.is_stopping = self.evaluators.is_stopping();
         }
@@ -115,7 +121,7 @@ impl Driver {
         self.run(machine, actions, trace, now)
     }
 
-    /// Starts a client's read. It has begun when this returns.
+    /// Starts a client's read. Like a write, it begins before the future is polled.
     pub(crate) fn read(
         self: &Arc<Self>,
         request: ReadRequest,
@@ -145,9 +151,10 @@ impl Driver {
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<M> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
 
-        // The response must cover `at_least`, the context that the client has already seen. But a write that every
-        // replica has seen may have been reaped, and the read would look for it in vain. So it looks only for
-        // `unsettled`, the context without such writes. The caller may already have removed some of them.
+        // A client can demand a response that covers `at_least`, the context that it has already seen. But if it has
+        // seen a delete that was reaped since, no replica has that dot any more, and the read would look for it in
+        // vain. So the read looks only for `unsettled`: that context without the writes that every replica has seen.
+        // The caller may already have removed some of them.
         if let Some(context) = &request.at_least {
             let remaining = match request.unsettled.take() {
                 Some(unsettled) => *unsettled,
@@ -157,14 +164,15 @@ impl Driver {
             request.unsettled = Some(Box::new(unsettled));
         }
 
-        // Each read earns a twentieth of the credit for one hedge.
+        // Each read adds a twentieth of a hedge to the budget, which limits hedges to about 5% of the reads.
         self.hedges.earn();
         let now = self.clock.now();
 
-        // The bucket's `rule` is the store's record of its mode and generation. `readable_since` changes whenever the
-        // bucket is converted to another mode, and a read that overlaps a conversion fails below.
+        // A *conversion* rewrites a bucket's keys for another mode. Replicas may lack keys meanwhile, so a read that
+        // overlaps one must fail. To detect that, the read notes `readable_since`, which changes with each conversion,
+        // and checks it again at its end.
         //
-        // Only these parts are kept for the end of the read, so that the future stays small and is cheap to move.
+        // The rest of the bucket's `rule` is not kept, so that the future stays small and is cheap to move.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let generation = rule.generation;
         let readable_since = rule.readable_since();
@@ -185,7 +193,8 @@ impl Driver {
         let reading = self.run(machine, actions, trace, now);
         reading.map(move |Answered { result, steps }| {
             let result = match driver.check_unconverted(key.bucket(), n, readable_since) {
-                // This fails too if a replica has sent an object of a later generation.
+                // An object of a later generation shows that the bucket's mode has changed, and fails the read too. An
+                // object of an earlier generation is replaced by an empty one.
                 Ok(()) => result.and_then(|answer| answer.in_generation(generation)),
                 Err(failure) => Err(failure),
             };
@@ -214,7 +223,7 @@ impl Driver {
         }
     }
 
-    /// Returns the N of the key's bucket, if it differs from the `planned` one.
+    /// Returns the first N of the key's bucket, if it differs from the `planned` one.
     fn changed_n(&self, key: &Key, planned: FirstN) -> Option<FirstN> {
         let n = self.buckets.first_n(key.bucket());
         if n == planned {
@@ -227,8 +236,10 @@ impl Driver {
         Some(n)
     }
 
-    /// Whether a read may ask an additional replica. This costs no credit if the late replica is not responding at all,
-    /// because the additional request then adds no load to the other replicas.
+    /// Decides whether a read may ask an additional replica. If so, the hedge is counted and taken from the budget.
+    ///
+    /// It is free if the late replica is not responding at all. The additional request then only replaces the lost one,
+    /// and adds no load.
     fn may_hedge(&self, late: NodeId) -> bool {
         reached("hedges");
 
@@ -251,9 +262,10 @@ impl Driver {
         });
     }
 
-    /// How long a majority of N replicas currently takes to respond (its [pace]). A slow replica counts only if some
-    /// majority cannot do without it.
+    /// How long a request should expect a majority of N replicas to take (its [pace]). A slow replica counts only if
+    /// some majority cannot do without it.
     pub(super) fn pace_of_majorities(&self, view: &View, n: ReplicationFactor) -> Duration {
+        // This node's own pace or the median of its peers, whichever is slower.
         let general_pace = self.replicas.pace();
         let majority_pace = pace::of_majorities(view, n, |peer| self.replicas.pace_of(peer));
         general_pace.max(majority_pace)

@@ -1,22 +1,26 @@
-//! Works out which of a document's entries are current, and which have expired.
+//! Works out which parts of a stored document are current, and which have expired.
 //!
-//! A document is stored as *entries*: small parts of writes, each with a path, a kind and its write's dot. The entries
-//! that contribute to the JSON are its *fields*.
+//! A key can expire and be written again, and the new document must inherit nothing from the old one (D4). But the old
+//! parts cannot simply be dropped, because another replica may have renewed the TTL in time. So they stay until the
+//! replicas agree on the expiry, and readers get only the last *life*: the writes from one creation to the next expiry.
 //!
-//! A key can expire and be written again, and the new document must inherit nothing from the old one (D4). The writes
-//! from one creation to the next expiry are a *life*. Readers get only the last life. The entries of earlier lives stay
-//! until the replicas agree that those lives have ended, because another replica may have renewed the TTL in time. If
-//! such a renewal arrives, the two lives overlap, and become one.
+//! A document is stored as *entries*, each with the dot of its write. Those that make up the JSON are its *fields*.
+//! Every write also leaves a [head](super::head), which replaces the heads that its replica held of the present life. A
+//! head has a *span* (when its life began, and when it expires) and, from cluster version 8 on, a *lineage* (the dots
+//! of that life's writes). Lives are not stored. Every read, write and merge derives them from the heads:
 //!
-//! Lives are not stored. Every read, write and merge derives them from the [heads](super::head), the entries that
-//! stand for the latest writes. A head has a *span*, which says when its life began and when it expires. From cluster
-//! version 8 on it also has a *lineage*, which lists the writes of its life.
+//! 1. At 10:00, Ann creates `{"a":1}` with a TTL of a minute. Her head spans 10:00 to 10:01.
+//! 2. At 10:05, Bob patches in `{"b":2}`. His head was written after her span, so there are two lives. Readers get only
+//!    the fields in his lineage: `{"b":2}`.
+//! 3. A renewal arrives from a replica that was cut off. It was made before 10:01, and its head spans 10:00 to 11:00.
+//!    That overlaps Bob's span, so there is one life after all, and readers get `{"a":1,"b":2}`.
 //!
-//! A write that leaves the TTL alone repeats it in its head, and names the *TTL mark*: the entry that keeps that TTL in
-//! force. A write that sets another TTL, or deletes the document, removes the mark. A concurrent head that still names
-//! it is an *orphan*, and counts as having created the document.
+//! Where overlapping heads disagree on the expiry, the one that was set last wins. It has the highest `precedence`.
 //!
-//! Where concurrent heads disagree on the expiry, their *precedence* decides: the expiry that was set last wins.
+//! A write that sets a TTL also leaves a *TTL mark*, an entry that is removed by the next write that sets a TTL or
+//! deletes the document. A write that leaves the TTL alone repeats it in its head, and names the mark. If a concurrent
+//! write has removed that mark, the repeated TTL is void. The head is then an *orphan*, and counts as having created
+//! the document.
 
 use std::cmp::Reverse;
 
@@ -32,7 +36,8 @@ pub(super) struct Life {
     pub(super) span: LifeSpan,
     /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
-    /// If the life has a head without a lineage, all writes from this counter on belong to it as well.
+    /// For heads from before cluster version 8, which have no lineage: all writes from this dot counter on belong to
+    /// the life too. Unlike `span.since`, it is `None` if `writes` alone decides.
     pub(super) since: Option<u64>,
     /// All heads but those of earlier lives.
     pub(super) heads: Vec<Head>,
@@ -53,8 +58,9 @@ impl Life {
         let mut unassigned = read_heads(entries);
         let has_no_lineage = unassigned.iter().all(|head| head.lineage.is_none());
 
-        // The head of a write that has left no field is a deletion. Deletions stay with the last life. The `born_us` of
-        // a deletion is the last expiry that its writer knew of, so `deleted_us` is the latest such expiry.
+        // The head of a write that has left no field is a *deletion*. It has no lifetime of its own, so it takes no
+        // part in the division, and is kept with the last life. It uses `born_us` for something else: the last expiry
+        // that had passed when it was written, or 0.
         let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
         let mut life = Self { heads: deletions, ..Self::default() };
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
@@ -62,8 +68,8 @@ impl Life {
         // Compatibility: if no head has a lineage, nodes of release 0.2 may hold the document too. This branch follows
         // their rule, so that all nodes show the same fields.
         if has_no_lineage {
-            // A head that had expired by the last write then stays in this life, but its writes are not added to it. If
-            // that leaves no head, the life has all writes.
+            // That rule has no ended lives. A head that had expired by the last write is kept in `heads`, and only the
+            // other heads decide which writes count. If there are no others, all writes count.
             let last_write_us = unassigned.iter().map(|head| head.modified_us).max().unwrap_or(0);
             life.heads.extend(unassigned.extract_if(.., |head| head.span.has_ended(last_write_us)));
             if unassigned.is_empty() {
@@ -73,6 +79,7 @@ impl Life {
 
         life.split_off_ended_lives(&mut unassigned, deleted_us);
 
+        // The remaining heads make up the last life.
         for head in &unassigned {
             life.add_writes_of(head);
         }
@@ -85,6 +92,7 @@ impl Life {
     fn split_off_ended_lives(&mut self, heads: &mut Vec<Head>, deleted_us: u64) {
         heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
 
+        // Each pass looks at the oldest life that is left in `heads`.
         while let Some(deciding) = deciding_head(heads) {
             let span = deciding.span;
             let deciding_dot = deciding.dot;
@@ -93,6 +101,8 @@ impl Life {
             // Any write after the expiry shows that the life has ended: one that has begun the next life, or a delete.
             let has_ended = heads.iter().any(is_after_expiry) || span.has_ended(deleted_us);
             if !has_ended {
+                // This is the last life. It has the expiry of the deciding head and the earliest beginning of any head,
+                // but it cannot begin before the previous life has expired.
                 let born_us = heads[0].span.born_us.max(self.earliest_us());
                 let since = heads.iter().fold(span.since, |since, head| since.min(head.span.since));
                 self.span = LifeSpan { born_us, since, ..span };
@@ -106,8 +116,8 @@ impl Life {
         }
     }
 
-    /// Adds the writes of a head's lineage to this life. A head without a lineage *claims* all writes from its
-    /// `span.since` on.
+    /// Adds the writes of a head's lineage to this life. For a head without a lineage, it adds all writes from the dot
+    /// counter `span.since` on.
     fn add_writes_of(&mut self, head: &Head) {
         let Some(lineage) = &head.lineage else {
             let since = self.since.unwrap_or(u64::MAX);
@@ -129,7 +139,8 @@ impl Life {
         self.writes.join(&writes);
     }
 
-    /// The life that a write at this time finds. If the last life has expired by then, the result is a new, empty one.
+    /// The life that a write at this time finds. If the last life has expired by then, it is moved to `ended`, and the
+    /// result has no writes.
     pub(super) fn at(mut self, now_us: u64) -> Self {
         if !self.span.has_ended(now_us) {
             return self;
@@ -155,8 +166,8 @@ impl Life {
         self.since.is_some_and(|since| entry.dot.counter >= since) || self.writes.contains(entry.dot)
     }
 
-    /// Whether the write with this dot belongs to an earlier life. Heads without a lineage are ignored, because they
-    /// claim the writes of all later lives too.
+    /// Whether the write with this dot is in the lineage of an earlier life, and not in this life. Heads without a
+    /// lineage are ignored. They only say where their writes begin, so they would match the writes of later lives too.
     pub(super) fn has_outlived(&self, dot: Dot) -> bool {
         if self.writes.contains(dot) {
             return false;
@@ -199,6 +210,8 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
 
         let is_its_mark = |entry: Entry<'_>| entry.kind == Kind::TtlMark && entry.dot.counter == head.span.ttl_mark;
         if !heads_and_marks.clone().any(is_its_mark) {
+            // This also replaces the head's span. The new one begins at the head's own write, and has the TTL that the
+            // write would have given a new document.
             head.orphan();
         }
     }
@@ -223,12 +236,13 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
     Some(deciding)
 }
 
-/// Finds a write that has continued the document after the end of this span. Its longer TTL then counts instead.
+/// Finds a head that was written after the end of this span, but continues the same document under a longer TTL. That
+/// TTL then counts, even if the shorter one was set later:
 ///
 /// 1. Ann sets a TTL of a minute.
 /// 2. Bob sets a TTL of an hour at a replica that is cut off, and patches the document there two minutes later.
-/// 3. If his patch began another life, that life would have the old fields, except for those that were replaced on
-///    Ann's side. Readers would get only a part of an object (D5).
+/// 3. If his patch began another life, that life would have the old fields in his lineage, except for those that were
+///    replaced on Ann's side. Readers would get only a part of an object (D5).
 fn outlasting_head(heads: &[Head], span: LifeSpan) -> Option<&Head> {
     let is_after_expiry = |head: &Head| span.has_ended(head.written_us());
 
@@ -238,6 +252,7 @@ fn outlasting_head(heads: &[Head], span: LifeSpan) -> Option<&Head> {
         if creates_document || !lasts_longer {
             return false;
         }
+        // It is the same document if its lineage shares a write with that of a head from before the expiry.
         heads.iter().any(|head| !is_after_expiry(head) && head.shares_writes_with(later))
     };
 

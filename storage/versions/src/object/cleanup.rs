@@ -1,12 +1,19 @@
 //! Removes what an object no longer needs: expired values, versions that were replaced long ago, and the storage
 //! instances that no longer write.
 //!
-//! A row is reaped some time after its delete, and its context goes with it. What remains is the partition's stable
-//! context: the writes that every replica has seen. Several functions here take that as `known`. If `known` covers a
-//! version and a replica does not have it, the version must have been replaced.
+//! A row is reaped some time after its delete, and its context goes with it. An old copy could then bring the deleted
+//! value back. The partition's stable context prevents that: the writes that every replica has seen, which the
+//! functions here take as `known`. If `known` covers a version and a replica does not have it, the version must have
+//! been replaced there.
 //!
-//! `Object::all` has every version: the siblings, and the duplicates that a retried request has left and readers do not
-//! get. `rejoin_duplicates` moves the duplicates into `siblings`, and `set_duplicates_apart` takes them out again.
+//! For example, n1 has reaped a key, and n2 has an old copy with the value, whose dot `known` covers:
+//!
+//! - If n2 sends its row to n1, n1 calls `drop_replaced` on the incoming object, so that the value is not stored again.
+//! - If n2 fetches from n1, it gets no row, which counts as an empty object. n2 calls `cover_replaced` on that object,
+//!   so that merging it removes n2's value.
+//!
+//! `Object::all` has every version: the siblings, and the *duplicates*, which a retried request has left and readers do
+//! not get.
 
 use smallvec::SmallVec;
 
@@ -15,12 +22,13 @@ use crate::{ActorId, CausalContext, Dot, Sibling};
 
 impl Object {
     /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. An
-    /// expired document is dead although it still has its fields. A register with a transaction's intent is in use, and
-    /// not dead.
+    /// expired document is dead although it still has its fields.
     pub fn is_dead(&self, expired_us: u64) -> bool {
         if self.is_document() {
             return self.live(expired_us).next().is_none();
         }
+        // An object is *in use* if it has a value, even an expired one, or a transaction's intent. Among the versions
+        // without a value, a tombstone has an `expires_us` of 0, and an expired version keeps its time.
         !self.is_in_use() && self.all().all(|version| version.metadata.expires_us <= expired_us)
     }
 
@@ -56,21 +64,23 @@ impl Object {
             return false;
         }
 
+        // Move the duplicates into `siblings`, so that they are filtered too, and then separate them again.
         self.rejoin_duplicates();
         self.siblings.retain(|version| !is_replaced(version));
         self.set_duplicates_apart();
         true
     }
 
-    /// Prepares an object from another replica so that a merge removes the replaced versions from the local row `here`.
-    /// Returns whether there are any.
+    /// Extends the context of this object, which comes from another replica, so that merging it into the local row
+    /// `here` removes the versions that were replaced there. Returns whether there are any.
     ///
-    /// The other replica has seen all the writes in `known`. So a version of `here` was replaced if `known` covers it
-    /// and this object's context does not. Its dot is added to the context.
+    /// The other replica has seen all the writes in `known`. So if `known` covers a version of `here` and this object's
+    /// context does not, that version was replaced and reaped there. Its dot is added to the context.
     pub fn cover_replaced(&mut self, here: &Self, known: &CausalContext) -> bool {
-        // Dots of different generations cannot be compared. If this object's generation is the earlier one, this merge
-        // empties it and moves it to that of `here`. Otherwise the merge changes nothing.
+        // Dots of different generations cannot be compared. Merging with an empty object of the generation of `here`
+        // empties this object if it is of an earlier generation, and otherwise changes nothing.
         self.merge(Self::empty(here.generation));
+        // An object of a later generation replaces all of `here` anyway.
         if self.generation > here.generation {
             return false;
         }

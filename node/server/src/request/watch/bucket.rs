@@ -1,8 +1,20 @@
 //! What all watchers of one bucket on this node share: how far each member's log has been read, and the live events.
 //!
-//! Every member logs its writes under *stamps*, which are close to its wall clock. `watch.rs` polls the members, and
-//! passes each page of a log to [`WatchedBucket::add_page`]. That turns the page into events, and advances the *id*:
-//! the stamp up to which everything has been reported, and from which a client can resume.
+//! Every member keeps its recent writes in a *log* in memory, under *stamps* that are close to its wall clock.
+//! `watch.rs` polls the members, and passes each page of a log to [`WatchedBucket::add_page`]. That turns the page into
+//! events, and advances the *id*: the stamp up to which everything has been reported, and from which a client can
+//! resume.
+//!
+//! For example, with three replicas and R=2:
+//!
+//! 1. The logs have been read up to 100. The next page of n1 reaches 120, and has a write of Ann's.
+//! 2. A read could still miss that write, so its event is held back, and the id cannot pass 100.
+//! 3. The page of n2 reaches 130, and has the write too. Watchers get the event.
+//! 4. The page of n3 reaches 110. That is the least of the three, so the id becomes 110.
+//!
+//! An event is *early* if it is sent although a read can still miss its write, such as after waiting too long. It is
+//! repeated when further replicas report the write, so that a client which reads the key after each event ends up with
+//! the last value.
 //!
 //! The *witnesses* are the members whose logs the watch depends on. Every acknowledged write is on at least
 //! `writes_min` of them, so the watch misses nothing as long as fewer than that are lost or silent. Otherwise watchers
@@ -52,6 +64,7 @@ pub(super) struct WatchState {
     pub(super) id: u64,
     /// All logs have been read up to this stamp. It is ahead of `id` while events wait for further replicas.
     read_upto: u64,
+    /// When this state was created. The time for which an event has been held back is measured from here.
     began: Instant,
     /// The recent writes of each key. It merges the reports of several replicas into one event, which it holds back
     /// until enough of them have the write that reads show it.
@@ -122,8 +135,8 @@ impl WatchedBucket {
         // Without a watcher nothing was promised, so a loss does not matter.
         let read_upto = state.position(node).upto;
         if page.lacks_some_after(read_upto) && self.has_watchers() {
-            // The member's log has lost changes, so it may have stored writes without reporting them. Events that were
-            // sent before it had their write are repeated now, because its report may never come.
+            // The log no longer reaches back to `read_upto`, so the member may have stored writes that it will never
+            // report. The early events that were waiting for its report are therefore repeated now.
             state.keys.note_gap(node);
             state.losses.insert(node, page.since.max(read_upto));
             if state.is_loss_a_gap(node, read_upto) {
@@ -132,7 +145,8 @@ impl WatchedBucket {
         }
 
         state.keys.set_max(changes_max);
-        // A write that waits for further replicas keeps the id at `arrival.id`, so that a resuming client gets it.
+        // While a write of this page is held back, the id stays at or before `arrival.id`, which is before the write's
+        // stamp. So a client that resumes still gets the write.
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
         for change in &page.changes {
             state.keys.add(node, change, arrival, visibility);
@@ -140,9 +154,9 @@ impl WatchedBucket {
 
         let id = state.id;
         for (key, object) in state.keys.events(arrival.at_us) {
-            // A client of a change feed must not get a write that the loss of one disk could take back. An event is
-            // *early* if it is sent before every read shows its write. Setting `is_from_feed` on such an event makes
-            // the watcher read the key before sending it, which repairs the other replicas.
+            // A client of a change feed must not get a write that the loss of one disk could take back, and an early
+            // event may be such a write. So it is marked `is_from_feed`, although it comes from a log. That makes the
+            // watcher read the key before sending the event, which repairs the other replicas.
             let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);
             self.report(WatchEvent { is_from_feed, ..WatchEvent::new(id, key, object) });
         }
@@ -217,8 +231,11 @@ impl WatchState {
         self.positions.iter().filter(|(node, _)| self.witnesses.may_own_keys(**node))
     }
 
-    /// Whether all replicas that are not down log the writes of the bucket, and have been read up to where the newest
-    /// of their logs begins. Only then can a client resume from the present id.
+    /// Whether a new watcher can start. All replicas that are not down must be logging the writes of the bucket, and
+    /// have been read up to where the newest of their logs begins.
+    ///
+    /// A member begins its log when it is first polled. If one log begins at 105 while the id is still 100, resuming
+    /// from that id would be a gap.
     pub(super) fn has_begun(&self, is_down: impl Fn(NodeId) -> bool) -> bool {
         let up = || self.replica_positions().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
         let latest_beginning = up().filter_map(|position| position.since).max().unwrap_or_default();

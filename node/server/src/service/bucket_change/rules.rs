@@ -1,17 +1,23 @@
-//! Computes the catalogue edits with which `bucket_change.rs` changes a bucket: fencing it, lifting the fence, and
-//! making the change itself.
+//! Computes the catalogue edits that change a bucket's properties. `bucket_change.rs` has the voters decide on them.
 //!
-//! An edit reads the latest entries, and appends to a list of writes. It is computed again if the voters decide on
-//! another edit first, so it does no I/O. Below cluster version 7, the entries are those of the gossiped registry, and
-//! `entries.are_decided()` is false. The registry has neither fences nor generations.
+//! Most changes are one call of `Change::finish`. But a new mode needs an empty bucket, and a new N is simpler in one.
+//! To make a bucket linearizable, for example, the caller does this:
 //!
-//! A bucket's *first N* is the N with which it began. Once the bucket has data, its first N never changes. Setting
-//! another `n` then records the first N in `resized_from`, and the cluster moves the data in a *resize*.
+//! 1. It calls `precondition`, which says that the bucket must have no key.
+//! 2. It calls `fence`, whose edit keeps writes out of the bucket.
+//! 3. It *examines* the bucket: it lists it, to see whether it is empty.
+//! 4. It calls `finish`, whose edit makes or refuses the change, and lifts the fence.
 //!
-//! Before some changes, the caller *examines* the bucket, which means that it lists the bucket to see whether it is
-//! empty. The fence keeps writes out between that listing and the change. `bucket.state` is the part of an entry that
-//! the cluster maintains itself, such as the fence and the generation. The *defaults* are the cluster's properties for
-//! buckets that do not set their own.
+//! A bucket's *first N* is the N with which it got its data. It is either the bucket's own, or the cluster's default.
+//! If `n` goes from 3 to 5, an empty bucket simply gets the first N 5. A bucket with data keeps the first N 3 and
+//! records it in `resized_from`, and the cluster then moves its data in a *resize*.
+//!
+//! An edit reads the latest `entries`, one for each bucket, and appends to `writes`. It is computed again if the voters
+//! decide on another edit first, so it does no I/O. `bucket.state` is the part of an entry that the cluster maintains
+//! itself, such as the fence. The *defaults* are the properties of buckets that do not set their own.
+//!
+//! Below cluster version 7, the entries are those of the gossiped *registry*, and `entries.are_decided()` is false. The
+//! registry has neither fences nor generations.
 
 use std::sync::Arc;
 
@@ -43,7 +49,8 @@ pub(super) struct Change {
     pub(super) request: BucketRequest,
     /// The defaults that this node knew at the time of the request. An edit reads the latest ones.
     pub(super) defaults: Arc<Defaults>,
-    /// The N of the bucket in the topology, if it was ever resized.
+    /// The N that the topology records for this bucket, if it was ever resized. During a resize, it has the old N and
+    /// the new one.
     pub(super) resized: Option<Replication>,
     /// The time of the request, in µs since 1970.
     pub(super) now_us: u64,
@@ -107,7 +114,8 @@ impl Change {
     /// The properties that result from applying the request to the `current` ones.
     pub(super) fn wanted(&self, current: &Bucket, defaults: &Defaults) -> Result<Bucket, BucketError> {
         let Some(fields) = &self.request.fields(current)? else {
-            // A reset forgets what clients have set. The rest of the state, such as the generation, outlasts it.
+            // The request is a reset, which forgets what clients have set. The rest of the state, such as the
+            // generation, outlasts it.
             let state = BucketState {
                 has_properties: false,
                 has_own_n: false,
@@ -134,11 +142,13 @@ impl Change {
         let wanted = self.wanted(current, defaults)?;
         self.check_allowed_for_name(&wanted)?;
 
+        // The mode changes, or the values become or stop being documents.
         if !wanted.stores_like(current) {
             return Ok(Precondition::NoKey);
         }
 
-        // Once a bucket is marked for a resize, every further change of its N is a resize too, even if it is empty.
+        // `first_n_of` is the first N that the bucket would get if it were empty. Once `resized_from` is set, the
+        // content does not matter, because every further change of N is a resize too.
         let changes_first_n = defaults.first_n_of(&wanted) != current.first_n();
         if changes_first_n && current.state.resized_from.is_none() {
             return Ok(Precondition::NothingToMove(wanted.n));
@@ -225,7 +235,8 @@ impl Change {
             return Err(refused_merge("siblings or lww, until the upgrade of the cluster is finished"));
         }
 
-        // If the fence was lifted before this edit, clients may have written since the listing found the bucket empty.
+        // Other nodes lift a fence after a timeout. Clients may then have written since the listing found the bucket
+        // empty. The listing is outdated too if another change has given the bucket another mode or N.
         let depends_on_content = precondition != Precondition::Nothing;
         let may_have_filled = examination.content == Content::Empty && !has_fence_held && is_catalogue;
         let is_outdated = may_have_filled || !has_same_rows(&current, &examination.bucket);
@@ -236,6 +247,7 @@ impl Change {
         match precondition {
             Precondition::Nothing => {}
             Precondition::NothingToMove(_) => {
+                // The bucket may have data, so it keeps its first N, and a resize takes it to the new `n`.
                 if examination.content != Content::Empty {
                     bucket.state.resized_from = Some(current.first_n().n());
                 }
@@ -243,7 +255,8 @@ impl Change {
             Precondition::NoKey => self.check_mode_change(&current, &bucket, &examination.content, &defaults)?,
         }
 
-        // An empty bucket starts afresh with its new N. Registers cannot be resized, so their first N is their `n`.
+        // The bucket was found empty and has never been resized, so its new N becomes its first N. The same goes for
+        // any linearizable bucket, because registers cannot be resized.
         let starts_afresh = depends_on_content && bucket.state.resized_from.is_none();
         if starts_afresh || bucket.is_linearizable() {
             defaults.give_first_n(&mut bucket);
@@ -253,13 +266,14 @@ impl Change {
         if changes_mode && is_catalogue {
             begin_generation(&current, &mut bucket);
         }
+        // See `last_loss`.
         if bucket.mode != current.mode {
             bucket.state.accepted_loss = if bucket.is_linearizable() { self.last_loss } else { 0 };
         }
         bucket.state.feed_start = self.feed_start(&current, &bucket);
 
-        // The fence is removed, unless it belongs to a concurrent change and this change (of the TTL, say) does not
-        // depend on the content.
+        // `bucket` was derived from `current`, so it still has any fence. That is removed, unless it belongs to a
+        // concurrent change and this change (of the TTL, say) does not depend on the content.
         if has_fence_held || depends_on_content {
             bucket.state.fence = None;
         }
@@ -313,8 +327,8 @@ impl Change {
             return Some(old_start);
         }
 
-        // Changes that are older than the old retention may be gone already.
-        // The retention, counted from time 0, is its length in µs.
+        // If the retention grows from a day to a week, the feed still has only the last day, and must not promise more.
+        // `after(0)` is the length of a retention in µs.
         let old_retention_us = old_retention.after(0);
         let oldest_kept_us = self.now_us.saturating_sub(old_retention_us);
         Some(FeedStart { after_us: old_start.after_us.max(oldest_kept_us), ..old_start })
@@ -342,16 +356,18 @@ impl Change {
 
     /// Whether a resize could still change the bucket's replicas after this change.
     fn may_be_resized(&self, current: &Bucket, wanted: &Bucket, defaults: &Defaults) -> bool {
-        // A bucket that was never resized simply starts afresh with the wanted N.
+        // The N of the bucket's replicas is the one in the topology, or `resized_from` until the topology has one. A
+        // bucket with neither was never resized, and simply starts afresh with the wanted N.
         let marked_n = current.state.resized_from.map(Replication::from);
         let Some(n_in_force) = self.resized.or(marked_n) else { return false };
 
+        // An earlier resize is unfinished, or this change would need another one.
         if n_in_force != wanted.n.into() || current.n != wanted.n {
             return true;
         }
 
-        // A bucket that began with the default N is resized together with the default, unless the topology has an N of
-        // its own for it.
+        // A bucket that began with the default N follows each resize of the default, unless the topology has an N of
+        // its own for it. So its replicas may still change if the default N has ever been changed.
         let began_with_default = current.state.first_default.is_some();
         let is_named_by_topology = self.resized.is_some();
         defaults.was_resized() && began_with_default && !is_named_by_topology
@@ -374,6 +390,7 @@ impl Change {
             None => return Ok(None),
         };
 
+        // The bucket is eventual after the change, so it has to remember this N.
         if !wanted.is_linearizable() {
             return Ok(Some(n));
         }

@@ -1,16 +1,19 @@
 //! Keeps expired increments out of a new document, after a TTL was shortened (D4).
 //!
-//! Each storage instance adds its increments to a tally of its own. That can carry old increments past an expiry:
+//! A counter is the sum of its *tallies*. Each storage instance adds its increments to a tally of its own, and that can
+//! carry old increments past an expiry:
 //!
 //! 1. The tally of n1 is 10. Ann shortens the TTL at n2, and the document expires.
 //! 2. n1 has missed the shorter TTL, and adds 1 to the same tally.
 //! 3. That write belongs to the key's next document, whose readers would get 11 instead of 1.
 //!
-//! So the write that shortens a TTL notes the total of each tally in an entry of [`Kind::Ending`]. Once the document
-//! has expired, that note counts as [`Kind::Taken`]: its total is subtracted from the tally.
+//! So Ann's write leaves a *note*, an entry of [`Kind::Ending`], which says that n1's tally was at 10. Once the
+//! document has expired, the note counts as an entry of [`Kind::Taken`], whose total is subtracted from the tally: 11 -
+//! 10 = 1.
 //!
-//! The writes from a document's creation to its expiry are a *life*. `life.has` is false for an entry of an expired
-//! one.
+//! A tally's `run` is an id that stays the same while the tally grows. The writes from a document's creation to its
+//! expiry are a *life*, and `life.has(entry)` is false if the entry is of an expired one. A `Draft` is a document while
+//! a write changes it, and its `author` is the writing instance.
 
 use std::cell::LazyCell;
 
@@ -56,22 +59,27 @@ impl Draft<'_> {
 
     /// Removes a note if it has served its purpose, or if its tally is gone.
     fn tidy_ending(&mut self, note: &Entry<'_>, shortens_ttl: bool) {
-        // The entry that `taken_by_expiry` derives is never stored, because a renewal may still arrive and show that
-        // the document did not expire.
+        // `held` also includes the entry that `taken_by_expiry` may have derived from this note. It must not be stored,
+        // because a renewal may still arrive and show that the document did not expire.
         self.discard(&Entry { kind: Kind::Taken, ..*note });
 
-        // Before the expiry, a note is spent if this write makes new ones, or if all replicas know the shorter TTL.
+        // Before the expiry, a note is spent in two cases. This write may shorten the TTL again, and make new notes. Or
+        // all replicas have seen the note (`is_stable`), so they know the shorter TTL and will not continue a tally
+        // beyond it.
         let is_spent = self.life.has(note) && (shortens_ttl || self.author.is_stable(note));
         if is_spent || !self.counter_at(note.path).has_run(Taken::of(*note).run) {
             self.discard(note);
         }
     }
 
+    /// Adds a note with the present total of a tally.
     fn note_ending(&mut self, tally: &Tally<'_>) {
         // The writing instance (`author`) knows the shorter TTL, so its own tally needs no note.
         if self.author.continues(tally) {
             return;
         }
+        // The layout of `Kind::Taken`: the two parts of the run's id, the dot counter of its last increment, and its
+        // total.
         let numbers = [tally.run.actor.0, tally.run.origin, tally.entry.dot.counter, zigzag(tally.total)];
         self.add_numbers(tally.entry.path, Kind::Ending, numbers);
     }
