@@ -5,22 +5,35 @@
 //! [intent](rondo_storage::versions::intent) on its key, which holds the new version and locks the key. The intent on
 //! the lowest key is the *primary*, and records whether the transaction has committed. The others are *secondaries*.
 //!
-//! The node that the client has asked coordinates, and stores nothing. [`Transaction`] is its state machine. It returns
-//! [`RegisterCall`]s, which the driver in `node/server` carries out as requests on single registers:
+//! For example, a transaction writes the keys a and b, and checks a condition on c:
 //!
-//! 1. Prepare the primary, and then all secondaries concurrently. To *prepare* a line is to evaluate it and lay its
-//!    intent (`preparing.rs`).
-//! 2. Validate the checks by reading their keys (`reading.rs`).
-//! 3. Commit the primary, which from then on lists the secondaries. Now the transaction has happened (`ending.rs`).
-//! 4. *Apply* the secondaries, which makes their versions the keys' values. Answer the client, and *release* (remove)
-//!    the primary.
+//! ```text
+//! step          a (primary)                      b (secondary)            c (not locked)
+//! 1. prepare    old value, undecided intent      old value
+//! 2. prepare                                     old value, intent -> a
+//! 3. validate                                                             is read
+//! 4. commit     new value, intent that lists b                                             <- the decision
+//! 5. apply                                       new value                                 <- then the answer
+//! 6. release    new value
+//! ```
 //!
-//! One pass through these steps is an *attempt*. If an attempt is aborted, the coordinator can begin another one. Any
-//! request that meets an intent can complete or abort its transaction (`resolution.rs`). Clocks decide only when to
-//! abort.
+//! To *prepare* a line is to evaluate its condition and lay its intent (`preparing.rs`). Step 3 is in `reading.rs`, and
+//! steps 4 to 6 are in `ending.rs`. Before step 4, removing the primary *aborts* the transaction.
+//!
+//! The node that the client has asked coordinates, and stores nothing. So any request that meets an intent can
+//! *resolve* it: it reads the primary, and completes or aborts the transaction (`resolution.rs`). Clocks decide only
+//! when to abort.
+//!
+//! [`Transaction`] is the coordinator's state machine, and this file has its state and its dispatch. Each step returns
+//! [`RegisterCall`]s, which the driver in `node/server` carries out as requests on single registers. The driver then
+//! passes all their replies to `on_replies`.
+//!
+//! One pass through the steps is an *attempt*. A request has several if the coordinator restarts after an abort, or if
+//! the client retries, perhaps at another node. A commit leaves a *receipt* on each written key, from which a retry can
+//! *recall* the results. Keys forget old receipts.
 //!
 //! A *reader* is a transaction that only reads or checks. A *refusal* is the failure of a line's condition or
-//! operation. A commit leaves a *receipt* on each written key, from which a client's retry can *recall* the results.
+//! operation.
 //!
 //! # Invariants
 //!
@@ -93,12 +106,12 @@ const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
 pub struct Transaction {
     /// One for each line, sorted by bucket and key.
     entries: Vec<Entry>,
-    /// The entry with the primary of this attempt, if the attempt locks any key.
+    /// The index of the entry with the primary of this attempt. It is meaningless if the attempt locks no key.
     primary: usize,
-    /// The write id of all lines.
+    /// The id under which all lines leave their receipts. It is the same in every attempt.
     write_id: u64,
-    /// A number that tells the intents of this attempt from all others. It is also the attempt's rank (N13): the
-    /// highest byte holds the priority, and the random rest breaks ties.
+    /// A random number, not a count, that tells the intents of this attempt from all others. It is also the attempt's
+    /// rank (N13): the highest byte holds the priority, and the rest breaks ties.
     attempt: u64,
     kind: TransactionKind,
     /// The driver's settings for this transaction, such as the cluster version and the limits on reads.
@@ -107,13 +120,14 @@ pub struct Transaction {
     phase: TransactionPhase,
     /// The entries whose replies are awaited, in the order of the calls.
     asked: Vec<usize>,
+    /// How often the transaction has begun again.
     restarts: u32,
     /// Whether another request has aborted one of the attempts.
     was_aborted: bool,
-    /// How often this attempt has found the key of a secondary locked.
+    /// How often this attempt has found the key of a secondary locked. Several conflicts give it precedence (N13).
     conflicts: usize,
-    /// The entries that a reader leaves unlocked in this attempt, because another reader's locks protect them. They are
-    /// locked if the attempt fails.
+    /// The entries that a reader would have locked, but leaves unlocked in this attempt. Another reader holds locks
+    /// that keep writers away for now. They are locked if the attempt fails.
     deferred_locks: Vec<usize>,
 }
 
@@ -125,11 +139,13 @@ struct Entry {
     key: Key,
     /// A write, an addition or a check. A line that reads is a check without a condition.
     operation: Operation,
-    /// Whether the entry needs an intent. Otherwise it is validated by reading.
+    /// Whether the entry needs an intent. A write always does. A check or a read is validated by reading its key again,
+    /// and gets an intent only if the key is contended (N10).
     locks: bool,
     /// The intent that this attempt has laid on the key. A serial tells it from all other intents of that key.
     intent: Option<IntentSerial>,
-    /// Whether the key, when it took that intent, may have forgotten the receipt of an earlier attempt.
+    /// Whether the key, when it took that intent, may have forgotten the receipt of an earlier attempt. It then cannot
+    /// prove that the request has not committed before (N8).
     is_in_doubt: bool,
     /// What the last read of the key has seen.
     observation: Option<KeyObservation>,
@@ -154,17 +170,19 @@ enum TransactionPhase {
     Reading(ReadPass),
     /// Intents are laid.
     Preparing,
-    /// A reader has found the key of its primary locked, and reads the key to see who holds it.
+    /// A reader has found the key of its primary locked, and reads the key to see whether another reader holds it. If
+    /// so, it can do without its own locks (`deferred_locks`).
     Probing,
-    /// The intents on the keys above this entry are removed, so that the transaction may wait for the entry (N7).
+    /// Another transaction has locked this entry's key. The intents on all higher keys are being removed, so that this
+    /// transaction can wait without a deadlock (N7).
     GivingWay(usize),
-    /// The primary is committed.
+    /// The commit has been sent to the primary.
     Committing {
         /// Whether an earlier call may have committed it already.
         was_attempted: bool,
     },
-    /// The primary has forgotten the outcome of the commit, so all written keys are asked. If none of them knows, the
-    /// client gets this failure.
+    /// The response to the commit was lost, and the primary's key has forgotten its outcome. All written keys are asked
+    /// for their receipts. If none of them knows, the client gets this failure.
     Doubting(TransactionFailure),
     /// The secondaries of a committed transaction are applied.
     Applying,
@@ -174,7 +192,8 @@ enum TransactionPhase {
     Removing(AfterRemoval),
     /// A line was refused. Other keys are asked whether an earlier attempt has committed, or an earlier line fails too.
     Inquiring(RefusalInquiry),
-    /// The results of a commit are collected from the receipts.
+    /// The transaction has committed, and its results are being collected from the receipts. `Committer` says which
+    /// attempt has committed it.
     Recalling(Committer),
     /// The primary of a completed transaction is removed.
     Releasing,
@@ -196,7 +215,8 @@ enum AbortReason {
     Failed,
 }
 
-/// What follows once the intents of an attempt are removed.
+/// What follows once the intents of an attempt are removed: nothing, the phase `Inquiring`, another attempt, or the
+/// phase `Recalling`.
 #[derive(Clone, Debug)]
 enum AfterRemoval {
     End,
@@ -274,7 +294,8 @@ impl Transaction {
             return TransactionStep::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
         }
 
-        // Unlocked keys may need a first read, with which their validation is compared later (N10).
+        // An unlocked key is valid if two reads agree (N10). If the first of them is needed now, it comes before any
+        // intent is laid. Otherwise the attempt begins with the primary.
         if self.needs_first_pass() { self.read_first_pass(moment) } else { self.lock_keys(moment) }
     }
 
@@ -284,7 +305,8 @@ impl Transaction {
         self.attempt = self.attempt.wrapping_add(1);
         self.conflicts = 0;
 
-        // An attempt that has tried to do without its locks does not count as a restart.
+        // A reader that has relied on another reader's locks has yet to try with its own. That attempt does not count
+        // towards the limit.
         if self.deferred_locks.is_empty() {
             self.restarts += 1;
         }
@@ -325,8 +347,9 @@ impl Transaction {
 
     /// The key of the primary while the secondaries are being applied, and otherwise `None`.
     ///
-    /// Only this key stays locked after that step. The driver can already start the next transaction on the other keys,
-    /// because a leader takes its requests in order.
+    /// The driver queues this node's transactions on the same keys. It uses this to start the next one early, on all
+    /// keys but this one. That is safe because a leader takes its requests in order, so the calls that unlock those
+    /// keys come first.
     pub fn last_key(&self) -> Option<&Key> {
         match self.phase {
             TransactionPhase::Applying => Some(&self.entries[self.primary].key),
@@ -334,7 +357,8 @@ impl Transaction {
         }
     }
 
-    /// Whether [`on_replies`](Self::on_replies) will parse the values that the current step reads.
+    /// Whether [`on_replies`](Self::on_replies) will parse the values that the current step reads as JSON, which can
+    /// take long.
     pub fn parses_values(&self) -> bool {
         let is_reading = matches!(self.phase, TransactionPhase::Reading(_));
         is_reading && self.asked.iter().any(|&entry| self.entries[entry].change().reads_json())

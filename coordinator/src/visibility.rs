@@ -19,7 +19,8 @@ use crate::sites::site;
 pub enum Visibility {
     /// A read can miss the write.
     Partial,
-    /// A read can miss the write, but every replica that is up has it.
+    /// A read can miss the write, but every replica that is up has it. No further replica is expected to report it, so
+    /// a watch sends its event, and repeats it when another replica gets the write.
     AmongThoseUp,
     /// Every read shows the write, because the replicas that lack it are not a read quorum.
     Everywhere,
@@ -28,7 +29,8 @@ pub enum Visibility {
 impl Visibility {
     /// Returns the visibility of a write that the replicas in `holders` have.
     pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
-        // `first_n` is the bucket's original N, from which the view derives the N in force.
+        // The view derives the bucket's current N from the N with which it was created. While the bucket is being
+        // resized, this is a pair: the N before and the N after.
         let replication = view.replication(key.bucket(), bucket.first_n());
         let placement = view.placement(key.token(), replication);
 
@@ -44,18 +46,20 @@ impl Visibility {
             }
         }
 
+        // `placement.n` is that pair, and `bucket.n.into()` is a pair of equal numbers. They differ during a resize.
         let is_resizing = placement.n != bucket.n.into();
         let r = if bucket.is_linearizable() {
             ConsistencyLevel::Quorum
         } else if is_resizing {
-            // The old and the new replicas differ in number, so a fixed R becomes `quorum` or `all`.
+            // Reads then use an R that suits both sizes. For example, R=2 with N=3 becomes `quorum`.
             bucket.r.for_any_n(bucket.n)
         } else {
             bucket.r
         };
 
-        // While the partition moves, reads switch from its old replicas to its new ones, so the worse set decides.
-        // `read_set` serves reads now, and `other_set` exists only during a move.
+        // While the partition moves, it has two sets of replicas, and reads switch from the old to the new one at some
+        // moment. So the worse set decides. `read_set` serves reads now, and `in_phase` returns the N of each set.
+        // Without a move the other set is empty, which yields `Everywhere`.
         let (read_n, other_n) = placement.n.in_phase(placement.phase);
         let in_read_set = Self::among(view, placement.read_set(), read_n, r, holders);
         let in_other_set = Self::among(view, placement.other_set().unwrap_or_default(), other_n, r, holders);
@@ -65,6 +69,8 @@ impl Visibility {
     /// Returns the visibility for reads that go to one set of replicas.
     fn among(view: &View, replicas: &[NodeId], n: ReplicationFactor, r: ConsistencyLevel, holders: &[NodeId]) -> Self {
         let site_of = |node| site(view.topology(), node);
+        // The read quorum that a given coordinator would need. With `local-quorum`, it counts only the replicas in that
+        // coordinator's site.
         let quorum_at = |coordinator| Quorum::new(n, r, replicas, site_of, site_of(coordinator));
 
         // With regions, only reads from this node's region matter, and so only the replicas whose votes they count.
@@ -75,6 +81,7 @@ impl Visibility {
         let lacks_write = |replica| !holders.contains(&replica) && is_counted(replica);
         let stale_replicas = || replicas.iter().copied().filter(|&replica| lacks_write(replica));
 
+        // `is_met_by` tells whether the replicas for which the closure is true are a quorum by themselves.
         let can_miss = match &regional_quorum {
             Some(quorum) => quorum.is_met_by(lacks_write),
             // With `local-quorum`, the quorum depends on the coordinator's zone, so try the zone of each stale replica.

@@ -1,8 +1,12 @@
 //! Merges the replies to a read, and repairs the replicas that are stale (C7).
 //!
-//! [`MergedReplies`] merges every object that the replicas return, and remembers the digests of the copies that it
-//! includes. The digests show whether a replica's vote can count, and whether the replica differs from the merged
-//! object. After the client is answered, each replica that differs is sent the merged object.
+//! To save bandwidth, only one replica is asked for the object, and the others for its digest. A digest counts towards
+//! R only once the copy that it stands for has been merged. For example, with R=2:
+//!
+//! 1. Replica A returns an object with the digest 11. [`MergedReplies`] now *includes* 11, so A's vote counts.
+//! 2. B returns the digest 22. That is not included, so the read fetches B's object.
+//! 3. The merge has the digest 33, and includes 11, 22 and 33. B's vote counts, and the client is answered.
+//! 4. Neither A nor B holds 33, so `Read::repair` sends the merged object to both.
 //!
 //! A replica can report its copy as *untrusted*, for example after damage. Such a copy does not count towards R, and is
 //! set aside. It enters the client's answer only if a trusted replica has the same digest. The repair after the answer
@@ -199,9 +203,11 @@ impl MergedReplies {
 }
 
 impl Read {
-    /// Sends the merged object to every stale replica (C7).
+    /// Sends the merged object to every stale replica (C7). The read's state machine calls this after each event once
+    /// the client is answered, so that late replies lead to repairs too.
     pub(super) fn repair(&mut self, now: Now, actions: &mut Actions) {
-        // While the object behind a digest is being fetched, the merge is incomplete.
+        // A replica that has replied, and is now asked for its object, has sent a digest that is not included. The
+        // merge is incomplete until that object arrives.
         let is_fetching = self
             .replicas
             .iter()
@@ -211,12 +217,14 @@ impl Read {
         }
 
         for replica in &mut self.replicas {
-            // Only a replica that was asked, and has no request outstanding, is repaired.
+            // Skip a replica that was never asked, or has a request outstanding. Skip fallbacks too, which only keep
+            // hints.
             if replica.pending != PendingRequest::Nothing || replica.is_fallback {
                 continue;
             }
             let Some((object, digest)) = self.merged.repair_for(replica.holds) else { continue };
 
+            // The replica counts as repaired from now on, so it is sent this object only once.
             replica.holds = HeldCopy::Digest(digest);
             replica.pending = PendingRequest::Repair;
 
@@ -227,6 +235,7 @@ impl Read {
             if replica.node == self.plan.this {
                 actions.push(Action::MergeHere { step, key, object, durability });
             } else {
+                // `base` is a shortcut for the merge of a new write, and does not apply to a repair.
                 let request = ReplicaRequest::Merge { key, object, base: None, durability };
                 let deadline = now + self.timers.background();
                 actions.push(Action::Send { step, to: replica.node, request, deadline });

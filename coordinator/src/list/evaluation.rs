@@ -3,11 +3,16 @@
 //! The rows are merged first, and deleted or expired versions are filtered out afterwards. Otherwise a stale replica
 //! could bring a deleted value back (C5).
 //!
-//! In a *query* of an index, an index entry only *nominates* a key. Whether the key is a *hit*, and at which *position*
-//! in the index, also depends on the merged row (X2). A position consists of the encoded values of the indexed fields
-//! (the *terms*), followed by the key.
+//! A *query* is a listing in the order of a secondary index. A key that matches it is a *hit*. The hit's *position* in
+//! that order consists of the encoded values of the indexed fields (the *terms*), followed by the key. The client's
+//! *cursor* is the position at which its previous page ended, so a hit at or before the cursor is left out.
 //!
-//! The client's *cursor* is the position at which its previous page ended. A hit at or before the cursor is left out.
+//! A replica's index can be stale, so its entry only *nominates* a key, and the merged row decides (X2). For example, a
+//! client queries an index on `age`:
+//!
+//! 1. Replica A has missed a write, and nominates the key `ann` at the position (30, `ann`).
+//! 2. Replica B has the newer version, with the age 41. The merged row has only that version.
+//! 3. A query for ages below 40 leaves `ann` out. A query for all ages has a hit at (41, `ann`).
 
 use rondo_simulation::mutant;
 use rondo_storage::index::Search;
@@ -16,7 +21,10 @@ use smallvec::SmallVec;
 
 use super::{ListItem, ListRequest};
 
-/// One key's row from each replica that has reported it. The rows are summaries, without the values.
+/// One key's row from each replica that has reported it.
+///
+/// The rows are summaries, without the values. In a query, each matching version carries its terms in place of its
+/// value, so that the merged row can be evaluated here.
 pub(super) type ReplicaRows = SmallVec<Object, 3>;
 
 impl ListRequest {
@@ -26,7 +34,8 @@ impl ListRequest {
         self.item_for(key, &merged)
     }
 
-    /// Evaluates a key that an index has nominated. The hit can have any position after the client's cursor.
+    /// Evaluates a key that an index has nominated. The hit need not be at the nominated position, but is after the
+    /// client's cursor. `majority` is the size of a majority of the key's replicas, and matters only for registers.
     pub(super) fn evaluate_nominated(
         &self,
         search: &Search,
@@ -40,9 +49,11 @@ impl ListRequest {
 
         let merged = merge(rows.clone())?;
 
-        // In a register, a version that no majority has may never take effect. Only a read of the register can tell.
-        // The hit is marked as unsettled, so that the caller makes that read. Until then it takes the earliest position
-        // that any replica has for it, so that a page which should contain it does not end without it.
+        // A register's version that no majority has may never take effect, and only a linearizable read can tell. So
+        // the hit is marked as unsettled, which has the caller make that read.
+        //
+        // Until then, the hit takes the earliest position that any replica has for it. With a later one, the page could
+        // end before the key is read, although the key turns out to belong in that page.
         if lacks_majority(&merged, &rows, majority) {
             let hit = self.first_hit(key, rows)?;
             return Some(ListItem { is_unsettled: true, ..hit });
@@ -58,10 +69,10 @@ impl ListRequest {
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
     }
 
-    /// Evaluates one row of a query. In the row, each matching version has its position in place of its value.
+    /// Evaluates a single row of a query, whose versions carry their terms as in `ReplicaRows`.
     ///
     /// Returns `None` if the key is deleted or has expired, does not match, or belongs to a page before the client's
-    /// cursor. With `only_siblings`, it also returns `None` for a key with a single version.
+    /// cursor. If the request has `only_siblings`, it also returns `None` for a key with a single version.
     pub fn hit(&self, key: &str, row: Object) -> Option<ListItem> {
         let hit = self.hit_ignoring_cursor(key, row)?;
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
@@ -69,7 +80,8 @@ impl ListRequest {
 
     fn hit_ignoring_cursor(&self, key: &str, row: Object) -> Option<ListItem> {
         let search = self.selection.search.as_ref()?;
-        // `evaluate` returns `None` if no version matches the query.
+        // `evaluate` returns the terms under which the key is listed, and the row as a plain summary. It returns `None`
+        // if no version matches the query.
         let (terms, summary) = search.evaluate(row, self.selection.order, (self.now_us, self.conflict))?;
 
         let item = self.item_for(key, &summary)?;
@@ -107,6 +119,8 @@ impl ListRequest {
 
     /// The item that shows this object, or `None` if the listing leaves the key out.
     fn item_for(&self, key: &str, object: &Object) -> Option<ListItem> {
+        // `shown` yields the versions that a read would return: none that is deleted or has expired, and only the
+        // winner if the bucket resolves conflicts by last writer wins.
         let live: SmallVec<&Sibling, 4> = object.shown(self.now_us, self.conflict).collect();
         if self.only_siblings && live.len() < 2 {
             return None;

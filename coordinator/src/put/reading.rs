@@ -1,20 +1,30 @@
-//! Reads the key from a quorum before a write. The coordinator may have missed a write that other replicas have
-//! acknowledged, which matters in four cases:
+//! Reads the key from a quorum before a write, because the coordinator may have missed an acknowledged write.
 //!
-//! - **A condition** is evaluated against what a quorum holds (C13). The store merges the result first, so that a later
-//!   request sees every version that a failed condition has reported.
-//! - **A write that may be a retry** finds the receipt of every attempt that was acknowledged (C17). The read also
+//! This is a part of the state machine `Write`. Most writes need no such read. There are four reasons for one:
+//!
+//! - **A condition** must be evaluated against what a quorum holds (C13).
+//! - **A write that may be a retry** must find the receipt of every attempt that was acknowledged (C17). The read also
 //!   keeps a node that is cut off from storing a version that could surface later.
-//! - **An edit** needs the current document, for the fields to replace, the TTL or a sum.
-//! - **The store** asks for a read if its own copy is not enough. It may lack a part of a document that the client has
-//!   seen, or a key may be so full that only a quorum can say which versions may be removed.
+//! - **An edit** of a document needs the current fields, TTL or sum.
+//! - **The store** has refused the write until a read is made. It may lack a part of a document that the client has
+//!   seen, or the key may have so many versions that expired ones must go, and only a quorum can confirm their expiry.
 //!
-//! A write that needs a majority fails if its read does. Any other write without a condition waits only briefly and
-//! then continues, so that it works on both sides of a network partition.
+//! The read is a state machine of its own, `Read`, which the driver runs for the write:
 //!
-//! The read is a state machine of its own, `Read`, which the driver runs for the write. Its result is kept in
-//! `instructions.findings`, which this node's store receives together with the write. `update` asks the store to make
-//! the write's version, and `fail_here` records that the store will not make it.
+//! ```text
+//! read_for_condition -> on_read -> merge_read -> on_read_merged -> evaluate -> update
+//! read_replicas      -> on_read -> note_learnt -----------------------------> update
+//! ```
+//!
+//! The last two are in other files. `evaluate` waits for other nodes that evaluate a condition on the key, and `update`
+//! has this node's store make the write's version. `fail_here` records instead that the store will not make it.
+//!
+//! A conditional write stores the result of its read first, so that a later request sees every version that a failed
+//! condition has reported. Any other write passes the result to the store together with the write, in
+//! `instructions.findings`.
+//!
+//! If the read fails, so does a write that has a condition or needs a strict majority. For any other write the read is
+//! *optional*: the write waits only briefly and then continues, so that it works on both sides of a network partition.
 
 use std::sync::Arc;
 
@@ -50,7 +60,8 @@ impl Write {
         let is_for_store = missing.is_some();
         reached(if is_for_store { "documents read before a write" } else { "reads before a write" });
 
-        // The store may ask only once. Otherwise a context that no replica has would make it ask for ever.
+        // `is_final` forbids the store to ask for another read. Otherwise a context that no replica has would make it
+        // ask for ever. The rest of this file takes the flag to mean "the store has asked for the read".
         self.instructions.findings.is_final = is_for_store;
 
         let mut deadline = self.request.deadline;
@@ -58,6 +69,7 @@ impl Write {
             deadline = deadline.min(now + self.optional_read_timeout(now));
         }
 
+        // `before_write` makes it a read that repairs no replicas.
         let mut read = self.quorum_read(missing, deadline, now).before_write(self.replicas_to_ask());
         if !is_for_store && self.may_be_turned_away() {
             // A frugal read fails as busy rather than hold a large object.
@@ -66,13 +78,16 @@ impl Write {
         self.begin_read(Box::new(read), actions);
     }
 
-    /// Whether the write may fail as busy rather than hold a large value in memory. That is allowed for an *extra line*
-    /// of a batch, one of very many that run at once. The batch then runs the line again as an ordinary request, so it
-    /// must certainly have written nothing.
+    /// Whether the write may fail as busy rather than hold a large value in memory.
+    ///
+    /// A batch runs very many operations at once on the assumption that their values are small, and marks those as
+    /// `is_extra`. If one fails as busy, the batch runs it again as an ordinary request. So it must certainly have
+    /// written nothing.
     fn may_be_turned_away(&self) -> bool {
         self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
 
+    /// Whether the read asks all replicas at once, or only as many as its quorum needs.
     fn replicas_to_ask(&self) -> ReplicasToAsk {
         // An optional read has too short a timeout to try another replica after a silent one. The write would then miss
         // the receipts of earlier attempts.
@@ -89,9 +104,11 @@ impl Write {
         ReplicasToAsk::Fastest
     }
 
-    /// Creates the state machine of a strict read of the write's key.
+    /// Creates the state machine of a strict read of the write's key. With `at_least`, the result must cover that
+    /// context, or the read fails with `ContextNotReached`.
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
-        // The plan decides which votes the read needs: a majority of all replicas, of the client's site, or both.
+        // The read has the same replicas as the write, but counts its own votes. It needs a majority of all replicas,
+        // of the client's site, or both. This plan decides that, and not `r` below.
         let plan = self.plan.anew(self.votes_to_read());
         let request = ReadRequest {
             key: self.request.key.clone(),
@@ -109,26 +126,31 @@ impl Write {
     /// Hands the read to the driver, which runs it and returns the result to [`on_read`](Self::on_read).
     fn begin_read(&mut self, read: Box<Read>, actions: &mut Actions) {
         self.phase.enter_before_version(Phase::Reading);
+        // The step number matches the result to this action. `CatchUp` is the action that runs a read.
         let step = self.steps.open(self.plan.this, ReplicaTask::Read);
         actions.push(Action::CatchUp(step, read));
     }
 
-    /// Whether the write fails if its read does. It does if W is a strict majority. The exception is a `local-quorum`
-    /// write whose store has asked for a read of all sites only to make room in a full key.
+    /// Whether the read is mandatory, so that the write fails if its read does. That is so if W is a strict majority.
+    ///
+    /// The exception (`asks_for_room`) is a `local-quorum` write whose store has asked for a read of all sites, only to
+    /// remove expired versions from a full key. That write must not depend on the other sites.
     fn needs_read(&self) -> bool {
         self.kind.needs_majority && !self.asks_for_room()
     }
 
-    /// How long the write waits for a read that it can do without. The read may need more distant replicas than the
-    /// write does. It gets time for them, provided that the write can still begin afterwards.
+    /// How long the write waits for an optional read.
+    ///
+    /// If another node has forwarded the write, it turns to a different replica after its `forward_timeout`, and the
+    /// write must begin before that. So the read normally gets half of that timeout. It gets more if it needs more
+    /// distant replicas than the write does.
     fn optional_read_timeout(&self, now: Now) -> Now {
-        // Half of the timeout of a forwarded write, stretched for the round trip to the farthest replica that the read
-        // needs.
+        // `reach` is the round trip to the farthest replica that the read needs, and `reaching` extends the timeouts by
+        // it.
         let read_distance = self.plan.anew(self.votes_to_read()).reach();
         let wanted = self.timers.reaching(read_distance).forward_timeout() / 2;
 
-        // Leave an eighth of the time in which the write must begin, but never go below half of the write's own
-        // forwarding timeout.
+        // Leave an eighth of the time in which the write must begin, but never wait less than the normal half.
         let time_to_begin = self.begin_until().saturating_sub(now);
         let longest = time_to_begin / 8 * 7;
         let shortest = self.timers.forward_timeout() / 2;
@@ -155,6 +177,7 @@ impl Write {
             Err(failure) => return self.on_read_failed(&failure, actions),
         };
 
+        // Tell the store if only this site's majority was read, which may lack the writes of other sites.
         self.instructions.findings.is_local = self.reads_only_its_site();
         if self.kind.is_conditional() {
             self.merge_read(&answer.object, now, actions);
@@ -171,7 +194,8 @@ impl Write {
             return self.answer(Err(Failure::Busy), actions);
         }
 
-        // If no reachable replica has all that the client has seen, the store decides whether the write can go ahead.
+        // `ContextNotReached` means that no reachable replica has all that the client has seen. The store then decides
+        // whether the write can go ahead.
         let is_left_to_store = matches!(failure, Failure::ContextNotReached);
         if !self.kind.is_conditional() && (is_left_to_store || !self.needs_read()) {
             return self.update(actions);
@@ -184,9 +208,10 @@ impl Write {
     /// Keeps what the quorum holds, so that the store gets it together with the write.
     fn note_learnt(&mut self, quorum_object: Object) {
         let findings = &mut self.instructions.findings;
-        // `is_weak` would tell the store that the write goes on without having read a majority.
+        // `is_weak` tells the store that the write goes on without having read a majority. This write has read one.
         findings.is_weak = false;
 
+        // There is an earlier result if the store has asked for a second read.
         match &mut findings.learnt {
             Some(learnt) => Arc::make_mut(learnt).merge(quorum_object),
             None => findings.learnt = Some(Arc::new(quorum_object)),
@@ -216,7 +241,8 @@ impl Write {
         }
     }
 
-    /// Whether the write should have read a quorum, but may have been stored without the result.
+    /// Whether the write should have read a quorum, but may have been stored without the result. Siblings may then
+    /// remain, so the response to a sloppy write says that it was sloppy.
     pub(super) fn has_missed_its_read(&self) -> bool {
         let findings = &self.instructions.findings;
         match self.kind.first_read {
@@ -227,6 +253,7 @@ impl Write {
             FirstRead::None | FirstRead::Quorum => {}
         }
 
+        // Without a result, the optional read has failed.
         let Some(learnt) = &findings.learnt else { return true };
 
         // If the read has found the receipt of an earlier attempt, the write keeps that attempt's version, which may

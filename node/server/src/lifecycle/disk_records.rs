@@ -2,14 +2,20 @@
 //!
 //! Nothing in a data directory shows that it is an old copy, so only other nodes can tell
 //! (docs/decisions/0004-storage-instances.md). Each keeps a [`DiskRecord`] of this node: the last state that this node
-//! reported of its disk, and the writes that it may have acknowledged without having reported them as durable. A record
-//! is fetched in pages.
+//! reported of its disk, and the writes that it has sent to that member without having reported them as durable here.
 //!
-//! `join.rs` asks all members before this node serves. The members that do not respond then are asked when they are
-//! back.
+//! The state names a *start*, one run of this node, and the last durable write in it. For example, if a member
+//! remembers start 7 while the directory's history ends at start 5, the directory was restored from an old copy. Its
+//! reads and its votes must then not count until it has caught up.
 //!
-//! A page has the rows of such writes, and the ring token at which the next page begins. A member has *reported all*
-//! once every page of its record is merged here. The store's `peer_disks()` remembers which members have.
+//! A starting node (`join.rs`) takes these steps:
+//!
+//! 1. `ask_all_members` fetches the first page of each record. From these, the caller judges the disk.
+//! 2. `merge_missing_writes` fetches the further pages, and stores the writes. Then the node serves.
+//! 3. `ask_absent_members` runs in the background, and does both for the members that were missed.
+//!
+//! A member has *reported all* once every page of its record is merged here. Only then does this node send it reports
+//! again, because a report overwrites what the member remembers. The store's `peer_disks()` keeps that state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -108,15 +114,18 @@ impl DiskRecords {
             for _ in &page.rows {
                 reached("last writes fetched again");
             }
+            // `SenderRole::Any` selects the rules of an ordinary repair.
             merge::merge_rows(&self.store, page.rows, SenderRole::Any, Durability::Fsync).await?;
 
             let Some(next) = page.next else { break };
             page = self.peers.send::<DiskRecordMessage>(node, &next).await?;
         }
 
-        // The disk is an old copy if the members remember starts of this node that the directory lacks. The node may
-        // then have forgotten votes, and must record that before `note_all_reported` stores the corrected history of
-        // starts. Otherwise, after a crash in between, the next start would trust the disk.
+        // `directory.starts()` is the history of starts on disk, and `peer_disks().starts()` is the one in memory. They
+        // differ if a member has revealed that the disk is an old copy.
+        //
+        // The node may then have forgotten votes. It must record that before `note_all_reported` stores the corrected
+        // history. Otherwise, after a crash in between, the next start would trust the disk.
         let is_old_copy =
             self.store.directory().is_some_and(|directory| directory.starts() != self.store.peer_disks().starts());
         if is_old_copy {
@@ -140,8 +149,9 @@ impl DiskRecords {
             for node in self.other_members(|node| self.is_up_and_has_not_reported(node)) {
                 let Some((_, first_page)) = self.clone().ask_member(node).await else { continue };
 
-                // The store compares what the member remembers of this disk with what the disk has. If the disk lacks
-                // writes that it once had, this node's responses stop counting towards read quorums.
+                // `receiver` is what the member remembers of this disk, and `on_report` compares that with what the
+                // disk has. If the disk lacks writes that it once had, this node's responses stop counting towards read
+                // quorums.
                 let report = DiskReport { sender: None, receiver: first_page.reported };
                 self.store.peer_disks().on_report(node, &report);
                 self.clone().merge_all_pages(node, first_page).await;

@@ -1,17 +1,25 @@
 //! Coordinates requests in linearizable buckets, by carrying out the actions of the [`Register`] state machine.
 //!
-//! Each key of such a bucket is a register. Its writes go through a *leader*, which is a replica that a majority has
-//! elected for a numbered *round*. The state machine either forwards a request to the leader, or leads it on this node.
+//! Each key of such a bucket is a register. Its requests go through a *leader*, which is a replica that a majority has
+//! elected for a numbered *round*. The state machine does no I/O. It returns actions, `try_register` starts them, and
+//! their results come back to it as events through a channel. For example, a write on a node that becomes the leader:
 //!
-//! - `register/elections.rs` makes this node a leader.
-//! - `register/leases.rs` lets a leader serve reads from its own copy.
-//! - `register/acceptor.rs` serves the messages of other nodes.
+//! ```text
+//! action        what this file does                          event
+//! Elect         holds an election                            Elected
+//! ProposeHere   has the store evaluate and store the write   Proposed, later Durable
+//! Send          sends the new version to another replica     Reply
+//! Answer        returns, once a majority has the version
+//! ```
+//!
+//! If another node leads, a `Send` forwards the whole request to it instead.
 //!
 //! A key can hold an *intent*, the lock of an unfinished transaction. This file leaves intents as they are. A client's
 //! request comes here through `transaction/resolving.rs`, which resolves them.
 //!
 //! Besides the requests of clients, this file *settles* keys for anti-entropy: it brings all replicas of a register to
-//! the same version.
+//! the same version. The submodules hold elections, let a leader serve reads from its own copy (`leases`), and serve
+//! the messages of other nodes (`acceptor`).
 
 mod acceptor;
 mod elections;
@@ -72,11 +80,13 @@ impl Driver {
         mut view: Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> (Answered<RegisterAnswer>, RegisterRequest) {
-        // `rule` has the bucket's mode and generation when the request begins. `check_unconverted` fails a read if the
-        // bucket has changed its mode since then.
+        // A bucket can be converted to another mode at any time, and a read that overlaps that may see incomplete data.
+        // So the bucket's state (`rule`) is noted now, and `check_unconverted` fails the read if it has changed by the
+        // end.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
 
+        // A leader with a lease answers a read by itself, and needs no state machine.
         if let Some(answer) = self.read_leased(&mut request, &view) {
             let unconverted = self.check_unconverted(request.key.bucket(), request.n, rule.readable_since());
             return (Answered { result: unconverted.map(|()| answer), steps: None }, request);
@@ -94,6 +104,7 @@ impl Driver {
 
         let mut wake_at = deadline;
         let mut took = Duration::ZERO;
+        // A timeline of the request, which is returned with the result if the request was slow.
         let mut steps = RequestSteps::default();
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
         let (events, mut received) = unbounded_channel();
@@ -107,7 +118,8 @@ impl Driver {
 
                 match action {
                     RegisterAction::Answer(mut result) => {
-                        // The bucket may have been converted to another mode while the request ran.
+                        // Each change of the bucket's mode begins a new generation. An object of an earlier one counts
+                        // as absent, and one of a later generation fails the request.
                         if let Ok(RegisterAnswer::Read(read)) = result {
                             result = read.in_generation(rule.generation).map(RegisterAnswer::Read);
                         }
@@ -143,9 +155,9 @@ impl Driver {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
                     steps.note_of_register(took, &event);
 
-                    // The leader may have failed the request for lack of time. `compare` checks the measured response
-                    // times, and gives the leader more time if the other replicas are no quicker. The same happens
-                    // below, when the timer expires.
+                    // The leader may have failed the request for lack of time. Before the state machine turns to
+                    // another replica, `compare` looks at the response times that `with_measure` supplies. It gives the
+                    // leader more time if the other replicas are no quicker.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
                         self.with_measure(&view, |measure| register.compare(measure, now));
                     }
@@ -153,6 +165,7 @@ impl Driver {
                 }
                 Err(_timed_out) => {
                     wake_at = deadline;
+                    // The same applies if the leader is silent.
                     self.with_measure(&view, |measure| register.compare(measure, now));
 
                     let actions = register.on_wake(&view, now);
@@ -166,11 +179,12 @@ impl Driver {
         }
     }
 
-    /// Records in a client's write when this node first attempts it.
+    /// Records in a client's write when this node first attempts it, so that a retry cannot apply it twice:
     ///
-    /// If the write is retried at a second leader, that leader looks in the row for the receipt of an earlier attempt.
-    /// But rows forget old receipts. This node's attempts leave no receipt older than this time, so the leader can tell
-    /// whether the receipt is missing because the write was not carried out, or may have been forgotten.
+    /// 1. A leader fails without responding, and this node sends the write to the next leader.
+    /// 2. That leader finds no receipt of the write in the row. But rows forget old receipts.
+    /// 3. A receipt of this write cannot be older than the recorded time. So if the row has forgotten only older
+    ///    receipts, the write has certainly not been carried out.
     fn stamp_first_attempt(&self, request: &mut RegisterRequest, view: &View) {
         let is_first_attempt = matches!(request.origin, Origin::Client { .. }) && !request.was_attempted;
         if !is_first_attempt {
@@ -180,13 +194,14 @@ impl Driver {
         let (Operation::Write(change) | Operation::Add(.., change)) = &mut request.operation else { return };
         // 0 means that no time is set. Forwarded requests carry the time from the cluster version `CONFIRMATIONS` on.
         if change.attempt.asked_us == 0 && view.cluster_version() >= ClusterVersion::CONFIRMATIONS {
-            // The fastest clock counts, so that earlier writes have earlier receipts.
+            // This is the time on the fastest clock among the members. So the receipts of earlier writes are older than
+            // it, whichever node has made them.
             change.attempt.asked_us = self.local.store().clock().fastest_us();
         }
     }
 
-    /// Brings all replicas of a key to the same version. After a success, this node has a version with at least this
-    /// counter, which reaping relies on.
+    /// Brings all replicas of a key to the same version. After a success, this node has a version whose counter is at
+    /// least `counter`, which reaping relies on. With 0, any version will do.
     pub(crate) async fn settle(self: Arc<Self>, key: Key, counter: u64) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
         let request = RegisterRequest {
@@ -200,6 +215,7 @@ impl Driver {
             deadline: self.clock.now() + SETTLING_TIMEOUT,
             origin: Origin::Client { write_id: NonZeroU64::MIN },
         };
+        // The epoch since which the key has had its present replicas. The store refuses the version if they change.
         let planned = view.placement(key.token(), request.n).since;
 
         let object = match self.register(request, view, None).await.result? {
@@ -223,6 +239,7 @@ impl Driver {
         let &ActionContext { key, n, planned, trace, .. } = context;
 
         match action {
+            // Makes this node the leader. `above` and `failed_in` rule out the rounds that are too old for the request.
             RegisterAction::Elect { step, above, failed_in } => {
                 let deliver = context.deliverer(step);
                 self.elect(key.token(), n, above, failed_in, move |elected| deliver(RegisterEvent::Elected(elected)));
@@ -235,8 +252,9 @@ impl Driver {
                 let deliver = context.deliverer(step);
                 self.local.read(key.clone(), planned, move |read| deliver(RegisterEvent::ReadHere(read.ok())));
             }
-            // Carries out the request as the leader. `consulted` is what a majority holds of the key, if that was
-            // needed.
+            // Carries out the request as the leader. `consulted` is what a majority holds of the key, which the store
+            // needs for the key's first request in a round. After `begin_until`, the node that has forwarded the
+            // request asks another replica, so the store must not begin it.
             RegisterAction::ProposeHere { step, proposal, consulted, begin_until } => {
                 let clock = self.clock;
                 let may_begin = move || clock.now() <= begin_until;

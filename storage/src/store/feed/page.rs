@@ -1,19 +1,25 @@
-//! Reads a page of a bucket's change feed from this disk, for the coordinator of a watch that is catching up.
+//! Reads a page of a bucket's change feed from this disk, for the coordinator of a watch.
 //!
-//! Each change has an entry under a *stamp*, the time at which this disk stored it. The reader continues after the last
-//! stamp of a page, so no entry may later appear at or below that stamp (S11). A page therefore takes three steps:
+//! Each change has an *entry* under a *stamp*, the time at which this disk stored it. The reader continues after the
+//! last stamp of a page, so no entry may later appear at or below that stamp (S11). But a write takes its stamp some
+//! time before its entry is stored. Say a write has taken the stamp 98, and is still in flight:
 //!
-//! 1. [`ChangeFeed::promise`] takes a new stamp, and queues a durable promise that all later stamps are higher.
-//! 2. The caller waits for the writes in flight. They include that promise, and every write with a lower stamp.
-//! 3. [`ChangeFeed::page`] reads the entries.
+//! 1. [`ChangeFeed::promise`] takes the stamp 100, and queues a durable promise that all later stamps are higher, even
+//!    after a restart.
+//! 2. The caller waits for the writes in flight. They include that promise, and the write with the stamp 98.
+//! 3. [`ChangeFeed::page`] reads the entries. The page is complete up to 100, or up to its last entry if it is full.
 //!
-//! A write is *in flight* from before it reads its row until the engine has stored or failed it. The *ledger* assigns
-//! the stamps and stores the promise. It also has a *record* for each bucket, which says from which stamp on the
-//! entries are complete.
+//! The *ledger* assigns the stamps and stores the promise. It also has a *record* for each bucket, which says from
+//! which stamp on the entries are complete. The entries are rows of `Keyspace::Names`, sorted by bucket, kind and
+//! stamp:
 //!
-//! A page also says what it may lack: old or lost entries, partitions in which this disk may have missed writes, and
-//! *copies*. Those are rows that came from another replica without the time of their last change. They have entries of
-//! their own kind, which are read only on request.
+//! - `Write` and `Expiry` entries are in every page.
+//! - A `Copy` entry stands for a row that came from another replica without the time of its last change. A refill makes
+//!   very many, so they are read only for the partitions that the request names.
+//! - A `Mark` says that a partition has got copies. It lets a page list those partitions without reading the copies.
+//!
+//! A page also says what it may lack, so that the reader can tell whether the pages of all replicas together are
+//! complete.
 
 use std::collections::BTreeSet;
 
@@ -44,11 +50,12 @@ pub struct FeedRequest {
     pub began_us: u64,
     /// The page begins after this stamp.
     pub after: u64,
-    /// Asks the disk to give later entries stamps above this one. The disk follows this only up to [`DRIFT_US_MAX`]
-    /// beyond its clock, so that one wrong clock does not spread.
+    /// The highest stamp that the reader has seen on any member. The reader has one position for all disks, so it asks
+    /// this disk to give its later entries higher stamps. The disk follows this only up to [`DRIFT_US_MAX`] beyond its
+    /// clock, so that one wrong clock does not spread.
     pub floor: u64,
-    /// A stamp that most members have reached, or nearly so. Unlike `floor`, it applies however far it is ahead of the
-    /// disk's clock.
+    /// A stamp that most members have reached, or nearly so. It works like `floor`, but applies however far it is ahead
+    /// of the disk's clock. That brings the stamps together again after most clocks were set back.
     pub agreed: u64,
     /// The epoch of the topology with which the coordinator chose the replicas.
     pub planned: Epoch,
@@ -72,11 +79,12 @@ pub struct FeedChange {
 /// The response to a [`FeedRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedPage {
-    /// The disk still has all its changes with a stamp above this one.
+    /// The disk still has all its entries with a stamp above this one. Earlier ones may be lost or too old to be kept,
+    /// although another replica may have them.
     pub since: u64,
-    /// Up to this stamp, all replicas of some keys may have lost writes.
+    /// Up to this stamp, all replicas of some keys may have lost writes. No other replica can make up for that.
     pub gap_upto: u64,
-    /// The page has all changes up to this stamp. The last page can have later ones too.
+    /// The page has all changes up to this stamp. If `has_more` is false, it can have some later ones too.
     pub upto: u64,
     /// Whether the disk already has changes for another page.
     pub has_more: bool,
@@ -100,11 +108,12 @@ pub struct StampPromise {
     generation: u64,
 }
 
-/// What a bucket's rule says about its feed.
+/// The settings of a bucket's feed, as this disk knows them.
 struct Retention {
     /// How long changes are kept.
     keep: Ttl,
-    /// Changes up to this time may be gone, in µs since 1970.
+    /// Changes up to this time may be gone even within `keep`, because the retention was shorter then or disks were
+    /// lost. In µs since 1970.
     after_us: u64,
 }
 
@@ -121,8 +130,9 @@ impl ChangeFeed<'_> {
         let ledger = &core.buckets.ledger;
         let retention = self.retention(request)?;
 
-        // Create the bucket's record before choosing the stamp. `save` comes first because it updates the engine
-        // generation under which the record is written; the engine rejects a write under an outdated one.
+        // The bucket's record must exist before the stamp is chosen, and `record` creates it if it is missing. `save`
+        // queues the ledger's state for the disk. It comes first because it also refreshes the ledger's copy of the
+        // engine's generation, and the engine rejects a write under an outdated one.
         let mut state = ledger.state.lock();
         state.save(core)?;
         state.record(core, &request.bucket, request.began_us)?;
@@ -134,7 +144,7 @@ impl ChangeFeed<'_> {
         let is_far_behind = request.agreed > ledger.last_stamp().max(now_us).saturating_add(DRIFT_US_MAX);
         if is_far_behind {
             // Readers resume from the other members' stamps, which are above those of this disk's entries so far. They
-            // may have skipped those entries, so the entries count as lost.
+            // may have skipped those entries. So `skip_to` declares them lost, which raises `FeedPage::since`.
             state.skip_to(request.agreed);
         }
 
@@ -179,6 +189,8 @@ impl ChangeFeed<'_> {
         let retention = self.retention(request)?;
         let record = state.record(core, &request.bucket, request.began_us)?;
 
+        // Entries can be missing for two reasons: the feed began later or was damaged, or they are past the retention.
+        // `horizon_us` is the time up to which `keep` lets them be removed.
         let lost_upto = record.since.max(state.stamps.damaged_upto);
         let retained_after = retention.after_us.max(horizon_us(retention.keep, core.clock.now_us()));
         page.since = lost_upto.max(retained_after);
@@ -236,6 +248,7 @@ impl ChangeFeed<'_> {
 
         let range = entries.between(kind, request.after, u64::MAX);
         let FirstRows { mut rows, has_more } = self.read_first(range, ENTRIES_MAX)?;
+        // A page must not end in the middle of one stamp's entries.
         if has_more && let Some((last, _)) = rows.last() {
             rows.extend(self.rest_of_stamp(&entries, kind, last)?);
         }
@@ -243,8 +256,9 @@ impl ChangeFeed<'_> {
         let decoded = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
         let mut changes = decoded.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
 
-        // End the page at its last entry, unless that is beyond the promised stamp, as it can be if a clock was ahead.
-        // Lower stamps can then still appear, and a next page that began after that entry would skip them.
+        // If there are more entries, end the page at the last one that was read. That one can be beyond the promised
+        // stamp if a clock was ahead. The page then keeps its end, because lower stamps can still appear, and a next
+        // page that began after that entry would skip them.
         if has_more
             && let Some(last) = changes.last()
             && last.stamp <= page.upto
@@ -274,6 +288,7 @@ impl ChangeFeed<'_> {
         rows.map_err(|error| self.core.counters.damaged_or(error))
     }
 
+    /// Reads the first rows of a range, up to `rows_max` and `BYTES_MAX`, and finds out whether any follow.
     fn read_first(&self, [from, to]: [Bytes; 2], rows_max: usize) -> Result<FirstRows, StoreError> {
         let engine = &self.core.engine;
         let store_error = |error| self.core.counters.damaged_or(error);

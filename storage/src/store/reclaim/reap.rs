@@ -1,18 +1,22 @@
 //! A background pass that reaps *dead* rows: those whose versions are all deleted or have expired.
 //!
-//! A dead row may go once the partition's [`StableContext`](crate::store::StableContext) shows that every replica has
-//! seen all its versions (S7). Each replica then removes the row by itself. If a slower replica still offers the row,
-//! or a value that the row had replaced, the stable context shows that this version is obsolete, and it is refused.
+//! A tombstone must stay while some replica may have missed the delete, or the old value would come back. So each
+//! partition has a [`StableContext`](crate::store::StableContext) (`stable` below): the writes that every replica has
+//! seen, and a time that every member's clock has passed (`expired_us`). For example:
 //!
-//! In a bucket with a change feed, a dead row stays for as long as the feed retains its last change. Meanwhile an
-//! expired document shrinks to a tombstone.
+//! 1. A client deletes a key. Replicas A and B store the tombstone, while C is down.
+//! 2. C returns and gets the tombstone. Later the stable context grows to cover the delete.
+//! 3. Each replica removes the row by itself (S7).
+//! 4. An old hint brings the deleted value to A. The stable context says that A has seen this write, and yet A does not
+//!    have it. So A knows that it was replaced, and refuses it.
 //!
-//! An index in [`Keyspace::Meta`] has an entry for each dead row. A pass goes through the entries of one partition
-//! whenever the partition's stable context has grown. An entry is empty, unless its row stays for a change feed: then
-//! it holds the time of the row's last change.
+//! In a bucket with a change feed, a dead row stays for as long as the feed retains its last change, because a new
+//! replica learns of that change only by copying the row. An expired document still has its fields, so it is shrunk to
+//! a tombstone for that time.
 //!
-//! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
-//! and `postpone` is called if a page fails.
+//! The pass finds the dead rows through an index in [`Keyspace::Meta`], the store's bookkeeping. An entry's key is
+//! `dead_row(row key)`. Its value is empty, or the time of the row's last change if the row stays for a change feed. An
+//! entry can be outdated, so the row is checked before it is removed.
 
 use std::sync::Arc;
 
@@ -48,7 +52,10 @@ pub(super) struct OldRow {
     pub(super) entries: IndexEntries,
 }
 
-/// Goes through the dead rows of one partition.
+/// The background job that goes through the dead rows of one partition, whenever its stable context has grown.
+///
+/// `take_due` chooses the partition, `page` is called until its cursor reads no more entries, and `postpone` is called
+/// if a page fails.
 pub(in crate::store) struct Reaping;
 
 impl Job for Reaping {
@@ -62,6 +69,7 @@ impl Job for Reaping {
     fn page(&mut self, store: &Arc<StoreCore>, partition: &PartitionId, cursor: &mut Cursor) -> Result<(), StoreError> {
         store.check_space(AllowedWrites::Deletes)?;
 
+        // Read the next page of the partition's entries. They are sorted by token, like the rows.
         let (first_token, last_token) = store.serving()?.trees.partitions().tokens(*partition);
         let (from, to) = bounds(first_token, last_token, None);
         let to = dead_row(to.as_deref().unwrap_or(&AFTER_ALL_TOKENS));
@@ -72,6 +80,8 @@ impl Job for Reaping {
         let mut due = Vec::new();
         for (entry, noted_time) in &entries {
             let Ok(key) = Key::from_row(row_of_dead(entry)) else {
+                // The entry names no valid key. A `generation` makes the engine reject a write if another write has
+                // failed since the data was read on which it is based.
                 store.remove_entry(entry, cursor.generation)?;
                 continue;
             };
@@ -107,10 +117,12 @@ impl StoreCore {
         // refused as outdated.
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { envelope, mut object, .. } = state else {
+            // There is no readable row, so only the entry is removed.
             return self.remove_entry(entry, access.session.generation);
         };
 
-        // An object is in use if it has a value or an intent.
+        // The entry is outdated if the key has been written or renewed since. An object is in use if it has a value or
+        // a transaction's intent. An expired document is both in use and dead, because it keeps its fields.
         let is_alive = object.is_in_use() && !object.is_dead(self.clock.now_us());
         if is_alive {
             return self.list_again(&access, key, &object);
@@ -128,12 +140,13 @@ impl StoreCore {
             _ => return self.remove_reaped(access, key, old_row, &object),
         };
 
-        // The change feed learns of an expiry from the document's entry in the expiry index. Shrinking the document
-        // removes that entry, so it has to wait until the feed has read it.
+        // Another background job adds expiries to the change feed, and has come as far as `unnoted_expiries_us`. It
+        // finds them in the store's index of expiry times. Shrinking removes the document from that index, so it must
+        // wait for that job.
         if object.expiries_us().any(|time| time >= self.buckets.unnoted_expiries_us()) {
             return Ok(());
         }
-        // Turns an expired document into a tombstone.
+        // `shrink` drops the fields of a dead document, and returns false if there was nothing to drop.
         if stable.shrink(&mut object) {
             reached("documents shrunk");
             return self.replace_dead(access, key, old_row, Some(&object));
@@ -153,8 +166,8 @@ impl StoreCore {
             return false;
         }
 
-        // The bucket is being converted to another mode, which has yet to copy the row's receipts. Clients cannot retry
-        // during the conversion, so the receipts must last until after it.
+        // The bucket is being converted between eventual and linearizable, and the conversion has yet to copy the row's
+        // receipts. Clients cannot retry during the conversion, so the receipts must last until after it.
         if matches!(access.gate.rule.conversion, Some(ConversionStep::Draining | ConversionStep::Copying)) {
             return false;
         }
@@ -179,15 +192,17 @@ impl StoreCore {
         Ok(())
     }
 
-    /// Writes all index entries of a live object again. With wrong clocks, the expiry pass may have taken a document
-    /// for expired, and removed its name and its entries in secondary indexes.
+    /// Rewrites all index entries of a live object, so that listings and queries find it. With wrong clocks, the expiry
+    /// pass may have taken a document for expired, and removed those entries.
     fn list_again(self: &Arc<Self>, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Result<(), StoreError> {
-        // `false` says that no entry in a secondary index is sure to be stored, so all are written.
+        // `between` returns the writes to secondary indexes for a change from no object to this one. `false` says that
+        // no entry is sure to be stored already.
         let mut writes = match &access.indexing {
             Some(indexing) => indexing.between(key, [None, Some(object)], false),
             None => SmallVec::new(),
         };
 
+        // The store's own indexes follow. `before: None` means that their present entries are unknown.
         let index = IndexChange { before: None, after: IndexEntries::of(object) };
         index.write(&Bytes::copy_from_slice(key.row()), &mut writes);
 
@@ -214,6 +229,7 @@ impl StoreCore {
             durability: Durability::Interval,
             hints: SmallVec::new(),
             index: IndexChange { before: Some(old_row.entries), after: entries },
+            // Watches are not told of upkeep.
             cause: Cause::Upkeep,
         };
         self.commit(access, key, row, Box::new(|_| ()))

@@ -1,18 +1,26 @@
-//! Tracks the *troubled* keys, which the node reports to operators because they need a client's write: their siblings
-//! are very large, or their row could not be decoded.
+//! Tracks the *troubled* keys, which the node reports to operators because they need a client's write.
 //!
-//! Each troubled key has a *mark*: a small row in [`Keyspace::Meta`], which holds the store's bookkeeping. The mark of
-//! a large row holds the row's digest, and is written together with the row. A row that was stored under a higher size
-//! limit gets its mark after it is next read.
+//! There are two kinds. For each such key, the store keeps a *mark* in [`Keyspace::Meta`], its bookkeeping, so that the
+//! report survives a restart:
 //!
-//! A row that cannot be decoded would hold up every move and backup of its partition. So it is *set aside*: its bytes
-//! move to [`Keyspace::Meta`], and the key gets an empty mark. The partition is refilled as after any other damage.
+//! - **Large.** The key's siblings exceed a size limit, until a client replaces them with one value. The mark is
+//!   written together with the row, or after the next read if the row was stored under a higher limit. It holds the
+//!   row's digest, so any later change of the row makes it outdated.
+//! - **Undecodable.** Such a row would hold up every move and backup of its partition. So it is *set aside*: its bytes
+//!   move to [`Keyspace::Meta`], the key gets an empty mark, and the partition is refilled from the other replicas. The
+//!   mark is outdated once the key has a row again.
 //!
-//! Reads only note such rows in memory. A background *review* every few seconds does the writing. It also removes the
-//! marks of rows that have changed, and updates the list of keys that operators see.
+//! ```text
+//! troubled/<row key>  ->  the digest of a large row, or nothing for an undecodable one
+//! aside/<row key>     ->  the bytes of an undecodable row
+//! ```
 //!
-//! This file also remembers *bulky* keys, whose rows take long to read or parse even on a good disk. They need no
-//! client's write. They are noted so that a slow request for one of them is not taken as a sign of a sick disk.
+//! A read that finds such a row only notes it in memory. Every five seconds, a background *review* writes the missing
+//! marks, removes the outdated ones, and updates the list of keys that operators see.
+//!
+//! Apart from that, this file remembers *bulky* keys, whose rows take long to read or parse even on a good disk. They
+//! are not troubled and have no mark. They are noted so that a slow request for one of them is not taken as a sign of a
+//! failing disk.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -145,7 +153,11 @@ impl Recovery<'_> {
         self.core.recovery.troubled.marked.lock().clone()
     }
 
-    /// Reviews the marks if the second `due` has come.
+    /// Reviews the marks if the clock has reached `due`, in seconds, and then sets `due` to the time of the next
+    /// review.
+    ///
+    /// This is a step of the store's background loop. It always returns `Finished`, which means that there is nothing
+    /// more to do for now.
     pub(super) fn review_step(&self, due: &mut u64) -> Rebuild {
         if self.core.clock.seconds() >= *due {
             *due = self.core.clock.seconds() + PAUSE_SECONDS;
@@ -190,19 +202,21 @@ impl Recovery<'_> {
         Ok(marked)
     }
 
+    /// Gives a row that a read has found to be large its mark, unless the row has shrunk or already has the mark.
     fn mark_if_large(&self, key: &Key) -> Result<(), StoreError> {
-        // `access` locks the key, and `Epoch::ANY` makes that independent of the topology. The lock's `stripe` lists
-        // the writes that still wait for the engine. `session.generation` is the engine's generation, which rises with
-        // each failed write, and not a bucket's.
+        // `access` locks the key against writes. `Epoch::ANY` makes that succeed under any topology. The engine's
+        // `generation` rises with each failed write, and makes the write below fail if another one has failed
+        // meanwhile.
         let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
 
-        // A queued write brings its own mark.
+        // `stripe.latest` finds a write of the key that the engine has yet to store. Such a write brings its own mark.
         let is_queued = access.stripe.latest(key, access.session.generation).is_some();
         if is_queued {
             return Ok(());
         }
 
-        // A client may have resolved the siblings since they were read.
+        // A client may have resolved the siblings since they were read. Both checks are needed: `were_large` is about
+        // the siblings when they were last seen, and `is_large` about the size of the stored row.
         if !self.core.siblings.were_large(key) || !self.is_large(key) {
             return Ok(());
         }
@@ -218,6 +232,7 @@ impl Recovery<'_> {
 
     /// Whether the key's row is above the limit. A row of unknown size counts as large.
     fn is_large(&self, key: &Key) -> bool {
+        // `Head::bytes_in` takes the size from the row's summary, so the large value is not read.
         let row_bytes = self.core.engine.size(key.row(), Head::bytes_in);
         row_bytes.is_none_or(|bytes| bytes > self.core.siblings.large_key_bytes())
     }
@@ -268,7 +283,8 @@ impl Recovery<'_> {
         // From here on, reads of the partition do not count in a quorum until it has been refilled.
         self.core.record_lost_row(key)?;
 
-        // The copy is queued before the removal. If it fails, the engine fails the removal too (E6).
+        // The copy is queued before the removal. If the copy fails, the engine fails the removal too (E6), so the bytes
+        // are never lost.
         let writes = SmallVec::from([mark(key.row(), None), meta_write(ASIDE, key.row(), row_bytes)]);
         self.core.write_entries(writes, access.session.generation, Durability::Interval)?;
 

@@ -1,19 +1,26 @@
 //! Leases let the leader of a register serve reads from its own copy, without asking any other replica.
 //!
-//! A majority of the replicas grants the leader a lease. While it lasts, they promise no new round, so no other leader
-//! can complete a write (Gray and Cheriton, "Leases", SOSP 1989). If a node asks for a promise meanwhile, the lease is
-//! not renewed.
+//! A node becomes the leader when a majority of the replicas *promises* it a new *round*, like a ballot in Paxos. A
+//! replica that has granted a lease promises no new round until the lease ends. So while a majority has granted one, no
+//! other node can become the leader and complete a write (Gray and Cheriton, "Leases", SOSP 1989). For example:
+//!
+//! ```text
+//!   0 ms  Leader A asks for a lease.
+//!   5 ms  B grants it, until 205 ms (grant_lease).
+//!  10 ms  A has a majority, and reads alone until 0 + 180 ms (begin_lease, read_leased).
+//!  50 ms  C asks B for a promise. B refuses, and stops renewing A's lease (check_none_granted).
+//! 205 ms  B can give C its promise.
+//! ```
+//!
+//! The leader counts from an earlier moment than the replicas, and relies on only 180 of the 200 ms. So its lease ends
+//! first, unless its clock is slower than a replica's by a tenth.
 //!
 //! - **S9** [`Registers::read_leased`] returns a version only if it is the latest: this node has made sure that a
 //!   majority has it, no later one is in its queue, and the lease still lasted *after* the version had been read. The
 //!   last condition is needed because a process can be suspended at any point, and resume when another node leads.
 //!
-//! The leader counts the time from before it asked for the lease, and a replica from when it granted it. The leader
-//! also relies on only 180 of the 200 ms. So the leader's lease ends first, unless its clock is slower than a replica's
-//! by a tenth.
-//!
-//! A replica that has just started, or has replaced another one, does not know what was granted before. It waits for
-//! the length of a lease before it promises a new round.
+//! Leases are not stored. A replica that has just started, or has replaced another one, does not know what was granted
+//! before. It waits for the length of a lease before it promises a new round.
 //!
 //! A lease covers a *group*: the keys that share a leader, which are those of one partition in buckets with the same N.
 //! Times are on the *steady* clock, which never jumps. `planned` is the epoch of the topology with which a request was
@@ -56,6 +63,8 @@ impl GrantedLeases {
 }
 
 /// The values of N for which some bucket uses leases, with one bit for each. Unset until the buckets are known.
+///
+/// A group with any other N can have no unknown lease, and so need not wait after a restart.
 #[derive(Default)]
 pub(in crate::store) struct Leases(OnceLock<AtomicU16>);
 
@@ -65,8 +74,10 @@ impl Leases {
         self.0.get().is_none_or(|factors| factors.load(Ordering::Acquire) & bit(n) != 0)
     }
 
-    /// Returns an error if a lease forbids the promise of a new round in this group. In that case, no further lease is
-    /// granted until the candidate has had the time to ask again.
+    /// Returns an error if a lease forbids the promise of a new round in this group.
+    ///
+    /// An error also suspends further grants, or the leader could renew its lease for ever. A success ends the
+    /// suspension.
     pub(super) fn check_none_granted(
         &self,
         group: LeaderGroup,
@@ -81,6 +92,7 @@ impl Leases {
             return Ok(());
         }
 
+        // The present lease lasts at most one `LEASE`, which leaves the candidate another one to ask again.
         granted.awaited_until = now + 2 * LEASE;
         Err(StoreError::Leased(remaining))
     }
@@ -100,18 +112,22 @@ impl Registers<'_> {
     /// Grants a lease to the leader of this round.
     ///
     /// # Errors
-    /// [`StoreError::NotPromised`] or [`StoreError::Outvoted`]: this replica does not follow the leader.
-    /// [`StoreError::Leased`]: another node waits to lead.
+    /// - [`StoreError::NotPromised`] or [`StoreError::Outvoted`]: this replica does not follow the leader.
+    /// - [`StoreError::Leased`]: another node waits to lead.
+    /// - `StoreError::Moved`: the partition's replicas have changed.
+    /// - `StoreError::Distrusted`: this replica cannot guarantee that it would honour the lease.
     pub fn grant_lease(&self, group: LeaderGroup, round: Round, planned: Epoch) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
+        // The partition's first ring token stands for the whole group in the checks below.
         let token = serving.rounds.token(group)?;
 
-        // The grant counts as a write in flight, and a move of the partition waits for those. So a node that replaces
-        // this replica begins its wait of one `LEASE` after the grant, and outlasts this lease.
+        // The grant counts as a write in flight, and a move of the partition waits for those. So if a node replaces
+        // this replica, it begins its wait of one `LEASE` after the grant, and that wait outlasts this lease.
+        // `accepts_write` is false once the move has begun to refuse writes.
         let passes_fence = || self.core.accepts_write(token, planned);
         let _entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
 
-        // A replica that lacks rows may have forgotten that it follows a later leader.
+        // A replica that may have lost data in this partition may also have lost its promise to a later leader.
         if !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }

@@ -1,28 +1,37 @@
 //! Applies a client's write to the row of a [document](crate::document).
 //!
-//! `row.rs` first calls [`check_is_current`], to find out whether this replica knows enough for the edit, and then
-//! [`write()`]. The edit itself is made by the `document` module. This file gives it its dots, records its receipt, and
-//! builds the response.
+//! A document is stored as *entries*, such as "the write with this dot sets `/price` to 3". An *edit* (a PUT, PATCH,
+//! DELETE, increment or renewal) adds its own entries, and removes the ones that it replaces. It also adds a *head*, an
+//! entry that stands for the whole write and determines the ETag.
 //!
-//! An edit stores *entries*, small parts of the write such as one field's value, and a *head*, the entry that stands
-//! for the whole write. The client's request is a `Change`, and `WriteFacts` is what this node knows at the time of the
-//! write.
+//! The store of the coordinating node takes two steps, both called from `row.rs`:
+//!
+//! 1. [`check_is_current`] finds out whether this replica has the entries that the edit is meant to replace.
+//! 2. [`write()`] chooses the dots, has `Object::edit_on` change the entries, records the receipt by which a retry is
+//!    recognised, and builds the result.
+//!
+//! A `Change` is the client's request, and its `findings` are what the coordinator has read from other replicas for it.
+//! `WriteFacts` is what this node knows at the time of the write, such as the clock and the *stable* context: the
+//! writes that every replica has seen.
 
 use super::{Refusal, RequestHistory, WriteFacts};
 use crate::document::{Action, Author, Edit, ReplicaAssumptions};
 use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
-/// How many receipts of its increments a node without a quorum keeps until all replicas have seen them.
+/// The most receipts that a row keeps for the reason given at `may_have_duplicate`.
 const UNCONFIRMED_INCREMENTS_MAX: usize = 384;
 
-/// Refuses an edit that needs what the other replicas hold, unless the coordinator has already tried to get it
-/// (`is_final`). After `Refusal::Behind`, the coordinator reads those replicas and tries again.
+/// Refuses an edit if this replica may lack something that the edit depends on.
+///
+/// After `Refusal::Behind`, the coordinator reads the other replicas and tries again with `is_final` set. That attempt
+/// is not refused here, because no replica may have what is missing.
 pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> Result<(), Refusal> {
     let Some(edit) = &change.edit else { return Ok(()) };
     if change.findings.is_final {
         return Ok(());
     }
 
+    // The row must have all writes that the client has seen.
     let mut needed = match edit.action {
         // An increment replaces nothing, so its context does not matter.
         Action::Add(..) => CausalContext::default(),
@@ -31,6 +40,8 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts
     // What every replica has seen need not be fetched, so it is removed from `needed`.
     facts.stable.settle(&mut needed);
 
+    // Without this check:
+    //
     // 1. A client reads a field at n1.
     // 2. It removes the field at n2, where the field has not arrived.
     // 3. An edit removes only entries that are in the row, so the field would stay.
@@ -38,7 +49,8 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts
         return Err(Refusal::Behind(needed));
     }
 
-    // The document has expired here, but another replica may have renewed it. The edit would begin an empty one.
+    // Some edits go wrong on a stale copy even without a context. For example, the document has expired here, but
+    // another replica has renewed it. The edit would begin an empty document.
     if !change.has_read_replicas() && edit.needs_other_replicas(row, facts.now_us) {
         return Err(Refusal::Behind(needed));
     }
@@ -55,7 +67,8 @@ pub(super) fn write(
 ) -> Result<Updated, Refusal> {
     let WriteFacts { now_us, knows_after, stable, .. } = *facts;
 
-    // An edit takes two consecutive dots: `dot` for the entries that it writes, and `head` for the document's head.
+    // An edit needs two consecutive dots: `dot` for its entries, and `head` for its head. `fresh_dot` returns a dot
+    // above those in the row and in the given context, so the second call returns a higher one than the first.
     let first = facts.fresh_dot(row, change.context.as_ref().unwrap_or(&CausalContext::default()))?;
     let head = facts.fresh_dot(row, &[first].into_iter().collect())?;
     // All keys share the node's counter, so `first` and `head` may be 10 and 14. The edit then uses 13 and 14. Another
@@ -66,31 +79,39 @@ pub(super) fn write(
     let author = Author {
         dot,
         head,
+        // On a fallback, the counter up to which it may have handed over its own writes and forgotten them. 0 on a
+        // replica.
         knows_after,
         now_us,
         expires_us: facts.expires_us(change.ttl),
         seen: change.context.as_ref(),
         metadata: &change.metadata,
         stable: &stable.seen,
+        // The storage instances that will never write again.
         gone: &stable.gone,
-        // The request has an `Idempotency-Key`, and a hint on this node shows that a replica is missing writes.
+        // Whether a retry could be applied by a replica that this node cannot reach. That takes an `Idempotency-Key`,
+        // and a replica that is missing writes, as a hint on this node shows.
         is_apart: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
     };
-    // What the edit can rely on. `is_exact`: the cluster has reached version 8. `has_quorum`: the row has all that a
-    // quorum held. `agreed_us`: all replicas have seen every TTL that was set before this time.
     let footing = ReplicaAssumptions {
+        // From cluster version 8 on, an edit whose context is too vague for a correct merge is refused.
         is_exact: facts.keeps_receipts(row),
+        // The row has everything that a quorum held.
         has_quorum: change.knows_quorum(),
+        // All replicas have seen every TTL that was set before this time.
         agreed_us: stable.expired_us,
     };
+    // `context` is the one that the client gets in the response.
     let (context, receipt) = row.edit_on(edit, &author, footing).map_err(Refusal::Document)?;
 
     if let Some(mut history) = history {
+        // In spite of its name, `is_retried` here marks a receipt whose request may yet be retried elsewhere.
         let is_retried = author.is_apart && may_have_duplicate(&receipt, change, &history.receipts);
         history.record(change, Receipt { is_retried, ..receipt });
         row.set_receipts(&history.receipts);
     }
 
+    // To readers, a document is a single version, or none if it is deleted or has expired.
     let live = row.live(now_us).next();
     Ok(Updated {
         object: row.encode(),
@@ -99,20 +120,23 @@ pub(super) fn write(
         siblings: live.iter().count(),
         modified_us: now_us,
         expires_us: live.map_or(0, |version| version.metadata.expires_us),
+        // The store fills in `hinted` and `base`.
         hinted: 0,
         has_counters: row.has_counters(),
+        // The receipts that travel in the client's context, so that its next write also replaces late retries.
         citations: row.citations(),
         is_replayed: false,
         base: None,
     })
 }
 
-/// Applies a write that brings several versions: its own, and its `further_versions` (`writes_beside`). The document
+/// Applies a request that brings several values for the key at once: its own, and its `further_versions`. The document
 /// becomes their merge, as if they were concurrent.
 pub(super) fn write_all(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Updated, Refusal> {
     let own_version = Change { further_versions: None, ..change.clone() };
 
     let mut written: Option<Updated> = None;
+    // `writes_beside` yields each further version as a `Change` of its own.
     for version in change.writes_beside().chain([own_version]) {
         // The first version is a blind write, which replaces everything. The others have an empty context, so they
         // replace nothing.
@@ -151,10 +175,12 @@ fn may_have_duplicate(receipt: &Receipt, change: &Change, receipts: &Receipts) -
         return false;
     }
 
-    // A client that sends its writes one at a time (a series) shows with its next write whether the receipt is needed.
+    // A client that sends its writes one at a time (a series) needs no such mark. Its next write tells the replicas
+    // that this one will not be retried.
     if change.attempt.series.is_some() {
         return false;
     }
 
+    // Beyond the limit, the receipt is kept only as long as any other, so that the row stays bounded.
     receipts.awaiting_replica().count() < UNCONFIRMED_INCREMENTS_MAX
 }

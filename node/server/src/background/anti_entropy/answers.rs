@@ -1,11 +1,18 @@
-//! Responds to the anti-entropy requests of other nodes, which they send for rounds, transfers and reaping.
+//! Responds to the anti-entropy requests of other nodes.
 //!
-//! `service/peer.rs` passes each [`AntiEntropyRequest`] to [`AntiEntropy::answer`]. [`reply_installed`] reads the disk
-//! and returns a [`Reply`], which is either the finished [`AntiEntropyResponse`] or a job that has to be done first,
-//! such as storing rows. This file carries out those jobs.
+//! Nodes send such requests for three purposes:
 //!
-//! An *exchange* is a round, in which two nodes compare their Merkle trees and repair the differences. Rows move in
-//! batches called *pages*, and the throttle (`self.pace`) asks for pauses between pages to protect clients.
+//! - In an *exchange*, or round, two nodes compare their Merkle trees and repair the differences.
+//! - In a *transfer*, a node copies a partition of which it becomes a replica.
+//! - Before tombstones are reaped, a node collects proof that every replica has seen the deletes.
+//!
+//! `service/peer.rs` passes each [`AntiEntropyRequest`] to [`AntiEntropy::answer`]. The library function
+//! [`reply_installed`] reads the disk and returns a [`Reply`]. That is either the finished [`AntiEntropyResponse`], or
+//! a job that needs writes or the network, which this file carries out. For example, a request that brings rows yields
+//! `Reply::Merge(rows)`. This file stores them, and only then responds that they are merged.
+//!
+//! Rows move in batches called *pages*. The throttle (`self.pace`) asks for pauses between pages to protect clients,
+//! and `self.schedule` decides when this node has its next exchange with each peer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,8 +29,8 @@ use super::large_repairs::LargeRepairs;
 use crate::background::merge::SenderRole;
 
 impl AntiEntropy {
-    /// Responds to an encoded request. Returns `head`, followed by the pause in milliseconds that this node wants
-    /// before the next page, and then the encoded [`AntiEntropyResponse`].
+    /// Responds to an encoded request. `head` is the beginning of the response frame, its tag. This appends the pause
+    /// in milliseconds that this node wants before the next page, and then the encoded [`AntiEntropyResponse`].
     pub(crate) async fn answer(self: &Arc<Self>, from: NodeId, body: &[u8], mut head: Vec<u8>) -> Vec<u8> {
         self.totals.bytes_received.fetch_add(body.len() as u64, Ordering::Relaxed);
 
@@ -31,8 +38,8 @@ impl AntiEntropy {
         let carries_values = request.as_ref().is_some_and(LargeRepairs::carries_values);
 
         let answer = match request {
-            // `ManyRows` asks for an extra large page, which would delay clients. It is refused unless this node is
-            // free of clients, and the other node then asks for a normal page.
+            // `ManyRows` asks for an extra large page, which would delay clients. It is refused if this node is serving
+            // clients, and the other node then asks for a normal page.
             Some(AntiEntropyRequest::ManyRows { .. }) if !self.pace.is_free(Duration::ZERO) => {
                 AntiEntropyResponse::Refused
             }
@@ -66,7 +73,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Builds the response. `installed` is the epoch of the topology that the store enforces. `view` may be newer.
+    /// Builds the response. `installed` is the epoch of the topology that the store has put into effect. `view` may
+    /// already have a newer one.
     async fn reply(
         self: &Arc<Self>,
         from: NodeId,
@@ -74,15 +82,17 @@ impl AntiEntropy {
         view: &Arc<View>,
         installed: Epoch,
     ) -> AntiEntropyResponse {
-        // Only the request that opens an exchange says whether the two nodes were in sync after the last one.
+        // `Compare` opens an exchange, and says whether the two nodes were in sync after the last one. So this is
+        // `Some` once for each exchange.
         let was_in_sync = match request {
             AntiEntropyRequest::Compare { in_sync, .. } => Some(in_sync),
             _ => None,
         };
 
-        // `Keep` hands over rows that the sender will remove. A key's leader normally decides which version of a
-        // linearizable key to keep, by asking the members. It cannot ask a *stranger*, a node that is neither a member
-        // nor a recent former one, so a stranger's rows are stored as they are.
+        // `Keep` hands over rows that the sender will remove. For a linearizable key, its leader normally decides which
+        // version to keep, by asking the nodes that have one. It cannot ask a *stranger*, a node that is neither a
+        // member nor a recent former one. So `Forgotten` has a stranger's rows stored as they are, while `Any` selects
+        // the ordinary rules.
         let is_from_forgotten_member =
             matches!(request, AntiEntropyRequest::Keep(_)) && view.topology().is_stranger(from);
         let sender = if is_from_forgotten_member { SenderRole::Forgotten } else { SenderRole::Any };
@@ -92,7 +102,8 @@ impl AntiEntropy {
         let is_repair = matches!(request, AntiEntropyRequest::Merge(_));
         let reports_changed_rows = is_repair && view.cluster_version() >= ClusterVersion::CHANGED_ROWS;
 
-        // The blocking thread holds the permit, because it keeps reading even if this future is dropped.
+        // The permit limits the number of concurrent disk reads. It moves to the blocking thread, because that keeps
+        // reading even if this future is dropped.
         let permit = self.job_limits.disk_reads.take(from).await;
         let read = move |pair: &ReplicaPair<'_>| {
             let reply = reply_installed(pair, installed, request);
@@ -148,6 +159,7 @@ impl AntiEntropy {
             }
         };
 
+        // Record the exchange that the peer has opened. `Same` means that the trees are equal now.
         if let Some(was_in_sync) = was_in_sync {
             let in_sync = was_in_sync || answer == AntiEntropyResponse::Same;
             self.totals.exchanges.fetch_add(1, Ordering::Relaxed);

@@ -1,13 +1,24 @@
 //! Runs a request on a register, and retries it until no unfinished transaction blocks its key. Every client request on
 //! a register passes through here.
 //!
-//! An *intent* is the lock that an unfinished transaction has written into a key. One of a transaction's intents is the
-//! *primary*, which records whether it commits, and the others are *secondaries*. To *resolve* an intent is to ask the
-//! primary for the decision, and then to apply or remove the intent. If the transaction is undecided, the request waits
-//! for it, and aborts it after a while.
+//! A transaction locks each key that it writes with an *intent*. One of its intents is the *primary*, which records
+//! whether it has committed, and the others are *secondaries*. Its coordinator normally removes them, but may have
+//! crashed. So any request can *resolve* an intent: it reads the primary, and then applies or removes the intent.
 //!
-//! A write that meets an intent resolves it and tries again (N1). A read that meets a secondary returns the old value
-//! if the primary is undecided. Otherwise it resolves the intent and reads again (N6).
+//! For example, transaction T has its primary on key a and a secondary on key b, and a request arrives for b:
+//!
+//! | T's primary | a write of b (N1) | a read of b (N6) |
+//! |---|---|---|
+//! | committed | applies the intent, and retries | applies the intent, and reads again |
+//! | gone (aborted) | removes the intent, and retries | removes the intent, and reads again |
+//! | undecided | waits, and aborts T after a second or more | usually returns the old value at once |
+//!
+//! The requests that a transaction or a resolution makes on single registers are named *calls*. There are three entry
+//! points, which share the worker's `Driver`:
+//!
+//! - `register_resolving` runs a client's request, and resolves the intents in its way.
+//! - `call_resolving` does the same for a call of a transaction.
+//! - `call` leaves intents alone. Resolving itself uses it.
 //!
 //! The loop runs on the client's node. If the key's leader waited instead, the client's node would take it for
 //! unresponsive, and have it replaced.
@@ -38,8 +49,8 @@ use crate::request::steps::Answered;
 pub(crate) enum Caller {
     /// A lost bucket refuses the requests of clients.
     Client,
-    /// A restore fills a lost bucket again. So if the bucket lacks a primary, the restore treats that primary as
-    /// already removed.
+    /// A restore fills a lost bucket again, so its calls are not refused. A primary that was lost then looks like one
+    /// that was removed.
     Restore,
 }
 
@@ -51,7 +62,7 @@ enum OnUndecided {
     GiveUp,
 }
 
-/// What all calls for one client request have in common. A *call* is a request on a single register.
+/// What all calls for one client request have in common. Variables of this type are named `errand`.
 pub(crate) struct CallContext {
     pub(crate) began: Now,
     pub(crate) deadline: Now,
@@ -74,6 +85,7 @@ impl Driver {
         trace: Option<Arc<Trace>>,
         caller: Caller,
     ) -> Answered<RegisterAnswer> {
+        // `try_register` runs the request once, and gives it back for a retry.
         let (answered, request) = self.try_register(request, view, trace.clone()).await;
         if !self.has_met_intent(&answered.result) {
             return answered;
@@ -108,8 +120,10 @@ impl Driver {
         self.obstacle(&mut Obstacles::default(), reply).is_some()
     }
 
-    /// The intent that was in the way of the request that got this reply, if there was one. `obstacles` remembers the
-    /// first intent that the request has met.
+    /// The intent that was in the way of the request that got this reply, if there was one.
+    ///
+    /// `obstacles` remembers the first intent that a read has met. Any other intent was laid after the read began, so
+    /// the value beside it is a valid result, and the read normally ignores that intent.
     fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<BlockingIntent> {
         obstacles.find(reply, || self.local.store().clock().now_us())
     }
@@ -137,23 +151,25 @@ impl Driver {
         let mut obstacles = Obstacles::default();
         let _span = span(errand.trace.as_deref(), "wait for an intent");
 
-        // `may_pass` means that the reply is valid as it is if the intent's transaction turns out to be undecided.
+        // `lock` identifies the intent and its primary. `may_pass` is set for a read that already has the key's old
+        // value, and may return it if the primary turns out to be undecided.
         while let Some(BlockingIntent { lock, may_pass }) = self.obstacle(&mut obstacles, &answered.result) {
             let now = self.clock.now();
             let wall_us = self.time_for_ages(errand);
 
-            // Choose what to do if the primary is undecided:
-            // - `Patient` leaves the transaction to its coordinator.
-            // - `by_age` aborts it if it is overdue or has a lower rank.
-            // - `None` does not even ask the primary this time.
-            //
-            // `meet` returns `None` at first, later `by_age`, and after `patience` a policy that always aborts.
+            // Choose how to resolve the intent. Every policy finishes a transaction that is decided. They differ in
+            // what they do to an undecided one: `Patient` leaves it alone, and `by_age` aborts it if it is overdue or
+            // has a lower rank. `None` means that no attempt is made in this iteration.
             let abort_policy = match on_undecided {
                 _ if may_pass => Some(AbortPolicy::Patient),
+                // `meet` escalates while the same transaction holds the key. It returns `None` at first, because the
+                // coordinator is probably about to finish. Then it returns `by_age`, and after `patience` a policy that
+                // always aborts.
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
-                // The caller's transaction has already waited long, perhaps for a dead coordinator. So it may abort
-                // this intent too, although it may not wait for it.
+                // The caller's transaction has precedence, or has already waited long, perhaps for a dead coordinator.
+                // So it may abort the other transaction, although it may not wait for it.
                 OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
+                // The transaction of a secondary may be decided already, which only its primary can tell.
                 OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(AbortPolicy::Patient),
                 OnUndecided::GiveUp => None,
             };
@@ -170,6 +186,7 @@ impl Driver {
                     }
                 }
                 Progress::Undecided if may_pass => break,
+                // In the last two arms, the transaction is undecided or a call has failed.
                 _ if on_undecided == OnUndecided::GiveUp => return Failure::Locked(Box::new(lock)).into(),
                 _ => {
                     let retry_at = self.clock.now() + waiter.pause(rondo_host::random());
@@ -214,6 +231,8 @@ impl Driver {
     ) -> Progress {
         let (mut resolution, mut progress) = Resolution::start(key, lock, abort_policy);
         while let Progress::Ask(calls) = progress {
+            // A committed primary can have many secondaries with large values. The calls are made in chunks of limited
+            // total size.
             let sizes = self.local_sizes(calls.iter().map(|call| &call.key));
 
             let mut replies = Vec::new();
@@ -262,8 +281,9 @@ impl Driver {
         let bucket = self.buckets.get(key.bucket());
         let generation = generation.unwrap_or(bucket.state.generation);
 
-        // A bucket changes its mode only while it has no intents, so an intent of an earlier generation is gone. The
-        // receipt of a commit has gone with it, so the outcome of an earlier attempt cannot be known.
+        // A call on an intent names the generation in which the intent was laid. The generation rises when the bucket's
+        // mode changes, which happens only while it has no intents. So an intent of an earlier generation is gone. If
+        // the call was attempted before, the receipt that would show its outcome has gone too.
         if generation < bucket.state.generation {
             let reply = if was_attempted {
                 Err(Failure::OutcomeForgotten)
@@ -273,7 +293,8 @@ impl Driver {
             return Err(Box::new(reply));
         }
 
-        // A node that does not know the generation yet would ask the wrong replicas, and miss the intent.
+        // This node has yet to learn that the bucket has become linearizable. It would ask the wrong replicas, and miss
+        // the intent. `without_replicas` is the error for "no replica is available".
         let is_generation_unknown = generation > bucket.state.generation || !bucket.is_linearizable();
         if is_generation_unknown || self.is_closed_by_loss(&view, &key, &operation, errand) {
             return Err(Box::new(Err(without_replicas(bucket.n, Outcome::NotApplied))));
@@ -305,7 +326,8 @@ impl Driver {
             return false;
         }
 
-        // An intent that is still there can be finished, so that its transaction does not hold keys in other buckets.
+        // Applying, removing or aborting an intent that is still there is allowed, so that its transaction does not
+        // hold keys in other buckets. Only a commit is not.
         let only_finishes = matches!(operation, Operation::Resolve(step) if !matches!(step.action, Action::Commit(_)));
         !only_finishes
     }

@@ -1,16 +1,23 @@
 //! Turns the changes that a resuming client has missed into events, each with a position from which to resume again.
 //!
 //! The caller reads the changes from the replicas, adds them to a `Backlog`, and takes out the events. A change is a
-//! write or an *expiry*, the end of a value's TTL. Each replica *reports* a write separately, under its own *stamp* (a
-//! time in µs).
+//! write, or the expiry of a value. Each replica *reports* a write separately, under its own *stamp* (a time in µs).
 //!
-//! A write's event is *due* once so many replicas have reported the write that reads show it. But events are sent in
-//! the order of their first reports, so an event that is not due yet holds up all later ones. A client that disconnects
-//! therefore has every event before its position.
+//! A write's event is *due* once so many replicas have reported it that reads show it, or once it has waited five
+//! seconds. But events are sent in the order of their first reports, so that a client has every event before its
+//! position. An event that is not due therefore holds up all later ones. For example, if reads need two holders:
+//!
+//! ```text
+//! stamp   report      result
+//! 10      n1: key x   x waits for a second report
+//! 11      n1: key y   y waits too
+//! 12      n2: key y   y is due, but is held up by x
+//! 14      n2: key x   x is sent (resume after 10), and then y (resume after 14)
+//! ```
 //!
 //! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys. A
 //! `ChangePosition`, or *point*, can lie between them. If keys a, b and c all change at stamp 8, the point before b is
-//! "after stamp 7, and 1 of 3".
+//! "after all of stamp 7, and after 1 of the 3 changes of stamp 8".
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -33,9 +40,10 @@ const BYTES_PER_OBJECT_BYTE: usize = 4;
 /// Which writes of a key get an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reporting {
-    /// Every write gets its own event.
+    /// Every write gets its own event. This is used for the members' in-memory logs of recent writes.
     EachWrite,
-    /// All writes that are due share one event, because the key is read afresh when the event is sent.
+    /// All writes that are due share one event, because the key is read afresh when the event is sent. This is used for
+    /// a change feed.
     LatestState,
 }
 
@@ -44,11 +52,13 @@ pub(super) struct Backlog {
     reporting: Reporting,
     /// Where the client resumes.
     start: ChangePosition,
-    /// Collects the reports of each key's writes, and decides when their events are due.
+    /// Counts the reports of each write, and decides when its event is due. It also remembers the latest events, so
+    /// that a late report does not cause a second one.
     keys: KeyStates,
     /// How many changes fit into `CATCH_UP_BYTES`.
     changes_max: usize,
-    /// The changes that have not been turned into events, in order, each with the point before it.
+    /// One item for each report that has not been handled, in order, each with the point before it. It decides the
+    /// order of the events, while `due` supplies their contents.
     queue: VecDeque<(ChangePosition, Change)>,
     /// For each key, the states whose events are due but wait for earlier changes in `queue`, oldest first.
     due: HashMap<String, Vec<Object>>,
@@ -84,7 +94,8 @@ impl Backlog {
                     continue;
                 }
 
-                // The stamps serve as the clock by which a write waits for further reports.
+                // The write's wait for further reports begins at its stamp. `id` is unused, because the positions come
+                // from `queue`. `add` ignores expiries, which are due at once.
                 self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, visibility_of);
                 let before = ChangePosition::before(change.stamp, index, subjects.len());
                 self.queue.push_back((before, change.clone()));
@@ -109,11 +120,14 @@ impl Backlog {
         self.keys.expiries.keep_last(self.changes_max);
     }
 
-    /// Takes out the events that are due at this time, each with the point from which a client resumes after it. No
-    /// point is beyond `read_upto`, the stamp up to which all replicas have been read. The events have no id yet.
+    /// Takes out the events that can be sent, each with the point from which a client resumes after it. Their ids are
+    /// 0, because the caller assigns them.
+    ///
+    /// `now_us` is compared with the stamps, to end the wait of a write that too few replicas have reported. No point
+    /// is beyond `read_upto`, the stamp up to which all replicas have been read.
     pub(super) fn events(&mut self, now_us: u64, read_upto: u64) -> Vec<(WatchEvent, ChangePosition)> {
-        // A write that reads do not show yet holds up all that follow. If the queue grows too long, the time is set to
-        // infinity, so that no write waits for further reports.
+        // A waiting write makes the queue grow behind it. If the queue is too long, the time is set to infinity, which
+        // makes every waiting write due.
         let is_overfull = self.queue.len() > 2 * self.changes_max;
         let now_us = if is_overfull { u64::MAX } else { now_us };
         for (key, object) in self.keys.events(now_us) {
@@ -159,7 +173,8 @@ impl Backlog {
         change.expired_us.is_none() && self.keys.is_waiting(&change.key)
     }
 
-    /// Whether the queue has another state of the same key at the same point.
+    /// Whether a replica has reported a different state of the same key at the same point. `change` has just been taken
+    /// from the front of the queue.
     fn has_tied_write(&self, before: ChangePosition, change: &Change) -> bool {
         let mut tied = self.queue.iter().take_while(|(point, _)| *point == before);
         tied.any(|(_, other)| other.key == change.key && other.object != change.object)
@@ -177,17 +192,17 @@ impl Backlog {
         }
     }
 
-    /// The event for the change at the front of the queue. `None` if it is not due yet, or an earlier event has covered
-    /// it.
+    /// Builds the event for a change, and removes the states that it covers from `due`. `None` if the change is not due
+    /// yet, or an earlier event has covered it.
     fn event_for(&mut self, change: &Change, reporting: Reporting) -> Option<WatchEvent> {
         if change.expired_us.is_some() {
-            // The id is 0 here and below, because the caller assigns the ids.
+            // This returns an event for the first report of an expiry, and `None` for further ones.
             return self.keys.expiries.event(0, change);
         }
 
         let due = self.due.get_mut(&change.key)?;
         let reported = Object::decode(&change.object).ok()?;
-        // A state dominates another if it contains or replaces all its writes.
+        // Find the oldest due state that includes the reported write, or replaces it (`dominates`).
         let first_covering = due.iter().position(|state| state.dominates(&reported))?;
 
         let count = match reporting {

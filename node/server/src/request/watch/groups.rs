@@ -1,17 +1,21 @@
 //! Chooses the subscription for the watch of a group, which must not fail because replicas of other partitions are down
 //! (docs/decisions/0100-groups.md). There are three kinds, each with its own [`WatchScope`]:
 //!
-//! 1. Normally all watchers of a bucket share one subscription to the *whole* bucket, so that a thousand watched groups
-//!    cost no more than one.
-//! 2. While too many members are away for that, a group has a subscription to its *partition*. What a client has missed
-//!    always comes from the replicas of that partition.
-//! 3. A change feed needs a majority of those replicas. If the majority is down but reads need fewer, the watch goes on
-//!    *provisionally*, from the logs in memory. The ids of the logs and of the feed are unrelated, so the client gets a
-//!    gap event when this begins and when it ends.
+//! 1. *Whole bucket.* Normally all watchers of a bucket share one subscription, so that a thousand watched groups cost
+//!    no more than one. But it depends on the replicas of all partitions.
+//! 2. *Partition.* While too many members are away for that, the subscription covers only the group's partition.
+//! 3. *Provisional.* Reading a change feed needs a majority of the partition's replicas. If the majority is down but
+//!    reads need fewer, the subscription covers the partition and ignores the feed.
 //!
-//! A *subscription* is a client's stream of live events, and its *scope* is the set of keys that it covers. Every event
-//! has an *id*, from which a client can resume. The ids come from the bucket's change feed if it has one, and otherwise
-//! from the *logs* of recent writes that members keep in memory. `name` is always the name of the bucket.
+//! For example, take a bucket with a change feed, N=3, R=1 and W=2, and a group on n1, n2 and n3. With n5 down, its
+//! watch is of kind 1. With n4 and n5 down, it is of kind 2. With n2 and n3 down, it is of kind 3.
+//!
+//! A *subscription* is a client's stream of live events, and its *scope* says which keys it covers. Every event has an
+//! *id*, from which the client can resume. Ids come from the bucket's change feed if that is used, and otherwise from
+//! the logs of recent writes that members keep in memory. The two are unrelated, so the client gets a gap event when
+//! kind 3 begins and when it ends.
+//!
+//! `Watches` is this node's state for all watches. `name` is always the name of the bucket.
 
 use std::sync::Arc;
 
@@ -61,14 +65,16 @@ impl Watches {
             return Some(provisional);
         }
 
+        // A watcher of the whole bucket switches only if it has to, because a switch repeats events.
         if present.scope.is_whole() {
-            // Without a change feed, absent members only make the id stand still. The events still arrive, so the
-            // watcher is spared the repeated events of a switch. So the subscription is stuck only if it reaches too
-            // few members (`is_cut_off`), or uses a change feed (`feed_id`) while members are away.
+            // It has to if too few members are in reach to go on (`is_cut_off`), or if it uses a change feed
+            // (`feed_id`) while too many are away. Without a feed, absent members only keep the id from advancing, and
+            // the events still arrive.
             let is_stuck = present.is_cut_off() || (present.feed_id().is_some() && self.lacks_members(name));
             return if is_stuck { self.partition_scope(name, group) } else { None };
         }
 
+        // Any other watcher returns to the shared subscription as soon as enough members are back.
         if self.lacks_members(name) { self.partition_scope(name, group) } else { Some(WatchScope::whole(name)) }
     }
 
@@ -81,10 +87,12 @@ impl Watches {
         }
 
         let topology = view.topology();
+        // The view derives the bucket's current N from the N with which it was created.
         let n = view.replication(name, bucket.first_n());
         let placement = view.placement(group, n);
         // "Left" means remaining: the node is not known to be down.
         let is_left = |node: NodeId| view.liveness(node) != Liveness::Down;
+        // The read quorum of the group's replicas at a consistency level, for a client in this node's site.
         let quorum_at = |level| Quorum::of(topology, &placement, (LevelUse::Read, level), site(topology, view.this()));
 
         let read = quorum_at(bucket.r);
@@ -122,15 +130,18 @@ impl Watches {
         Some(WatchScope::around(name, group, partitions))
     }
 
-    /// Whether so many members seem to be away that they may be the only ones with a write, or most replicas of a key.
+    /// Whether so many members seem to be away that a subscription to the whole bucket may miss a write, or lack a
+    /// majority in some partition. This only counts members, and does not look at the single partitions.
     fn lacks_members(&self, name: &str) -> bool {
         let Some(view) = self.membership.now().view.clone() else { return false };
         let witnesses = Witnesses::of(&view, &WatchScope::whole(name), &self.buckets.get(name));
 
+        // `witnesses` knows which members may have keys of the bucket, and on how few of them an acknowledged write can
+        // be (`writes_min`, normally W).
         let replicas = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
         let away = replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count();
-        // An acknowledged write may be on only `writes_min` members. And with N = 3, any two members could be a
-        // majority of a key's replicas.
+        // With W=1, one absent member may have the only copy of a write. With any higher W the limit is two, because
+        // two members can be the majority of a key with N=3.
         away >= witnesses.writes_min.min(2)
     }
 }

@@ -1,11 +1,18 @@
 //! Gives a client that resumes a watch the events that it has missed.
 //!
-//! Every member keeps a log of its recent writes, under *stamps* that are close to its wall clock. The client's id is
-//! such a stamp. This file reads all logs from there on, page by page, and merges them in the order of their stamps.
-//! `backlog.rs` then turns the merged changes into events. A bucket with a change feed is read by `feed/catch_up.rs`.
+//! Every member keeps an in-memory log of its recent writes, under *stamps* that are close to its wall clock. The id
+//! from which a client resumes is such a stamp. This file reads all logs from there on, page by page, merges them in
+//! the order of their stamps, and has a `Backlog` turn them into events. A bucket with a change feed is read from disk
+//! instead, by `feed/catch_up.rs`.
 //!
-//! Each acknowledged write is in the logs of at least `writes_min` of the members that the watch depends on, its
-//! *witnesses*. If that many are absent or have lost a part of their logs, the client is told of a gap.
+//! Logs can be out of reach, or have lost their beginning. Each acknowledged write is in the logs of at least
+//! `writes_min` (normally W) of the *witnesses*: the members that may have the watched keys, or only those of this site
+//! if the bucket reads and writes locally. So a write can be missed only if that many logs fail. For example, with W=2
+//! and a client that resumes after stamp 100:
+//!
+//! - n1 does not respond. Each write is in another log too, so the client notices nothing.
+//! - In addition, n2 has restarted, and its log begins at 150. A write at 120 may have been only on n1 and n2, so the
+//!   client gets a gap event with the id 150.
 //!
 //! `Watches` is this node's state for all watches. A *scope* is the keys that a watch covers: a whole bucket, or one
 //! partition of it.
@@ -26,11 +33,11 @@ use super::{IfUnchanged, Subscription, WatchEvent, WatchScope, Watches, Witnesse
 pub enum MissedChanges {
     /// Some events, each with the position from which the client resumes after it.
     Events(Vec<(Arc<WatchEvent>, WatchPosition)>),
-    /// There are no events up to this position.
+    /// There are no events up to this position. Only the reader of a change feed sends this.
     Passed(WatchPosition),
     /// Writes up to this id may be missing.
     Gap(u64),
-    /// The client has caught up. Live events may repeat the ones that it was sent last.
+    /// The client has caught up. The caller uses the `SentEvents` to filter out live events that repeat the last ones.
     End(WatchPosition, Box<SentEvents>),
 }
 
@@ -47,7 +54,7 @@ struct LogMerger {
     incomplete: BTreeSet<NodeId>,
     /// Whether a node has turned out to be absent or incomplete since the last gap.
     has_new_loss: bool,
-    /// The latest beginning of an incomplete log.
+    /// The highest stamp at which a log in `incomplete` begins. All of them are complete after it.
     oldest_kept: Option<u64>,
     /// Changes that are held back because other nodes may still have earlier ones.
     waiting: Vec<(NodeId, Change)>,
@@ -75,8 +82,9 @@ impl Watches {
         after: WatchPosition,
     ) -> mpsc::Receiver<MissedChanges> {
         let (parts, received) = mpsc::channel(1);
-        // A provisional subscription does without the bucket's change feed, because too few replicas are up. Any other
-        // is narrowed to one partition if the prefix lies within a group.
+        // A *provisional* subscription ignores the bucket's change feed, because too few replicas are up. Its scope
+        // records that, and is kept so that the ids stay of the same kind. Otherwise the smallest scope for the prefix
+        // is used: one partition if the prefix lies within a group, or else the whole bucket.
         let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };
 
         let this = self.clone();
@@ -105,6 +113,7 @@ impl Watches {
         // The backlog merges the replicas' reports of a write into one event, which it holds back until it is *due*:
         // until so many replicas have the write that reads show it.
         let mut backlog = Backlog::new(Reporting::EachWrite, ChangePosition::after(after));
+        // The stamp from which the client could resume now. It never decreases.
         let mut id = after;
 
         while !merger.unread.is_empty() && !parts.is_closed() {
@@ -123,8 +132,11 @@ impl Watches {
             changes.retain(|(_, change)| change.key.starts_with(&prefix));
             backlog.add(&changes, &self.visibility_check(&scope));
 
-            // At the end of the logs, all events are due. If reads do not show one of them yet, a live event follows.
+            // `read_upto` limits the ids, so it counts every log. A log that has been read to its end can still get
+            // later writes.
             let read_upto = merger.positions.values().copied().min().unwrap_or(id);
+            // `complete_upto` serves as the backlog's clock. It is infinite once all logs are read, which makes all
+            // events due. If reads do not show one of them yet, a live event follows.
             let due = backlog.events(merger.complete_upto(), read_upto);
             let events = Vec::from_iter(due.into_iter().map(|(event, point)| {
                 let id = point.stamp.max(id);
@@ -150,6 +162,7 @@ impl Watches {
         let view = self.membership.now().view.clone();
         let witnesses = match view {
             Some(view) => Witnesses::of(&view, scope, &self.buckets.get(&scope.bucket)),
+            // This node has no topology yet, so assume that a write may be on any single member.
             None => Witnesses::all(1),
         };
 
@@ -192,7 +205,8 @@ impl LogMerger {
         }
     }
 
-    /// The stamp up to which no log can have further changes.
+    /// The stamp up to which all changes have been fetched: the lowest position among the logs that have more pages.
+    /// `u64::MAX` if none has.
     fn complete_upto(&self) -> u64 {
         self.unread.iter().map(|node| self.positions[node]).min().unwrap_or(u64::MAX)
     }
@@ -217,6 +231,8 @@ impl LogMerger {
             return;
         };
 
+        // The page was requested after the previous position. If the log does not reach back that far, or the node's
+        // clock was set back, changes are missing.
         let previous_position = self.positions.insert(node, page.upto);
         if is_witness && previous_position.is_some_and(|position| page.lacks_some_after(position)) {
             self.incomplete.insert(node);
@@ -237,6 +253,7 @@ impl LogMerger {
             return NewGap::None;
         }
 
+        // The incomplete logs are reliable from the gap on, so they count no further. Absent nodes stay absent.
         self.incomplete.clear();
         self.has_new_loss = false;
 

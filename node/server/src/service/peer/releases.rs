@@ -2,8 +2,15 @@
 //! be read, and be written again with the same bytes.
 //!
 //! These tests decode such recorded messages with the present code, and compare the bytes after encoding them again.
-//! Each fixture has one exchange per line: the route (`hello`, `ops` or `control`), the request and the response, both
-//! in hex.
+//! Each fixture has one exchange per line: the route, the request and the response, the last two in hex. The routes
+//! are:
+//!
+//! - `hello`: the handshake. The connecting node sends a *hello*, and the other responds with a *challenge*.
+//! - `ops`: a batch of reads and writes for a replica.
+//! - `control`: all other messages. Their first byte is a tag that says which kind they are.
+//!
+//! The transport's codecs are private, so the tests use its entry points for fuzzers. `fuzzing::hello`, `batch` and
+//! `replies` each decode a message and return it encoded again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -87,6 +94,8 @@ fn check_greetings((recorded, version): (&str, ClusterVersion)) {
         identity.set_cluster_version(version);
         assert_eq!((answer(), fuzzing::hello(hello.clone())), (Ok(challenge.clone()), Some(hello.clone())));
         identity.set_cluster_version(ClusterVersion::HIGHEST);
+        // Byte 24 of a hello is 1 if a cluster id follows. A node that has not joined a cluster has none, and is still
+        // accepted.
         let is_member = hello[24] == 1;
         assert_eq!(answer().err(), is_member.then_some(Cause::Version));
         of_members.insert(is_member);
@@ -97,6 +106,7 @@ fn check_greetings((recorded, version): (&str, ClusterVersion)) {
 #[test]
 fn operations_keep_their_bytes() {
     for (batch, answer) in ROLLING.iter().flat_map(|(recorded, _)| exchanges(recorded, "ops")) {
+        // The number of operations follows the response's version byte and its report of the responder's disk.
         let count = u32::from_le_bytes(*answer[1 + DiskReport::BYTES..].first_chunk().unwrap());
         assert_eq!(fuzzing::batch(batch.clone()), Some(batch));
         assert_eq!(fuzzing::replies(answer.clone(), count as usize), Some(answer));
@@ -111,6 +121,7 @@ fn control_messages_keep_their_bytes() {
             kinds.insert(request[0]);
             check_control(request[0], &request[1..], &answer[1..]);
         }
+        // The recording must contain every kind of message that its release had, so that none goes untested.
         let mut known = BTreeSet::from([
             MembershipMessage::TAG,
             RepairMessage::TAG,
@@ -141,7 +152,8 @@ fn the_full_disk_of_a_member_of_release_0_5_0_is_recognised() {
     assert!(problems.contains(&Problem::DiskFull { member: "n3".into() }), "{problems:?}");
 }
 
-/// A page ends with a digest since release 0.3.0.
+/// Asserts that a page of a backup keeps its bytes. It ends with a digest since release 0.3.0, and was plain postcard
+/// before.
 fn check_page(bytes: &[u8]) {
     let page = Page::decode(bytes).unwrap();
     assert_eq!(if page.digest.is_some() { page.encode() } else { encode(&page) }, bytes);
@@ -158,12 +170,14 @@ fn check_usage(bytes: &[u8]) {
 fn check_control(kind: u8, request: &[u8], answer: &[u8]) {
     match kind {
         MembershipMessage::TAG => {
+            // Both directions begin with a report of the sender's disk.
             for message in [request, answer].map(|frame| &frame[DiskReport::BYTES..]) {
                 assert_eq!(Message::decode(message).unwrap().encode(), message);
             }
         }
         RepairMessage::TAG => {
             assert_eq!(rondo_antientropy::AntiEntropyRequest::decode(request).unwrap().encode(), request);
+            // The first two bytes are the pause that the responder wants before the next request.
             let (_pause, answer) = answer.split_at(2);
             assert_eq!(rondo_antientropy::AntiEntropyResponse::decode(answer).unwrap().encode(), answer);
         }

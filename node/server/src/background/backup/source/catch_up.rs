@@ -3,8 +3,11 @@
 //! It first merges the hints that any member keeps for the partition. Then it runs an anti-entropy round with each
 //! other replica. A replica whose round succeeds is *synced*: this node now has all of its writes. If at least half of
 //! the replicas are synced, counting this node, then one of them was part of every majority that acknowledged a write.
+//! With N=3, for example, one successful round is enough.
 //!
-//! `without` names the regions that are out of reach. Their members are not asked.
+//! A backup can be made without some regions, because they are out of reach. `without` has their names, and their
+//! members are not asked. `Backups` is this node's state for all backups, and `self.parts` has the store and the other
+//! services that it uses.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +30,7 @@ impl Backups {
         without: &[String],
     ) -> Result<BTreeMap<PartitionId, Vec<NodeId>>, BackupError> {
         let mut peers = others(view);
+        // Leave out the members in the regions of `without`.
         peers.retain(|node| !is_in(view, without, *node));
 
         // The hints come first, so that a hint that is delivered meanwhile is found among its replica's rows below. In
@@ -37,6 +41,8 @@ impl Backups {
         self.merge_hints_from(view, view.this(), partitions).await?;
 
         let mut synced = BTreeMap::from_iter(partitions.iter().map(|&partition| (partition, vec![view.this()])));
+        // A bucket uses the first N of a partition's replicas, so those for the highest N include those of every
+        // bucket.
         let n_max = self.parts.buckets.n_max();
 
         for peer in peers {
@@ -74,8 +80,9 @@ impl Backups {
                 continue;
             }
 
-            // If the regions in `without` have some of the replicas, the backup only needs the writes that a majority
-            // has acknowledged within each remaining region.
+            // The backup may leave out regions that have some of the replicas. It then only needs the writes that a
+            // majority has acknowledged within each remaining region. `remaining` has the replicas of those regions,
+            // and those of one region are adjacent.
             let remaining = replicas(view, partition, n, without);
             let leaves_some_out = remaining.len() < all.len();
             let mut by_region = remaining.chunk_by(|one, other| view.region(*one) == view.region(*other));
@@ -124,6 +131,7 @@ impl Backups {
             };
 
             let HintedRows { mut rows, next } = page;
+            // Keep only keys of which this node is a replica. It would receive no deletes for any others.
             rows.retain(|(row, _)| is_replica_of_row(&self.parts.buckets, view, row));
             if !rows.is_empty() {
                 // `SenderRole::Any` selects the rules of an ordinary repair.
@@ -153,7 +161,7 @@ impl Backups {
             return self.own_hints(partitions.to_vec(), from).await;
         }
 
-        // Every release knows the request for a single partition.
+        // `Hints` is the older request for a single partition, which every release knows.
         if let [only] = *partitions {
             let page = self.ask::<Option<HintedRows>>(node, &BackupRequest::Hints(only, from), PAGE_LIMIT).await??;
             let partitions_done = usize::from(page.next.is_none());

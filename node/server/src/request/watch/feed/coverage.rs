@@ -1,19 +1,26 @@
 //! Decides whether the change feed pages that some members have returned contain every acknowledged write of a bucket.
 //!
-//! The feed's reader requests one page from each member in a *round*, and then calls `Coverage::of`. A page has
-//! *entries*: a replica's records of changes, each under a *stamp* that is close to its wall clock. The result decides
-//! whether the *id*, the stamp from which a client can resume, may advance.
+//! Each replica records its changes on disk as *entries*, under *stamps* that are close to its wall clock. In one
+//! *round*, the feed's reader requests the next page of entries from each member, and then calls `Coverage::of`. The
+//! result decides whether the *id*, the stamp from which a client can resume, may advance.
 //!
 //! A write is on W replicas of its partition, so any N − W + 1 of them include one that has it. That many must *vouch*
-//! for their pages. A replica does so unless it has lost entries, or says that it may lack writes of the partition.
+//! for their pages. A replica vouches if it responds, still has all the requested entries, and is *trusted*, which
+//! means that it does not suspect that it has missed writes of the partition.
 //!
-//! A replica may have received rows from another replica as *copies*, without the stamps of their original changes. Its
-//! ordinary pages leave those out, so it can vouch only if the entries of the copies are read too. That costs as much
-//! as the partition holds, so it is done only if the other replicas are too few.
+//! A replica that was filled from another one has rows without their original stamps, called *copies*. Its ordinary
+//! pages leave them out. Reading their entries too costs as much as the partition holds, so the round is repeated with
+//! them only if the other replicas are too few.
 //!
-//! A write that was not acknowledged can be on an absent replica alone. A reader learns of it when it reaches one of
-//! the replicas that the reader has read. So an id advances only with a majority, and copies are read as soon as a
-//! majority may have got the write as a copy.
+//! For example, with replicas A, B and C and W=2, two must vouch:
+//!
+//! | pages | result |
+//! |---|---|
+//! | All three vouch. | The id advances. |
+//! | C is absent. | `lacks_replica`: the id advances, but lags. |
+//! | C is absent, and B has copies. | `copies` also names the partition. |
+//! | B and C are absent. | `may_lack_writes` and `is_too_small`: the round fails. |
+//! | B and C have lost entries. | `has_gap`, in addition to those two. |
 
 use std::collections::BTreeMap;
 
@@ -25,8 +32,9 @@ use super::super::Witnesses;
 
 /// The quorums with which the pages must overlap.
 pub(super) struct Quorums {
-    /// The *near* members, on which this node's reads depend: with `local-quorum`, those of its site. Only these must
-    /// respond.
+    /// The *near* members, on which this node's reads depend. If the bucket reads and writes with `local-quorum`, they
+    /// are those of this site, and otherwise all. `near.writes_min` is the fewest of them that an acknowledged write is
+    /// on.
     pub(super) near: Witnesses,
     /// The fewest replicas that an acknowledged write is on, in whichever site it was made.
     pub(super) writes_min: usize,
@@ -37,9 +45,11 @@ pub(super) struct Quorums {
 pub(super) struct Coverage {
     /// So many replicas have lost entries that a write may be missing for good.
     pub(super) has_gap: bool,
-    /// A read on this node could show a write that the pages lack, so the round has failed.
+    /// Too few near replicas vouch. A read on this node could show a write that the pages lack, so the round has
+    /// failed.
     pub(super) is_too_small: bool,
-    /// The pages may lack an acknowledged write, so the id must stand still.
+    /// Too few replicas vouch, counting all sites. The pages can be used, but the id must not advance, because a
+    /// resuming client would then skip the writes that they lack.
     pub(super) may_lack_writes: bool,
     /// A replica has not responded.
     pub(super) lacks_replica: bool,
@@ -94,6 +104,7 @@ impl PageCounts {
     }
 }
 
+/// Whether the page's replica may have received copies in this partition since the stamp at which the page begins.
 fn has_copies(page: &FeedPage, partition: PartitionId) -> bool {
     page.copied.binary_search(&partition).is_ok()
 }
@@ -122,10 +133,13 @@ impl Coverage {
 
             // An absent replica may still have its entries, so it is no reason for a gap.
             coverage.has_gap |= replicas.len() - counts.lost_entries < needed;
+            // A majority is needed even if W is so high that `needed` is lower. With N=3 and W=3, one replica has every
+            // acknowledged write, but a write that has failed can still be on the other two and must be reported.
             coverage.may_lack_writes |= counts.vouching < needed || counts.trusted < majority;
             coverage.lacks_replica |= counts.responded < replicas.len();
 
-            // The round fails unless the near replicas that vouch overlap with each write, or are at least a majority.
+            // The near replicas that vouch must overlap with each write, but a majority of them always suffices. So
+            // with N=3 and W=1, one absent replica stops the id without failing the round.
             let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
             let needed_near = needed_to_overlap(near, quorums.near.writes_min).min(near / 2 + 1);
             coverage.is_too_small |= counts.vouching_near < needed_near;
@@ -133,9 +147,9 @@ impl Coverage {
             if skips_copies {
                 continue;
             }
-            // Two conditions apply. The replicas that vouch without copies must overlap with each write quorum. They
-            // must also overlap with each majority, or a majority could hold a write only as copies, and the reader
-            // would miss it.
+            // The copies can be skipped only if the replicas that vouch without them overlap with each write quorum,
+            // and also with each majority. Otherwise a write could be on a majority, while the replicas that were read
+            // have it only as a copy.
             let needed_without_copies = needed.max(needed_to_overlap(replicas.len(), majority));
             let needs_copies = counts.vouching_without_copies < needed_without_copies;
             if needs_copies && pages.values().any(|page| has_copies(page, partition)) {
