@@ -1,10 +1,20 @@
 //! Determines which data two nodes have in common, and computes the Merkle digests with which they compare it.
 //!
 //! Anti-entropy rounds and partition transfers use a [`ReplicaPair`] for this, on both nodes. The topology's *table*
-//! lists the replicas of each partition in order, and a bucket is stored on the first N of them. So two nodes can share
-//! a partition without sharing every key in it. While a partition moves, its old and its new replicas both *take
-//! writes*, but reads ask only one of the two sets, the *read set*. A *resize* is a change of a bucket's N, and moves
-//! partitions in the same way.
+//! lists the replicas of each partition in order, and a bucket is stored on the first N of them. With the list A, B, C,
+//! D, E, the nodes A and D share the partition, but only its keys in buckets with an N of 4 or more. So tests of a
+//! partition use the largest N of any bucket, and tests of a row use the N of its own bucket.
+//!
+//! While a partition moves, there are two senses of being a replica. If F replaces C in a bucket with N = 3:
+//!
+//! ```text
+//! phase     takes writes   read set (the nodes that reads ask)
+//! Filling   A, B, C, F     A, B, C       F copies the partition
+//! Filled    A, B, C, F     A, B, F
+//! ```
+//!
+//! The methods named `shares…` test who takes writes, and `owns` and `is_owned_by_peer` test the read set. A *resize*
+//! is a change of a bucket's N, and moves partitions in the same way.
 //!
 //! The store keeps only the leaves of each partition's Merkle tree. The digest of any other tree node, including the
 //! root, is the XOR of the leaves below it. `Roots` collects the roots with which a round begins, and `digests`
@@ -48,7 +58,7 @@ impl std::fmt::Debug for ReplicaPair<'_> {
 }
 
 impl ReplicaPair<'_> {
-    /// The partitions that the two nodes compare: those of which both may own keys. A partition that one of them is
+    /// The partitions that the two nodes compare: those for which both take writes. A partition that one of them is
     /// still copying is left out, because all of it would differ ([`crate::transfer`]).
     pub fn partitions(&self) -> PartitionSet {
         let count = self.view.partitions();
@@ -83,14 +93,14 @@ impl ReplicaPair<'_> {
         !nodes.iter().all(|node| placement.read_set().contains(node))
     }
 
-    /// Whether both nodes may own keys of the partition.
+    /// Whether both nodes take writes of the partition, at least in the bucket with the largest N.
     pub fn shares(&self, partition: PartitionId) -> bool {
         self.takes_writes(self.peer, partition, self.n_max)
             && self.takes_writes(self.view.this(), partition, self.n_max)
     }
 
-    /// Whether the table lists a node as a replica, before or after a move. Such a node may own no keys, because the
-    /// table is widened before a bucket's N rises, and narrowed long after it falls.
+    /// Whether the table lists a node as a replica, before or after a move. Unlike `shares`, this also covers the slots
+    /// that no bucket uses: the table is widened before a bucket's N rises, and narrowed long after it falls.
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
 
@@ -116,7 +126,7 @@ impl ReplicaPair<'_> {
         self.view.placement_of(partition, n).takes_writes(node)
     }
 
-    /// Whether both nodes own the key of this row, by the N of its bucket. False if the row key is not valid.
+    /// Whether both nodes take writes of this row, by the N of its bucket. False if the row key is not valid.
     pub fn shares_row(&self, row: &[u8]) -> bool {
         if mutant("copies everything") {
             return true;
@@ -130,7 +140,8 @@ impl ReplicaPair<'_> {
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
         let Some(replicas) = self.placement(row) else { return false };
 
-        // A node that is already a replica of the row copies it only if the bucket's number of replicas changes.
+        // A peer in the read set normally has the row. The exception is a bucket whose number of replicas changes: the
+        // replicas that stay then copy from all old ones too, so that a majority of the new set has every write.
         let is_needed = replicas.may_fill_old_replicas() || !replicas.read_set().contains(&self.peer);
         is_needed && replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
     }
@@ -163,7 +174,8 @@ impl ReplicaPair<'_> {
         self.view.topology().is_stranger(self.peer)
     }
 
-    /// Whether this node accepts a row that the other node offers before removing it from its own disk.
+    /// Whether this node accepts a row that the other node offers before removing it from its own disk. A node in the
+    /// read set always does. One that only takes writes does so only from a forgotten node.
     pub(crate) fn takes_row(&self, row: &[u8]) -> bool {
         let this = self.view.this();
         let Some(replicas) = self.placement(row) else { return false };

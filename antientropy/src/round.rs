@@ -8,12 +8,21 @@
 //!    repair (A4).
 //! 4. **Repair** the keys under those leaves (`reconcile.rs`).
 //!
-//! A *complete* round must fetch everything that the other node had, and a *push* must deliver everything that this
-//! node had. Both are given their partitions, skip steps 1 and 3, and list a whole partition if either node has no tree
-//! for it or does not trust it. A complete round also removes the versions here that the other node has seen replaced
-//! ([`StableContext`]).
+//! An ordinary round may leave differences to the next one. The other kinds give a guarantee for the partitions that
+//! they are given. So they skip steps 1 and 3, and where a tree is missing or untrusted, they compare every key:
 //!
-//! The *difference* of two digests is their XOR. It does not change when both nodes store the same write.
+//! | kind | afterwards |
+//! |---|---|
+//! | *complete* | this node has everything that the other one had |
+//! | *refill* | the same, for a node that may have lost rows |
+//! | *push* | the other node has everything that this one had; nothing is fetched |
+//!
+//! A complete round or a refill first asks for the other node's [`StableContext`]s, the writes that every replica has
+//! seen. If such a context covers a version here that the other node lacks, the version was replaced and its row reaped
+//! there. So the repair removes it here too.
+//!
+//! The *difference* of two digests is their XOR. A digest is itself the XOR of its rows' digests, so the difference
+//! does not change when both nodes store the same write. That is how step 3 recognises a lasting difference under load.
 //!
 //! The driver calls [`RepairRound::step`] with an event, carries out the returned action, and passes in its result as the
 //! next event. The round reads the store but never waits, and its memory is bounded by [`LEAVES_MAX`] and one page of
@@ -135,7 +144,8 @@ pub struct RepairRound {
     persistent: Vec<Leaf>,
     /// How many times the differing leaves have been checked again.
     checks: u32,
-    /// The partitions that were not compared down to every leaf, so that they may have further differences.
+    /// The partitions that were not compared down to every leaf, so that they may have further differences. An ordinary
+    /// round leaves those to the next one, and the other kinds repair the whole partition.
     partial: BTreeSet<PartitionId>,
     outcome: RoundOutcome,
 }
@@ -224,6 +234,7 @@ impl RepairRound {
     fn begin(&mut self, pair: &ReplicaPair<'_>) -> Action {
         match &self.purpose {
             RoundPurpose::Compare => {
+                // Only one hash of all roots is sent. The other node responds with `Same`, or with its roots.
                 let roots = Roots::of(pair.store, &self.shared);
                 let request =
                     AntiEntropyRequest::Compare { hash: roots.hash(), in_sync: self.outcome.pair_state.in_sync };
@@ -250,16 +261,17 @@ impl RepairRound {
         }
         self.stable = partitions.iter().copied().zip(contexts).collect();
 
-        // While the rows of a refill arrive, the store must not accept versions that were replaced long ago. After
-        // `expect_copy`, its ordinary merges refuse objects that have no write beyond the given context.
+        // Until a refill ends, this node cannot tell a lost row from a reaped one, so an old hint could bring back a
+        // deleted value. After `expect_copy`, the store refuses objects that have no write beyond the given context,
+        // except those of the refill itself (`Action::Copy`).
         if *is_refill {
             for (partition, context) in &self.stable {
                 pair.store.stability().expect_copy(*partition, context);
             }
         }
 
-        // If this node has nothing left of a partition, all of it differs. It goes into `partial`, and is listed as a
-        // whole without a descent. An empty tree has the root 0.
+        // If this node has nothing left of a partition, all of it differs, so a descent would be wasted. It goes into
+        // `partial`, for which `repair_all` compares every key. An empty tree has the root 0.
         let is_lost =
             |partition: &PartitionId| *is_refill && pair.store.merkle().root(*partition).is_none_or(|root| root == 0);
         let (lost, compared): (Vec<_>, Vec<_>) = partitions.iter().copied().partition(is_lost);
@@ -286,6 +298,7 @@ impl RepairRound {
         // Whether both nodes had a root for every shared partition. This is unrelated to a complete round.
         self.outcome.complete = differences.len() == self.shared.len();
 
+        // `descend` runs steps 2 and 3, and then calls `repair_persistent`.
         let partitions = self.choose_partitions(&differences);
         let below_root =
             |partition| DigestRequest { partition, depth: 0, below: LEVELS.min(self.height), nodes: vec![0] };

@@ -3,11 +3,15 @@
 //! A replica that has given up the partition refuses the read, and names the current replicas. The read continues with
 //! those. What was merged stays merged, and the votes of replicas that stay remain valid.
 //!
-//! A *resize*, which changes the bucket's N, is an exception. During a resize, the replicas that stay copy writes from
-//! the others. A reply from before the resize may lack those writes. All votes are then discarded.
+//! A *resize*, which changes the bucket's N, is an exception, and discards all votes:
+//!
+//! 1. N is 5. A write is acknowledged by C, D and E. A and B reply to this read without it.
+//! 2. N falls to 3, so the replicas are A, B and C. As part of that, A and B copy the write.
+//! 3. Their old replies would now be a majority, and the read would miss the write.
 //!
 //! `self.plan` has the replicas that serve reads (`read_set`) and the tally of votes (`quorum`). `self.replicas`
-//! records what each replica has reported (`holds`) and which request it has yet to answer (`pending`).
+//! records what each replica has reported (`holds`) and which request it has yet to answer (`pending`). The code here
+//! only changes this state; the read sends the requests that follow from it afterwards.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
@@ -71,8 +75,8 @@ impl Read {
 
             if replica.is_waiting() {
                 // A replica has one request at a time, so it is asked again only when its outdated reply has arrived.
-                // Until then the tally shows it as asked, but without a vote: `reopen` discards the vote, and `ask`
-                // sends nothing.
+                // Until then the tally must show it as asked, but without a vote. `reopen` discards the vote, and `ask`
+                // only marks the replica as asked.
                 replica.is_outdated = true;
                 replica.holds = HeldCopy::NoReply;
                 self.plan.quorum.reopen(replica.node);
@@ -95,7 +99,8 @@ impl Read {
         let Some(index) = self.index_of_awaited(node) else { return };
         let replica = &mut self.replicas[index];
 
-        // The replica has already sent its digest, so only the object has to be fetched again.
+        // The replica has already voted with a digest, and has refused only the later request for the object. Its vote
+        // stays, and only the object has to be fetched again.
         if replica.holds != HeldCopy::NoReply {
             replica.pending = PendingRequest::Nothing;
             return;

@@ -30,24 +30,25 @@ pub enum RegisterAction {
         step: StepNumber,
         /// The request.
         proposal: Box<LeaderRequest>,
-        /// The result of reading the key from a majority. The store needs it for the first request on a key in a round.
+        /// What a majority holds of the key. The store needs it for the first request on a key in a round, because an
+        /// earlier leader may have written a version that this node lacks.
         consulted: Option<MajorityRead>,
         /// The latest time to begin. After it the request is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },
-    /// Run an [`Election`](super::Election) that makes this node the leader in a round higher than `above`, unless it
-    /// already leads such a round. The election covers all keys of the partition in buckets with this N, and their
-    /// requests share it.
+    /// Make this node the leader, if necessary by an [`Election`](super::Election) for a round higher than `above`. The
+    /// election covers all keys of the partition in buckets with this N, and their requests share it.
+    ///
+    /// No election is needed if this node already leads a round that is at least `above` and higher than `failed_in`.
+    /// Say the request was tried in round 4, and was outvoted by round 5, which this node itself has won for another
+    /// request. Then `above` is 5 and `failed_in` is 4. The request can use round 5, whereas an election for round 6
+    /// would outvote the other request in turn.
     Elect {
         /// The step that needs it.
         step: StepNumber,
-        /// The highest round in which the request cannot succeed.
+        /// The highest round that has outvoted the request.
         above: Round,
         /// The highest round in which this node has tried the request.
-        ///
-        /// It avoids a needless election. Say the request fails in round 4, because this node has won round 5 for
-        /// another request. Then `above` is 5 and `failed_in` is 4. The request can use round 5, whereas an election
-        /// for round 6 would outvote the other request in turn.
         failed_in: Round,
     },
     /// Tell this node's store that a majority has this version, or a later one. No event follows. See

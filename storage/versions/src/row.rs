@@ -43,8 +43,9 @@ pub struct AppliedWrite {
     pub row: Object,
     /// The envelope of the new row, and the response for the client.
     pub updated: Updated,
-    /// Whether the old row had receipts, and merging them into the new row is certain to change nothing. A replica that
-    /// holds the old row can then skip that comparison ([`BaseRow::HeldRow`]).
+    /// Whether the new row is known to include the receipts of the old one. It only saves time: a replica that holds
+    /// the old row can merge the new one without decoding and comparing the receipts ([`BaseRow::HeldRow`]). So false
+    /// is always safe.
     pub includes_old_receipts: bool,
 }
 
@@ -52,7 +53,8 @@ pub struct AppliedWrite {
 /// [empty](Object::empty) object.
 #[inline]
 pub fn apply(mut row: Object, change: &Change, facts: &WriteFacts<'_>) -> Result<AppliedWrite, Refusal> {
-    // `learnt` is what the coordinator has read from the other replicas.
+    // `learnt` is what the coordinator has read from the other replicas. `has_learnt` is true if it has changed the
+    // row.
     let has_learnt = match change.findings.learnt.as_deref() {
         Some(learnt) => merge::learn(&mut row, learnt, facts)?,
         None => false,
@@ -67,6 +69,7 @@ pub fn apply(mut row: Object, change: &Change, facts: &WriteFacts<'_>) -> Result
     }
 
     let WriteOutcome { updated, includes_old_receipts } = write(&mut row, change, facts)?;
+    // `write` has looked at the row after step 1. If that step has changed it, the flag says nothing of the stored row.
     Ok(AppliedWrite { row, updated, includes_old_receipts: includes_old_receipts && !has_learnt })
 }
 
@@ -91,20 +94,21 @@ impl WriteOutcome {
 
 /// Steps 2 to 4 of a client's write, which are the same for a replica and for a fallback.
 fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<WriteOutcome, Refusal> {
-    // Only a write to a document has an `edit`. If a node with a faster clock has told the client that the document has
-    // expired, the edit counts as happening after that expiry.
+    // Only a write to a document has an `edit`. A node with a faster clock may have told the client that the document
+    // has expired. `edit.time` is then moved past that expiry, so that the write finds the document expired here too.
     let now_us = match &change.edit {
         Some(edit) => edit.time(row, facts.now_us),
         None => facts.now_us,
     };
     let facts = &WriteFacts { now_us, ..*facts };
 
-    // The conversion of a bucket to another mode copies each key into a new row. It must not write a row that already
-    // has a version. A receipt would not be enough to keep a late write out, because receipts are forgotten:
+    // A *conversion* gives a bucket another mode, and writes each key again into a new row. Its write is skipped if the
+    // row already has any version. A receipt would not be enough to keep a late one out, because receipts are
+    // forgotten:
     //
     // 1. n1 is converting a bucket, and stalls. n2 takes over and finishes.
     // 2. A client writes a key, and n1 stores that as a replica.
-    // 3. n1 has yet to learn that the conversion is over, and writes the old value.
+    // 3. n1 has yet to learn that the conversion is over, and would write the old value.
     if change.metadata.is_of_conversion()
         && let Some(version) = row.siblings.first()
     {
@@ -171,7 +175,8 @@ fn evaluate_condition<'a>(
     // The condition may fail only because of the request's own earlier attempt:
     //
     // 1. Ann creates a key with `If-None-Match: *`, and her response is lost.
-    // 2. She retries, and the row has her version but no receipt.
+    // 2. She retries. The row has forgotten her receipt or never stored one, but has a version with her request's id
+    //    and content (`would_write`).
     // 3. She would get 412 for the key that she has created herself.
     if let Some(earlier) = row.written_as(change.metadata.write_id)
         && retry::would_write(change, earlier)
@@ -179,6 +184,7 @@ fn evaluate_condition<'a>(
         return Ok(ConditionOutcome::AlreadyWritten(earlier));
     }
 
+    // The 412 has the present ETag, and a context with its citations, so that the client can try again.
     Err(Refusal::ConditionFailed {
         etag: row.etag(facts.now_us, change.conflict),
         context: row.seen_after(change.context.as_ref()).into_owned(),

@@ -1,13 +1,17 @@
 //! Reads the object at each position of a listing, and turns it into a row of the page.
 //!
-//! A *position* is a key, or in an index query the encoded values of the indexed fields followed by the key.
+//! A *position* is a key, or in an index query (a *search*) the encoded values of the indexed fields followed by the
+//! key. A key can have several index entries, but only a version's first one in the searched range puts it into the
+//! page: for `[2, 5, 9]` in a query for 4 to 10, the entry for 5. `Nominations` checks that against the row
+//! (`confirm`), and remembers the result, so that the key's other entries are skipped without a read (`rules_out`).
 //!
 //! A plain listing needs no values. For a large value, the engine keeps a [`Head`] (the object without its values) next
 //! to the key, and the reader uses that instead of reading the value. It reads whole rows only for a query, and for a
 //! page that is sent with its values.
 //!
-//! A replica may be asked for only the digest of a page. The digests in the heads then stand in for the unread
-//! envelopes.
+//! A replica may be asked for only the digest of a page with values, which the coordinator compares with another
+//! replica's full page. It then reads only heads too. Each head has the digest and the size of its envelope, so the
+//! page's digest comes out the same as if the envelopes had been read.
 
 use std::collections::HashMap;
 
@@ -71,8 +75,8 @@ impl<'a> RowReader<'a> {
     }
 
     /// Reads the row for a position. Returns `None` if its partition was not requested, or the object does not exist.
-    /// With `nominations`, it also returns `None` for an index entry that is not the position of a stored version: one
-    /// that is outdated, or is not that version's first entry in the range.
+    /// With `nominations`, it also returns `None` for an index entry that is outdated, or is not the first of its
+    /// version.
     ///
     /// `upcoming(n)` returns up to `n` positions that will be read next, for prefetching.
     pub(super) fn read<'p>(
@@ -181,7 +185,9 @@ impl ListRange {
                     return None;
                 }
 
-                // A document stays whole. Any other object is reduced to the positions of its versions.
+                // The coordinator merges the replicas' rows before it decides whether the key matches. For that it
+                // needs a document whole, but of any other object only the position of each version, in place of its
+                // value.
                 let reduced = search.reduce(object, selection.order);
                 let field_bytes = if reduced.is_document() { envelope.len() } else { reduced.values_bytes() };
                 (reduced, field_bytes)

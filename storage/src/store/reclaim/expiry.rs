@@ -1,20 +1,25 @@
-//! A background pass that reclaims the space of expired values. An object loses its expired values, but keeps their
-//! versions and its context, so that no older value comes back.
+//! A background pass that reclaims the space of expired values.
 //!
-//! The pass finds the values through the *expiry index* in [`Keyspace::Meta`], whose entries consist of an expiry time
-//! and the row key of an object. Each replica runs the pass by its own clock, but drops nothing before the members
-//! agree that the time has come. If a replica has dropped a value too early all the same, the others send it again.
+//! It goes through the *expiry index* in [`Keyspace::Meta`], whose entries consist of an expiry time and the row key of
+//! an object. Two different times decide what it may do:
 //!
-//! An expired document stays whole until the replicas [agree](super::reap) that it has expired, because one of them may
-//! have renewed it. Meanwhile it is *unlisted*: it loses its *name* (the row by which listings find a key) and its
-//! entries in secondary indexes, so that listings and queries do not read it. Its entry in the expiry index stays, and
-//! gets the document's size as its value. The pass adds up these sizes for the node's status.
+//! - `dropped_until_us` is a minute before the time that the members' clocks agree has come. The pass handles the
+//!   entries up to there.
+//! - The `expired_us` of the partition's stable context shows that the replicas have also [compared their
+//!   data](super::reap), so that none of them has a renewal which this one has missed. `is_expiry_agreed` tests it.
 //!
-//! The pass also reaps a row at once, if all its versions are deleted or expired (it is *dead*) and every replica has
-//! seen them.
+//! For each entry, `drop_values` does one of three things:
 //!
-//! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
-//! and `postpone` is called if a page fails.
+//! - An ordinary object loses its expired values. It keeps their versions and its context, so that no older value comes
+//!   back. If another replica has renewed a value, repair brings it back.
+//! - A document stays whole until its expiry is agreed. Meanwhile it is *unlisted*: it loses its *name* (the row by
+//!   which listings find a key) and its entries in secondary indexes, so that listings and queries do not read it. Its
+//!   entry in the expiry index stays, and gets the document's size as its value. The pass adds up these sizes for the
+//!   node's status.
+//! - A *dead* row, whose versions are all deleted or expired, is reaped at once if every replica has seen them.
+//!
+//! The pass is a `Job`: `take_due` chooses the range of times for a pass, `page` is called until its cursor reads no
+//! more rows, and `postpone` is called if a page fails.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -106,9 +111,9 @@ impl Job for Expiry {
                 continue;
             };
 
-            // An entry with a size belongs to an unlisted document, which is counted without reading its row. But the
-            // entry outlives a row that was damaged, so once the replicas have agreed on the expiry, the row is looked
-            // up again.
+            // An entry with a size belongs to an unlisted document, which is counted without reading its row. Once the
+            // expiry is agreed, the row is read again: it may have been damaged and removed, and its entry would then
+            // stay for ever.
             let unlisted_bytes = match noted_size.first_chunk() {
                 Some(size) if !store.is_expiry_agreed(&key, entry) => Some(u64::from_le_bytes(*size)),
                 _ => store.drop_values(&key, entry, until_us)?,
@@ -141,7 +146,7 @@ impl StoreCore {
         self.clock.agreed_us().saturating_sub(KEPT_FOR_US)
     }
 
-    /// Whether all replicas know that the time in this entry of the expiry index has passed.
+    /// Whether the stable context shows that no replica has renewed the key before the time in this entry of the index.
     fn is_expiry_agreed(&self, key: &Key, entry: &[u8]) -> bool {
         time_of_expiry(entry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
     }
@@ -160,6 +165,7 @@ impl StoreCore {
                 continue;
             }
 
+            // Documents are always read whole, and the entries in a secondary index are computed from the values.
             if self.buckets.gate(key.bucket()).holds_documents() || self.indexes.are_maintained_for(key.bucket()) {
                 whole.push(key);
             } else {
@@ -174,8 +180,8 @@ impl StoreCore {
     /// Drops the values of a key that had expired at `until_us`. `entry` is the key's entry in the expiry index. If the
     /// row is a document that stays unlisted, returns its size.
     fn drop_values(self: &Arc<Self>, key: &Key, entry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
-        // Locks the key. The engine's generation rises with each failed write, and a batch that names an older one
-        // fails too.
+        // `access` locks the key. The `generation` is the engine's, not the bucket's: it rises with each failed write,
+        // and a batch that names an older one fails too.
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let generation = access.session.generation;
 
@@ -207,11 +213,13 @@ impl StoreCore {
         }
 
         if object.is_document() && object.is_dead(until_us) {
-            // The reaping pass removes or shrinks the document, once no replica can have a later TTL for it.
+            // This queues the row for the reaping pass, which removes or shrinks the document once its expiry is
+            // agreed.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
 
             // Unlisting needs cluster version 8 (`has_exact_writes`), because earlier releases would not give a renewed
-            // document its name again.
+            // document its name again. The entry must also have the document's present expiry time. One with another
+            // time is outdated, and is removed below.
             let is_only_expiry_time = object.expiries_us().eq(time_of_expiry(entry));
             if self.features.has_exact_writes() && is_only_expiry_time {
                 self.unlist(&access, key, &object, entry, row_bytes)?;

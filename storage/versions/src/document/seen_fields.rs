@@ -1,19 +1,33 @@
 //! The *seen fields*: a record of what a client has read of a document. Bytes: `docs/internals/formats.md`.
 //!
-//! A PUT with a context must write only what its client has changed (D3). The context says which writes the client has
-//! seen, but not their values, and the coordinator no longer has the values that were replaced since. With the context
-//! alone, it could not tell a field that the client adds from one that another client has removed.
+//! A PUT with a context must write only what its client has changed (D3):
 //!
-//! So a response puts the seen fields into the context token, and the client's next write brings them back. They have
-//! two parts:
+//! 1. Ann reads `{"jam":1,"tea":2}`. Then Bob removes `jam`.
+//! 2. Ann PUTs `{"jam":1,"tea":3}`. Only `tea` must be written, or Bob's change would be undone.
+//! 3. But her context names only writes, not values, and the coordinator has lost `jam`. It cannot tell whether she has
+//!    left `jam` alone or has set it.
 //!
-//! - The **hashes** of the values that the client has read (`seen_fields/hashes.rs`).
-//! - A list of **notes**, each an id and a number. A note has either the total of a *run* (one storage instance's share
-//!   of a counter), or the number of entries that store a JSON object, or a meaning given by a constant below.
+//! So a response puts the seen fields into the context token, and the client's next write brings them back. The `of_`
+//! functions encode them, and [`SeenFields`] decodes them. They have three parts:
 //!
-//! A token is limited in size, so notes can be left out. The methods of [`SeenFields`] say what is known in that case.
+//! ```text
+//! hashes      of the values that the client has read (seen_fields/hashes.rs)
+//! notes       pairs of an id and a number
+//! last life   optional: LAST_LIFE, and a context
+//! ```
 //!
-//! The `of_` functions encode seen fields for a response, and `SeenFields` decodes those of a request.
+//! There are three sorts of *note*:
+//!
+//! - The total of a *run*, one storage instance's share of a counter. If the client has read 10 and resets the counter,
+//!   its write removes those 10, and later increments stay.
+//! - The number of `Kind::Object` entries of a JSON object. Each write that creates the object leaves one such entry.
+//!   If fewer are left than the client has seen, another write has removed the object.
+//! - A flag or a number whose id is one of the constants below.
+//!
+//! A token is limited in size, so notes can be left out. The note `COMPLETE` says that none was.
+//!
+//! A key can expire and be written again. Each such document is a *life*, and readers get only the last. An earlier one
+//! is an *expired predecessor*, whose entries may still be stored, and covered by the client's context.
 
 mod hashes;
 
@@ -31,25 +45,25 @@ use crate::{CausalContext, Metadata};
 pub(super) use hashes::ValueChange;
 use hashes::{HASHES_MAX, Hashes};
 
-/// No further notes are added once the seen fields would have this length with short hashes. The rest of a token is for
-/// the context.
+/// No further notes are added once the seen fields have this length, counting four bytes for each hash. The rest of a
+/// token is for the context.
 const BYTES_MAX: usize = 2_000;
-/// The bytes that seen fields with long hashes share with their context and the user's metadata. They take 3,340
-/// characters in the response headers. By default, nginx responds with 502 if all headers together have more than
-/// 4,096.
+/// The room in a response's headers for the context, the user's metadata and seen fields with long hashes together.
+/// These bytes take 3,340 characters. By default, nginx responds with 502 if all headers have more than 4,096.
 const SHARED_BYTES: usize = 2_480;
 
-/// The id of the note that says how many values the client has seen. Every lower id is that of a
-/// [run](super::counter::Run::id).
+/// The id of the note that says how many values the client has seen. It is also the top bit of an id: that bit is clear
+/// in the id of a [run](super::counter::Run::id), and set in all others.
 const VALUES: u64 = 1 << 63;
-/// The id of a note that says: no note was left out.
+/// The id of a flag: no note was left out.
 const COMPLETE: u64 = VALUES + 1;
-/// The id of a note that says: the context covers increments, or their removal, in runs whose totals are not noted.
+/// The id of a flag: the context covers increments, or their removal, in runs that have no note. That is so if a write
+/// has removed a whole run, and in the response to a write, which has no totals.
 const FURTHER_RUNS: u64 = VALUES + 2;
 /// The id of the note with the expiry time of the document, if the client was told that it has expired.
 const EXPIRED: u64 = VALUES + 3;
-/// The id of a note that says: the context covers counters of an *expired predecessor*, whose totals are not noted. A
-/// predecessor is an earlier document under the same key, which expired before the key was written again.
+/// The id of a flag like `FURTHER_RUNS`, for the runs of an expired predecessor. It is separate because it stops
+/// applying when `leave_ended_lives` takes the predecessor out of the context.
 const HIDDEN_RUNS: u64 = VALUES + 4;
 /// Ends the notes. A context follows instead of a number: the writes of the document that the client got, without those
 /// of its expired predecessors.
@@ -91,7 +105,7 @@ impl HashBudget {
     }
 }
 
-/// Encodes the seen fields of a client that has sent these fields.
+/// Encodes the seen fields for the response to a PUT of these fields. They have no notes but the number of values.
 pub(super) fn of_fields(fields: &[Entry<'_>], budget: HashBudget) -> Vec<u8> {
     encode(&shown::nodes(fields), std::iter::empty(), None, budget)
 }
@@ -131,8 +145,7 @@ pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext
     let current_tallies = tallies.filter(|entry| life.has(entry)).map(|entry| Tally::of(*entry));
     let total_notes = current_tallies.map(|tally| (tally.run.id(), tally.total));
 
-    // A later PUT compares an object's count with the stored entries, to tell whether another write has removed the
-    // object. The count is usually 1, so only the exceptions are noted.
+    // `enclosing` gives the paths of all JSON objects. Most have exactly one entry, so only the other counts are noted.
     let count_entries =
         |path| entries::at(entries, path).iter().filter(|entry| entry.kind == Kind::Object && life.has(entry)).count();
     let objects = path::enclosing(nodes.iter().map(|node| node.path));
@@ -232,8 +245,9 @@ impl SeenFields {
         Self { hashes, notes, last_life }
     }
 
-    /// Removes all that refers to expired predecessors of the document. Returns the client's context without their
-    /// writes, or `None` if it covers no predecessor.
+    /// Takes out the last life, which a PUT uses in place of its client's context, so that it does not remove fields of
+    /// a predecessor that the client has never read. Also drops `HIDDEN_RUNS`. `None` if the context covers no
+    /// predecessor.
     pub(super) fn leave_ended_lives(&mut self) -> Option<CausalContext> {
         let last_life = self.last_life.take()?;
         if mutant("saves over ended lives") {
@@ -269,17 +283,18 @@ impl SeenFields {
         self.notes.iter().map(|(id, _)| *id).filter(|id| *id < VALUES)
     }
 
-    /// Whether the client's context covers increments that the noted totals do not include.
+    /// Whether the client's context may cover increments that the noted totals do not include.
     pub(super) fn has_further_runs(&self) -> bool {
         if self.note(FURTHER_RUNS).is_some() || self.note(HIDDEN_RUNS).is_some() {
             return true;
         }
 
-        // If notes were left out, those may have been further totals.
+        // Totals come before the other notes. If there is one and notes were left out, more totals may have followed.
         !self.is_complete() && self.runs().next().is_some()
     }
 
-    /// Whether the client has seen no runs other than the noted ones.
+    /// Whether each run whose tally the client can have seen has a note. This is not the opposite of
+    /// `has_further_runs`: a run that was removed before the read has no tally, so `FURTHER_RUNS` does not matter here.
     pub(super) fn has_all_runs(&self) -> bool {
         self.is_complete() && self.note(HIDDEN_RUNS).is_none()
     }
@@ -289,12 +304,13 @@ impl SeenFields {
         self.note(COMPLETE).is_some()
     }
 
-    /// How many values the client has seen at least.
+    /// How many values the client has seen. Without that note, the number of hashes is a lower bound.
     pub(super) fn values(&self) -> usize {
         self.note(VALUES).map_or(self.hashes.len(), |count| count as usize)
     }
 
-    /// How many entries of [`Kind::Object`] the client has seen for the object at this path. 0 if that is not known.
+    /// How many entries of [`Kind::Object`] the client has seen for the object at this path. 0 if it had none, or if
+    /// the note may have been left out; `is_complete` tells the two apart.
     pub(super) fn object_entries(&self, path: &[u8]) -> usize {
         match self.note(object_id(path)) {
             Some(count) => count as usize,

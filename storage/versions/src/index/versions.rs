@@ -157,9 +157,12 @@ impl Versions {
         self.all.iter().flatten().map(|entry| 2 * size_of::<String>() + entry.capacity()).sum()
     }
 
-    /// The entries to store: those of all versions, and the entry of a key that exceeds a limit. Each comes with its
-    /// `Neighbours`, which say where the version's previous and next entries are, so that a search can pass over all
-    /// but the first.
+    /// The entries to store: those of all versions, and the entry of a key that exceeds a limit.
+    ///
+    /// Each comes with its `Neighbours`, the beginnings of the same version's previous and next entries. `[2, 5, 9]`
+    /// has three entries, but a search for 4 to 10 must return the key once. It skips the entry for 9 without reading
+    /// the row, because the previous entry is in its range too. An entry that several versions share keeps the
+    /// `farthest` neighbours, so that it is skipped only if that is right for all of them.
     pub fn entries(&self) -> BTreeMap<&str, Neighbours> {
         let mut all = BTreeMap::new();
         if self.has_skipped {
@@ -200,6 +203,7 @@ impl Versions {
         }
 
         let combinations: usize = fields.iter().map(|terms| terms.all.len()).product();
+        // A version without entries still counts as one, so that the limit also ends `add_combinations`.
         self.entries += combinations.max(1);
         if self.entries > ENTRIES_MAX {
             self.has_skipped = true;
@@ -261,6 +265,8 @@ impl<'a> EntryCollector<'a> {
 
     /// Adds a document. Each combination of the values that its fields store counts as a version.
     fn add_document(&mut self, document: &Object) {
+        // `stored_at` returns, for each field, all values that the document stores there, including concurrent ones.
+        // The closure picks the field with this `number` out of a stored piece of JSON.
         let pointers = self.pointers();
         let stored =
             document.stored_at(&pointers, |number, part, json, names| found_at(self.fields[number], part, json, names));
@@ -271,6 +277,7 @@ impl<'a> EntryCollector<'a> {
             choices.push(Vec::from_iter(values.iter().map(|json| Terms::of(json, field))));
         }
 
+        // If an index lets a version lack any field, it lets it lack the last one.
         let keeps_missing_fields = self.indexes.iter().any(|index| index.may_lack(index.all().len() - 1));
         if keeps_missing_fields {
             self.add_missing(document, &mut choices);
@@ -281,11 +288,11 @@ impl<'a> EntryCollector<'a> {
         });
     }
 
-    /// Adds "missing" as a further possible value of each field that readers of the document do not get. The field may
-    /// already have choices, from values that are stored but hidden.
+    /// Adds "missing" (empty `Terms`) as a further choice for each field that the document's JSON does not show. Such a
+    /// field may already have choices, from values that are stored but hidden, such as expired ones.
     ///
-    /// The other fields do not get that choice. If they did, every document would have an entry with `MISSING`. Those
-    /// entries sort first, so a query would read all candidates before it reached its first real match.
+    /// A field that the JSON shows does not get that choice. If it did, every document would have an entry with
+    /// `MISSING`. Those entries sort first, so a query would read all of them before it reached its first real match.
     fn add_missing(&self, document: &Object, choices: &mut [Vec<Terms>]) {
         let mut rendered = document.clone();
         rendered.render();
@@ -316,7 +323,8 @@ impl<'a> EntryCollector<'a> {
 /// The value of a field in a JSON text. `part` is what `names` lead to as an ordinary JSON Pointer.
 ///
 /// If there is no such part, and the field may lead through arrays, the values in all items are gathered into one
-/// array. If there is a part, gathering would find nothing more, so the text is not read again.
+/// array: `/items/id` in `{"items":[{"id":1},{"id":2}]}` gives `[1,2]`. If there is a part, gathering would find
+/// nothing more, so the text is not read again.
 fn found_at<'a>(field: &Field, part: Option<&'a [u8]>, json: &[u8], names: &[String]) -> Option<Cow<'a, [u8]>> {
     match part {
         None if field.leads_through_arrays => arrays::gather(json, names).map(Cow::Owned),

@@ -4,8 +4,11 @@
 //! *staging bucket*, has the old rows dropped, and writes the keys back in the step `Filling`.
 //!
 //! Writing back must be safe to repeat, because requests are retried, and because another node may take the conversion
-//! over while the old runner still writes. So all these writes have one reserved write id, and none of them replaces a
-//! version. A store accepts that id only during the step `Filling`, and no other id at that time.
+//! over while the old runner still writes. So all these writes have one reserved write id, by which the store knows
+//! them. It accepts them only during `Filling`, when it accepts no others, and skips them if the key has a version.
+//!
+//! A client may retry a write from before the conversion, which must not be applied a second time. So an item also has
+//! the ids of the key's recent requests, and the new row refuses retries of them.
 //!
 //! An error is a `WaitReason`, which says what the runner has to wait for. `WaitReason::Copy` means that the staged
 //! copy is unusable.
@@ -76,8 +79,8 @@ impl Item {
                     return Ok(());
                 }
 
-                // A key without a value needs a tombstone only to hold its receipts. Without them, the retry of a PUT
-                // could bring the deleted value back.
+                // A key without a value needs a tombstone only to hold the ids of its requests. Without them, the retry
+                // of a PUT could bring the deleted value back.
                 if self.requests.is_empty() {
                     return Ok(());
                 }
@@ -85,11 +88,11 @@ impl Item {
             }
         };
 
-        // A conversion's write never replaces a version.
+        // A write without a context would normally be an overwrite. `Sibling` makes it replace nothing.
         change.blind = BlindPut::Sibling;
         change.conflict = bucket.conflict;
         change.metadata.write_id = Metadata::id_of_conversion(bucket.state.generation);
-        // The new row takes over the receipts of the old one.
+        // The new row stores these ids as special receipts, which refuse a retry instead of answering it.
         change.attempt.inherited = self.requests.clone();
 
         let key = Key::new(name, &self.key).map_err(|_| WaitReason::Copy)?;
@@ -139,8 +142,9 @@ impl ItemValue {
             return None;
         }
 
-        // `now_us` is from the slowest clock, by which a value with the longest TTL can seem to exceed that limit. The
-        // TTL can then be capped without harm, because only `until_us` decides when the value expires.
+        // `Expiration::until` fails if the TTL would exceed the maximum. That can happen for a value with the longest
+        // TTL, because `now_us` is from the slowest clock. The TTL can then be capped without harm, because only
+        // `until_us` decides when the value expires.
         let longest = Ttl::new(Ttl::SECONDS_MAX.into()).expect("invariant: the maximum is in range");
         let capped = Expiration { ttl: longest, until_us: self.expires_us };
         Some(Expiration::until(self.expires_us, now_us).unwrap_or(capped))
@@ -189,6 +193,8 @@ pub(super) async fn write(
     retrying(driver, |view, deadline| async move {
         let mut change = change.clone();
         change.metadata.write_id = write_id.get();
+        // When the request began, at the earliest. If a node repeats it, replicas use this time to tell whether they
+        // may have forgotten its receipt.
         change.attempt.since_us = driver.local.store().clock().slowest_us();
 
         let request = WriteRequest {
