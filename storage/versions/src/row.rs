@@ -95,7 +95,7 @@ impl WriteOutcome {
 /// Steps 2 to 4 of a client's write, which are the same for a replica and for a fallback.
 fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<WriteOutcome, Refusal> {
     // Only a write to a document has an `edit`. A node with a faster clock may have told the client that the document
-    // has expired. `edit.time` is then moved past that expiry, so that the write finds the document expired here too.
+    // has expired. `edit.time` then returns the expiry time, so that the write finds the document expired here too.
     let now_us = match &change.edit {
         Some(edit) => edit.time(row, facts.now_us),
         None => facts.now_us,
