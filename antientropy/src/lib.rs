@@ -19,9 +19,11 @@
 //! # Invariants
 //!
 //! A *complete round* gives a node everything that its peer had when the round began. A *page* is the batch of rows in
-//! one message. A region is *later* than another if its nodes come later in a partition's replica list, so that buckets
-//! with a small N have no replicas there. A partition's *sources* are the replicas from which a node copies it, and
-//! that node is the *receiver*. To *distrust* a partition is to mark it as untrusted.
+//! one message. When a partition is copied, the *receiver* gets it from its *sources*.
+//!
+//! A bucket is stored on the first N nodes of a partition's replica list. If that list has three nodes in Europe and
+//! then two in Asia, Asia is the *later* region, and buckets with an N of up to 3 have no replicas there. A1 and A8
+//! keep an outage of Asia from holding up those buckets.
 //!
 //! - **A1** A partition is trusted again only after a complete round with every other node that may own keys of it.
 //!   While a later region is unreachable, it is trusted for the buckets whose replicas have all had their round.
@@ -37,12 +39,12 @@
 //!   partition before it installs the topology in which it begins to receive the partition, and never afterwards.
 //! - **A8** A copy is complete when the receiver has durably stored everything that each source held after the source
 //!   had installed the topology in which the copy began. If sources in a later region do not respond, the receiver
-//!   durably distrusts the partition instead. The copy is then complete once the partition is trusted for the buckets
-//!   that have no replicas in that region.
+//!   durably marks the partition as untrusted instead, which leaves the rest to a refill. The copy is then complete
+//!   once the partition is trusted for the buckets that have no replicas in that region.
 //! - **A9** A node removes a partition that it no longer owns only after a replica has acknowledged all the rows that
 //!   the replica lacked.
-//! - **A10** A refusal or an unreadable row never counts as "nothing". If a node has seen a row and does not list it,
-//!   the row counts as deleted, and the other replicas remove their copies.
+//! - **A10** A node that refuses a request, or cannot read a row, never appears to lack that row. Its peer would
+//!   conclude that the row was deleted and reaped, and would remove its own copy.
 //! - **A11** If a round has moved a large page slowly, only to find that the receiver already had its rows, another
 //!   round is probably moving the same rows. The first round then waits for as long as those rows keep arriving.
 

@@ -4,14 +4,20 @@
 //! The round merges them. If a row still differs afterwards, the other node must lack some of it, so the row is queued
 //! to be sent there.
 //!
-//! This file is part of `Reconciliation`, which works through the queues `to_fetch` and `to_send`; `advance` picks its
-//! next action. A queued row `is_held` if this node has an object in it too. Fetched rows are also shown to `overdue`,
-//! which notes their age for the cluster status, and to `overlap`, which detects another round moving the same rows.
+//! This file is part of `Reconciliation`, the state machine that works through the queues `to_fetch` and `to_send`.
+//! `advance` picks its next action, and `pair` has this node's store.
 //!
-//! A *complete* round, which must fetch all that the other node has (as in a refill), also has the other node's stable
-//! contexts in `stable`. If such a context covers a local version that the other node's object lacks, that version was
-//! replaced there. `cover_replaced` then returns that object with the version added to its context, so that merging it
-//! removes the version here.
+//! A round that refills this node must also repair deletes whose tombstones are gone:
+//!
+//! 1. This node is restored from an old disk, which has the version x of a key.
+//! 2. x was deleted since, and the other node has reaped the tombstone. Its object, if it has one, no longer mentions
+//!    x, so a merge would keep x here.
+//! 3. But the other node's *stable context*, the writes that every replica has seen, covers x. A version that it has
+//!    seen and does not hold must have been replaced.
+//!
+//! Only such a *complete* round has the other node's stable contexts, in `stable`. Given the other node's object,
+//! `cover_replaced` adds versions like x to that object's context, so that merging it removes them here. It returns
+//! `None` if there are no such versions.
 
 use std::collections::BTreeSet;
 
@@ -37,25 +43,27 @@ impl Reconciliation {
         let asked: Vec<DifferingRow> = self.to_fetch.drain(..count).collect();
         let requests = asked.iter().map(|differing| self.value_request(differing, pair)).collect();
 
+        // `overlap` times the request, to detect another round that is moving the same rows.
         self.overlap.on_page_begun(pair.store.clock().now_us());
         self.stage = RepairStage::Fetching { asked };
         RepairAction::Ask(AntiEntropyRequest::Values(requests))
     }
 
     fn value_request(&self, differing: &DifferingRow, pair: &ReplicaPair<'_>) -> ValueRequest {
-        // With an empty object, `cover_replaced` returns `Some` if the other node's stable context covers any local
-        // version.
+        // The other node's object is not known yet, so assume the worst: that it has no version left. `None` means that
+        // even then no local version would count as replaced.
         let summary = match self.cover_replaced(&differing.row, Object::default(), pair) {
             Ok(None) => summary_of(pair, differing),
-            // The other node may have seen a local version replaced. Only its object can tell, and an empty summary
-            // makes it send that object in any case.
+            // Only the other node's object can tell whether it still has the local versions. An empty summary makes it
+            // send that object even if it has nothing new.
             Ok(Some(_)) | Err(_) => Bytes::new(),
         };
 
         ValueRequest { row: differing.row.clone(), summary }
     }
 
-    /// Takes the objects that the other node has returned for the first `examined` rows of `asked`.
+    /// Handles the response, which covers the first `examined` rows of `asked`. `rows` has a row key and an envelope
+    /// for each of those in which the other node has something to send.
     pub(super) fn on_values(
         &mut self,
         mut asked: Vec<DifferingRow>,
@@ -75,6 +83,7 @@ impl Reconciliation {
         let asked_keys: BTreeSet<&Bytes> = asked.iter().map(|differing| &differing.row).collect();
         rows.retain(|(row, _)| asked_keys.contains(row));
 
+        // `overdue` notes the age of the missing writes, for the cluster status.
         self.overdue.note_fetched(&rows, pair.store.clock().now_us());
         self.overlap.on_page_rows(&rows);
 
@@ -92,7 +101,7 @@ impl Reconciliation {
 
         // A row can differ merely because the other node has already dropped from its context the *retired* storage
         // instances, which no longer write (the stable context's `gone`). Every merge drops them, so merging the local
-        // object with itself makes the two rows equal.
+        // object with itself makes the two rows equal. `is_held` says that there is a local object.
         for differing in &asked {
             if differing.is_held
                 && let Some(envelope) = envelope_with_retired_instances(pair, &differing.row)

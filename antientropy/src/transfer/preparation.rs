@@ -10,8 +10,14 @@
 //!
 //! The server therefore asks [`Transfers::may_install`] before it installs any topology.
 //!
-//! To *prepare* for a topology is to remove the leftovers for it. `Transfers` keeps the last epoch for which that is
-//! done in `prepared`, and the partitions whose removal is running in `removing`.
+//! A node can also have leftovers in a partition of which it is still a replica. A bucket is stored on the first N
+//! nodes of the partition's replica list. The third node, for example, does not store a bucket with N=2, which is
+//! *foreign* to it. If that N rises to 3, the node first removes (*sheds*) the rows of its foreign buckets, and keeps
+//! all others.
+//!
+//! To *prepare* for a topology is to remove the leftovers for it. `Transfers` is the state machine that moves this
+//! node's partitions. It keeps the last epoch for which it has prepared in `prepared`, and the partitions whose removal
+//! is running in `removing`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,17 +42,18 @@ pub(super) struct Preparation {
 pub(super) enum RemovalScope {
     /// All of them, because this node is not a replica of the partition yet.
     WholePartition,
-    /// The rows of these buckets. This node is already a replica for the other buckets.
-    ///
-    /// A bucket is stored on the first N nodes of a partition's replica list. So a replica can gain further buckets,
-    /// for example when their N rises.
+    /// The rows of the foreign buckets. This node is already a replica for the other buckets.
     Buckets(ForeignBuckets),
 }
 
 impl Transfers {
-    /// Returns whether this node may install a topology, durably and in memory (A7). If not, [`next`](Self::next)
-    /// returns what has to be removed first, and the driver asks again afterwards. `n_min` is the smallest N of the
-    /// buckets whose N has never changed.
+    /// Returns whether this node may install a topology, durably and in memory (A7).
+    ///
+    /// The first call for a topology plans the removals. While the result is false, [`next`](Self::next) returns what
+    /// has to be removed, and the driver asks again afterwards. A true result records the topology as prepared.
+    ///
+    /// The topology has the N of each bucket whose N was ever changed. `n_min` is the smallest N of all other buckets,
+    /// and tells whether any of those is foreign to this node.
     pub fn may_install(&mut self, topology: &Topology, n_min: ReplicationFactor) -> bool {
         if self.preparation.epoch != Some(topology.epoch()) {
             self.prepare(topology, n_min);
@@ -74,6 +81,7 @@ impl Transfers {
         self.preparation.partitions.contains(&partition)
     }
 
+    /// Plans the removals for a topology.
     fn prepare(&mut self, topology: &Topology, n_min: ReplicationFactor) {
         let will_own: BTreeSet<PartitionId> = partitions(topology)
             .filter(|&partition| topology.placement(partition, topology.n()).takes_writes(self.this))
@@ -100,16 +108,18 @@ impl Transfers {
         partition: PartitionId,
         n_min: ReplicationFactor,
     ) -> Option<RemovalScope> {
-        // `since` is the epoch in which the current phase of the partition's move began. If this node has already
-        // prepared for that epoch, it may have acknowledged writes in the meantime, so nothing may be removed.
+        // A move spans several topologies, and leftovers are removed only for the first. `since` is the epoch in which
+        // the current phase of the move began. If this node has prepared for that epoch, it may have acknowledged
+        // writes in the meantime, so nothing may be removed.
         if topology.placement(partition, topology.n()).since <= self.prepared {
             return None;
         }
+        // Nothing is removed unless some bucket of the partition is being copied to this node.
         if !topology.gains_buckets(partition, self.this) {
             return None;
         }
 
-        // `place_of` is this node's position in the replica list. The foreign buckets are those that it does not own.
+        // `place_of` is this node's position in the list of the replicas that serve reads.
         let is_replica = topology.place_of(partition, self.this).is_some();
         if is_replica {
             topology.foreign_buckets(partition, self.this, n_min).map(RemovalScope::Buckets)

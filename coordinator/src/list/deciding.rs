@@ -2,15 +2,23 @@
 //!
 //! A *stream* buffers the pages of one replica. The replica *votes* on every key up to the end of its last page: it has
 //! either sent a row for the key, or has no value for it. To *decide* a key is to merge its rows and add the result to
-//! the answer, if it has a value. The listing calls [`List::decide`] after every event.
+//! the answer, if it has a value. The listing calls [`List::decide`] after every event. For example, with R = 2:
 //!
-//! Pages leave out deleted keys. So if one replica reports a key and another does not, the key is *unclear* at the
-//! second replica, which may hold a newer tombstone. That replica is asked for the key by name before the key is
-//! decided.
+//! ```text
+//! n1 has sent:  a  b  c  d
+//! n2 has sent:  a     c
+//! ```
 //!
-//! The listing advances by *position*. In a plain listing, that is simply a key. In a *query* of an index, it is the
-//! indexed values followed by the key. There an index entry only *nominates* its key: the merged rows decide whether
-//! the key matches (is a *hit*), and at which position (X2, X3). Only a query has a `ranking`, which sorts its hits.
+//! Both vote up to `c`, so `d` must wait for n2's next page. `a` is decided at once. `b` is *unclear* at n2: pages
+//! leave out deleted keys, so n2 may have missed the write, or may hold a newer tombstone. n2 is asked for `b` by name,
+//! and then `b` and `c` are decided.
+//!
+//! # Queries
+//!
+//! The same code runs a *query* of a secondary index, so it speaks of *positions*. In a plain listing, a position is a
+//! key. In a query, it is the indexed value followed by the key, such as (20, `ann`). A stale replica may have the same
+//! key at (80, `ann`). So an index entry only *nominates* its key: the merged rows decide whether the key matches (is a
+//! *hit*), and at which position (X2, X3). Only a query has a `ranking`, which sorts its hits by their true positions.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
@@ -38,7 +46,8 @@ impl List {
                 if self.has_evaluated(&position) {
                     self.mark_decided(Position::after(position, self.request.selection.order));
                 } else if self.needs_clarifying(&position) {
-                    // The replicas that must be asked do not vote until they have replied.
+                    // The listing will ask for the unclear keys. Those replicas do not vote until they have replied, so
+                    // the point may move back.
                     self.note_unclear_keys();
                     decidable = self.decidable();
                 } else {
@@ -51,7 +60,8 @@ impl List {
             self.mark_decided(decidable);
 
             // With a delimiter, keys that share a prefix are shown as one *folder*. A replica sends only the first key
-            // of a folder, and votes no further until the folder is decided. That may just have happened.
+            // of a folder, and votes no further until the folder is decided. If that has just happened, the point moves
+            // on.
             decidable = self.decidable();
             if decidable <= self.decided {
                 return;
@@ -140,8 +150,11 @@ impl List {
         self.mark_decided(Position::after(last_decided, self.request.selection.order));
     }
 
-    /// The envelope of a key, if enough replicas have sent the same one. Otherwise a read must merge and repair the
-    /// replicas. A fallback without a hint for the key agrees with any envelope.
+    /// The envelope of a key, if so many replicas have sent the same one that a read would return it too.
+    ///
+    /// Rows come with their envelopes if the client wants the values. Without an agreed one, the value has to be
+    /// fetched by an ordinary read, which merges and repairs the replicas. A fallback holds only hints, so one without
+    /// a hint for the key agrees with any envelope.
     fn agreed_envelope(&self, rows: &[ReportedRow], fallbacks_without_hint: usize) -> Option<Bytes> {
         let first = rows.first()?;
         let envelope = first.envelope.as_ref()?;
@@ -194,6 +207,7 @@ impl List {
             }
         };
 
+        // The client's next page continues after this key.
         self.found.next.get_or_insert_default().clone_from(&last_decided);
         last_decided
     }
@@ -261,7 +275,7 @@ impl List {
     fn is_unclear(&self, stream: &ReplicaStream, position: &str) -> bool {
         let ListRequest { bucket, selection, .. } = &self.request;
 
-        // In a plain listing, the pages of a fallback include its tombstones.
+        // In a plain listing, the pages of a fallback include its tombstones, so they leave nothing out.
         if stream.is_fallback && selection.search.is_none() {
             return false;
         }
@@ -307,7 +321,7 @@ impl List {
                 tally.ack(stream.node);
                 has_replica_vote[section] |= !stream.is_fallback;
 
-                // Fallbacks alone are not enough, because a listing says that all other keys have no value (C8).
+                // Fallbacks alone are not enough. They hold only hints, so most keys would seem to have no value (C8).
                 if tally.decision() == Decision::Satisfied && has_replica_vote[section] {
                     tallies[section] = None;
                     sections_left -= 1;

@@ -1,13 +1,24 @@
 //! Writes with `local-quorum` or `each-quorum` (docs/decisions/0083-local-quorums.md).
 //!
-//! A *local write* waits only for a majority of the replicas in the site of the node that the client has asked (C19).
-//! Any two majorities of one site share a replica, so the clients of that site get the usual guarantees of a majority.
-//! But other sites accept writes at the same time. So a local write hides only overwrites from its own site, and its
-//! store must not treat what the write has read as a majority of all replicas.
+//! These levels count replicas by *site*: by region, or by zone if there are no regions. The *client's site* is that of
+//! the node that the client has asked (C19). Suppose that a key has three replicas in Europe and three in Asia, and
+//! that the client is in Europe:
 //!
-//! This file decides when a write stays in its site, and which replicas it reads before it writes. With `each-quorum`,
-//! a write needs a majority in every site. A conditional write normally goes to the key's evaluator, which may be in
-//! another site.
+//! ```text
+//! W               the write waits for             a read before the write waits for
+//! quorum          any 4 of the 6                  any 4 of the 6
+//! local-quorum    2 in Europe                     2 in Europe
+//! each-quorum     2 in Europe and 2 in Asia       4 of the 6, of which 2 are in Europe
+//! ```
+//!
+//! Some writes read first, for example to evaluate a condition or to recognise a retry. That read must find the earlier
+//! writes from the client's site. Any two majorities in Europe share a replica. But a plain majority of all six does
+//! not suffice: three replicas in Asia and one in Europe can miss a write to the other two.
+//!
+//! A conditional write with `local-quorum` is a special case. By default, all sites send it to the key's one evaluator,
+//! which may be in Asia. It must find the writes of other sites too, so it reads as with `each-quorum`.
+//!
+//! This file decides whether a write stays in its site, and which replicas it reads.
 
 use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
@@ -43,7 +54,7 @@ impl Locality {
 }
 
 impl WriteRequest {
-    /// Whether the write waits only for replicas in the client's site.
+    /// Whether the write needs no node outside the client's site, neither for its quorum nor for its condition.
     pub(super) fn stays_in_site(&self) -> bool {
         if self.w != ConsistencyLevel::LocalQuorum {
             return false;
@@ -56,22 +67,24 @@ impl WriteRequest {
             return false;
         }
 
-        // The bucket has one evaluator for all sites, so a conditional write may have to leave its site. Only a renewal
-        // stays, because a new TTL conflicts with no other TTL.
+        // The key has one evaluator for all sites, so a conditional write may have to leave its site. A renewal also
+        // has a condition, but it stays, because concurrent TTLs never conflict.
         self.change.renews()
     }
 }
 
 impl Write {
-    /// Whether the store has asked for a read of a majority of all replicas, because the key of a local write has no
-    /// room for another version.
+    /// Whether this `local-quorum` write must read other sites too, because the key has no room for another sibling.
     ///
     /// The store makes room by removing expired versions. But a version that has expired in this site may have been
-    /// renewed in another one, and only such a majority can show that. The write continues even if that read fails.
+    /// renewed in another one, so the store first asks for a read of a majority of all replicas. The write continues
+    /// even if that read fails.
     pub(super) fn asks_for_room(&self) -> bool {
+        // `SiteMajority`: W is a majority in the client's site, but not of all replicas.
         let is_local_write = self.kind.quorum_size == QuorumSize::SiteMajority;
+        // For a write that neither edits a document nor has a condition, the store asks only when the key is full.
         let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();
-        // `is_final` is set when the read is made at the store's request, because the store may ask only once.
+        // The store may ask for a read only once. `is_final` records that it has done so.
         let has_store_asked = self.instructions.findings.is_final;
         is_local_write && is_plain_value && has_store_asked
     }
@@ -82,14 +95,15 @@ impl Write {
         if self.request.stays_in_site() && !self.asks_for_room() {
             QuorumPurpose::Read(ConsistencyLevel::LocalQuorum)
         } else if self.request.w.is_regional() {
-            // W is counted by site. Read a majority of all replicas, and also a majority of those in the client's site.
+            // `is_regional` is true for both `local-quorum` and `each-quorum`.
             QuorumPurpose::ReadBothMajorities
         } else {
             QuorumPurpose::Read(ConsistencyLevel::Quorum)
         }
     }
 
-    /// Whether the read before the write covers a majority of the client's site, but no majority of all replicas.
+    /// Whether the read before the write covers a majority of the client's site, but no majority of all replicas. The
+    /// store then keeps expired versions, because another site may have renewed them.
     pub(super) fn reads_only_its_site(&self) -> bool {
         self.kind.quorum_size == QuorumSize::SiteMajority
             && matches!(self.votes_to_read(), QuorumPurpose::Read(ConsistencyLevel::LocalQuorum))

@@ -7,9 +7,14 @@
 //! The replica is asked again even if the other replicas could still meet W, because the write may need it later.
 //! Another replica may fail or hang, or the partition may begin to move.
 //!
-//! A *step* (`OpenStep`) records what one node was asked to do. During the pause before a retry, the refused step is
-//! replaced by one with `ReplicaTask::AskAgain`, and the next wake-up collects all such steps. This node's own store is
-//! retried in the same way if it has yet to learn of a move.
+//! A *step* (`OpenStep`) records what one node was asked to do. Suppose that n2 refuses a `ReplicaTask::Merge`:
+//!
+//! 1. `is_worth_asking_again` finds that the refusal is temporary.
+//! 2. `schedule_retry` replaces the step by one with `ReplicaTask::AskAgain`, and sets a timer for 20 ms.
+//! 3. At the next wake-up, `retry` turns every such step into a `Merge` again, and sends the write's present version.
+//!
+//! This node's own store is retried in the same way if it has yet to learn of a move. Names that end in `here` are
+//! about that store.
 
 use std::time::Duration;
 
@@ -39,8 +44,8 @@ impl Write {
             _ => false,
         };
 
-        // In a sloppy quorum, asking the next fallback is quicker than a retry. A fallback that has refused a hint is
-        // never retried.
+        // A sloppy quorum turns to the next fallback instead of retrying, which is quicker. It also does so if the node
+        // that has refused is itself a fallback, which was asked to store a hint.
         let has_alternative = refused.task == ReplicaTask::Hint || !self.fallbacks.available().is_empty();
         is_temporary && !has_alternative && !self.is_answered
     }
@@ -54,17 +59,19 @@ impl Write {
         actions.push(Action::WakeAt(retry_at.min(self.request.deadline)));
     }
 
-    /// Asks the replicas again that could not take the write yet. A write that this node's own store has failed to keep
-    /// is not sent again.
+    /// Asks the replicas again that could not take the write yet. It is called at a wake-up, which may also be for
+    /// another timer.
     pub(super) fn retry(&mut self, now: Now, actions: &mut Actions) {
+        // A version that this node's own store has failed to keep is sent to no further replica.
         if self.phase.is_lost_here() {
             return self.give_up_retries(now, actions);
         }
 
+        // `None` means that no retry was ever scheduled.
         let Some(doublings) = &mut self.pause_doublings else { return };
         *doublings = doublings.saturating_add(1);
 
-        // The partition may have moved during the pause.
+        // The partition may have moved during the pause, so leave out the nodes that are not its replicas any more.
         let mut due = self.take_due_retries();
         due.other_replicas.retain(|paused| self.plan.takes_writes(paused.node));
 
@@ -75,6 +82,8 @@ impl Write {
                 continue;
             }
 
+            // A write is replicated in one or two *rounds*. The second sends the object again, so that it also replaces
+            // the concurrent versions that the first has found. A retry sends the object of the current round.
             let object = self.phase.round_mut().version.object.clone();
             let step = self.steps.follow_up(paused, ReplicaTask::Merge);
             actions.push(self.merge_action(step, paused.node, &object, self.replica_deadline(now)));
@@ -101,8 +110,8 @@ impl Write {
         let this = self.plan.this;
         let mut paused = self.steps.close_all(ReplicaTask::AskAgain);
 
-        // An outdated step of this node needs no retry: the write has since begun a second round, which has asked the
-        // store again.
+        // A step is outdated if it belongs to the first round, and the second has begun. This node's store then needs
+        // no retry, because the second round has asked it again.
         let includes_own_store = paused.iter().any(|step| step.node == this && !step.is_outdated);
 
         paused.retain(|step| step.node != this);

@@ -1,8 +1,11 @@
 //! Tracks the actions of a write whose results are outstanding.
 //!
-//! One write can send the same node several requests: to coordinate the write, to answer a probe, and to merge the
-//! version. A merge can be repeated in a second round, or after the partition has moved. The replies look alike,
-//! especially the errors. So each action opens a numbered *step*, and the driver returns the number with the result.
+//! One write can send the same node several requests, whose replies look alike, especially the errors. So each action
+//! opens a numbered *step*, and the driver returns the number with the result.
+//!
+//! For example, step 2 asks n2 to merge the new version. n3's reply then reveals a concurrent version that the write
+//! must replace too, so the write begins a *second round*, and step 5 sends n2 the extended object. When n2
+//! acknowledges, only the number tells whether it has that object, or only the one from step 2, which is *outdated*.
 
 use rondo_ring::NodeId;
 use smallvec::SmallVec;
@@ -14,17 +17,19 @@ use crate::StepNumber;
 pub(super) enum ReplicaTask {
     /// Another node coordinates the write.
     Forward,
-    /// Another node shows that it can be reached.
+    /// Another node reads the key, only to show that it is reachable, so that the write could be forwarded to it.
     Probe,
-    /// This node reads the replicas.
+    /// This node reads the key from a quorum before it writes.
     Read,
     /// This node's store merges what that read has found, before it evaluates a condition.
     MergeRead,
-    /// This node decides whether the write may evaluate its condition.
+    /// This node checks whether another node is evaluating a condition on the same key. That can happen while the role
+    /// of the key's evaluator moves.
     RequestPermission,
-    /// Another evaluator of the key says whether the write may go ahead.
+    /// That other evaluator says whether the write may go ahead.
     AskEvaluator,
-    /// This node's store makes a version, and then makes it durable. The only task with two results.
+    /// This node's store makes the write's version. It is the only task with two results: the version, and later that
+    /// the version is durable.
     Update,
     /// A replica merges the version. That can be this node.
     Merge,

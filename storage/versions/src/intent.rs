@@ -8,13 +8,20 @@
 //! 2. An [`IntentStep`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
 //!    secondaries.
 //!
-//! A line writes its key, adds to it, or is a *check*, which only tests a condition. A transaction that is aborted or
-//! retried runs again as a new *attempt*, under the same write id. An intent that is applied leaves a receipt with that
-//! id, so a receipt shows that some attempt has committed. A key that may have forgotten that receipt is *in doubt*: it
-//! cannot tell whether an earlier attempt has committed.
+//! For example, a transfer from `a` to `b` lays the primary on `a` and a secondary on `b`. It then sends
+//! `Action::Commit` to `a`, `Action::Apply` to `b`, and finally `Action::Remove` to `a`. If its coordinator dies, the
+//! next request for `b` follows the secondary to `a`, and learns there whether the transfer has happened.
 //!
-//! An intent is a part of its register's version. So it is accepted, repaired and moved with that version, and no other
-//! code has to know about it. This file has the types; the rules are in `row/register/intents.rs`.
+//! A line writes its key, adds to it, or is a *check*, which only tests a condition.
+//!
+//! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id, and must not commit
+//! twice. An intent that is applied leaves a receipt with that id, so a receipt shows that some attempt has committed.
+//! But a key keeps only its latest receipts. One that may have dropped this receipt is *in doubt*: it cannot tell
+//! whether an earlier attempt has committed.
+//!
+//! An intent is stored in the metadata of its register's version, so it is replicated, repaired and moved with that
+//! version. To lay or remove an intent, the leader writes the same value again under a new dot. This file has the
+//! types; the rules are in `row/register/intents.rs`.
 
 pub(crate) mod encoding;
 
@@ -31,7 +38,7 @@ pub const KEYS_MAX: usize = 100;
 pub struct IntentSerial {
     /// The generation of the key's bucket.
     pub generation: Generation,
-    /// The counter of the version that laid the intent. Never 0.
+    /// The counter in the dot under which the register was first stored with this intent. Never 0.
     pub counter: u64,
 }
 
@@ -70,9 +77,9 @@ pub enum IntentEffect {
     /// The register stays as it is: the line is a check, or this is a committed primary whose change is already
     /// applied.
     Nothing,
-    /// It gets this version. The dot by which clients know the version is chosen at that moment.
+    /// The register gets this version. Its dot is chosen only when the intent is applied.
     Write(Sibling),
-    /// It gets this version, which is the present one with another TTL.
+    /// The register gets this version, which is the present one with another TTL.
     Renewal(Sibling),
 }
 
@@ -107,13 +114,14 @@ impl Intent {
         matches!(self.lock.role, Role::Committed(_))
     }
 
-    /// Whether the intent stands for a pending change to this key or to others. The intent of a read or a check does
-    /// not.
+    /// Whether the intent stands for a pending change: to this key or, as a committed primary, to its secondaries. It
+    /// is false for an intent that only locks a key which its transaction reads or checks.
     pub fn changes_keys(&self) -> bool {
         self.writes() || self.is_committed()
     }
 
-    /// The intent in a [summary](Object::summary), which only tells that there is one. It has no value and no keys.
+    /// The intent in a [summary](Object::summary), which only tells that there is one. Its effect and its role are
+    /// placeholders, so that it carries no value and names no other keys.
     pub(crate) fn summary(&self) -> Self {
         let lock = Lock { serial: self.lock.serial, role: Role::Undecided };
         Self { lock, attempt: self.attempt, receipt: self.receipt, effect: IntentEffect::Nothing, blocks_reads: false }
@@ -162,6 +170,7 @@ pub struct Prepare {
 
 impl Prepare {
     /// The bit of an [attempt number](Self::attempt) that says that another request has aborted an earlier attempt.
+    /// Such a transaction has already waited once, so it goes ahead of the other requests that wait for the key.
     pub const AFTER_ABORT: u64 = 1 << 63;
 }
 
@@ -174,12 +183,12 @@ pub enum PreparePurpose {
         /// Whether reads of the key must wait for the intent too ([`Intent::blocks_reads`]).
         blocks_reads: bool,
     },
-    /// Like `Lay`, at cluster version 9. There, only the primary's key checks for an earlier attempt, and it refuses a
-    /// retry if it is in doubt.
+    /// The older form of `Lay`, for cluster version 9. It does not report doubt. Instead, the primary's key refuses the
+    /// transaction if it is in doubt.
     LayOrRefuse,
     /// Only evaluate the line, and lay no intent.
     Trial,
-    /// Only say whether the transaction has committed. From cluster version 10 on.
+    /// Only say whether an earlier attempt has committed. A key that is in doubt refuses. From cluster version 10 on.
     Recall,
 }
 
@@ -205,7 +214,8 @@ pub enum Action {
     Apply,
     /// Removes a secondary whose attempt has not committed, or a committed primary whose secondaries are applied.
     Remove,
-    /// Changes nothing, and only looks for the transaction's receipt.
+    /// Changes nothing, and returns the line's result from its receipt. Unlike `PreparePurpose::Recall`, this is for a
+    /// transaction that is already known to have committed.
     Recall,
 }
 

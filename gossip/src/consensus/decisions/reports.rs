@@ -1,9 +1,14 @@
 //! Collects the members' reports, from which the next topology is computed. One voter does that: the live one with the
 //! smallest id, called the [`driver`](super::driver).
 //!
-//! Each member reports the topology that it has *installed* (put in force), the partitions that it has copied, and the
+//! Each member reports the epoch of the topology that it has *installed*: that topology is in force there, and the
+//! operations that began under earlier ones have finished. It also reports the partitions that it has copied, and the
 //! membership changes that operators or new nodes have requested from it. The driver keeps only the last report of each
 //! member, in memory. Members repeat their reports every second, so any other voter can take over as the driver (G17).
+//!
+//! For example, an operator tells n4 that n5 is to leave. n4 puts that request into every report. The driver waits two
+//! seconds for further requests, and proposes a topology in which n5 is leaving. Once that is in force at n4, n4 drops
+//! the request.
 //!
 //! [`Reports`] has both sides:
 //!
@@ -217,8 +222,10 @@ impl Reports {
         !self.requested.is_empty()
     }
 
-    /// Builds this node's report, given the `topology` that is in force here. Also returns the requests that have
-    /// expired, and forgets them.
+    /// Builds this node's report. Also returns the requests that have expired, and forgets them.
+    ///
+    /// `topology` is in force here, and `installed` can still be an earlier epoch. The caller fills in `abstains` and
+    /// `shed`.
     pub fn report(
         &mut self,
         topology: &Topology,
@@ -232,7 +239,7 @@ impl Reports {
             self.requested.retain(|open| !open.is_join());
         }
 
-        // Forget the requests that have been carried out, and then those that have expired.
+        // Forget the requests that the topology already reflects (`shows`), and then those that have expired.
         self.requested.retain(|open| open.is_recent_stay(now) || !topology.shows(&open.requested.change));
         let expired = self.requested.extract_if(.., |open| open.is_expired(now)).map(|open| open.requested).collect();
 
@@ -325,7 +332,7 @@ impl Reports {
         self.received.iter().any(|(node, last)| last.is_fresh(now) && last.report.abstains && !down.contains(node))
     }
 
-    /// The requested changes that are still to be carried out, once no new one has arrived for a while.
+    /// The requested changes that are still to be carried out. It returns none while further ones are being collected.
     fn changes_due(&mut self, topology: &Topology, now: Duration) -> Vec<RequestedChange> {
         self.membership.observe(topology);
 

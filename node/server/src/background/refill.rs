@@ -1,15 +1,18 @@
 //! Refills a disk that may have lost acknowledged writes (docs/decisions/0005-refill-before-voting.md).
 //!
 //! The store marks the affected partitions as *untrusted*, and their reads do not count towards a quorum. A partition
-//! is trusted again after a round of anti-entropy with each of its other replicas, called its *sources*. While the
-//! sources in another region are away, it can be trusted *partly* (A1). If only the fourth and fifth replica are in
-//! that region, for example, it is trusted for the buckets with an N of up to 3.
+//! is trusted again after a round of anti-entropy with each of its other replicas, called its *sources*.
+//! `lifecycle/join.rs` calls [`run`]. The state machine [`Refill`] says which rounds to run and when to trust, and this
+//! file carries that out.
 //!
-//! `lifecycle/join.rs` calls [`run`]. The state machine [`Refill`] chooses the rounds, and says when to trust.
+//! A partition can also be trusted *partly* while a distant region is unreachable (A1). Suppose that its replicas are
+//! n1 to n5, of which n4 and n5 are in that region, and that n1 has a new disk. After rounds with n2 and n3, n1 trusts
+//! the partition for the buckets with an N of up to 3, because n4 and n5 store none of their keys.
 //!
 //! Two things happen before a partition is trusted:
 //!
-//! - If too many replicas have lost writes together, a gap is recorded in the change feeds, to tell their readers.
+//! - If the replicas that have lost writes make up a quorum, a write that a change feed has delivered may be gone for
+//!   good. A *gap* is then recorded in the feed, to tell its readers.
 //! - Linearizable buckets elect new leaders. This node may have forgotten its promises in earlier elections, so its
 //!   votes must not count before that.
 
@@ -74,8 +77,11 @@ pub(crate) async fn run(
     Ok(partitions)
 }
 
-/// Runs one [`Refill`] until it ends. Dropping this future ends its rounds, but the rows that they have merged stay.
+/// Runs one [`Refill`]. It may leave partitions untrusted, in which case [`run`] calls it again.
+///
+/// Dropping this future ends its rounds, but the rows that they have merged stay.
 async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock) -> Result<(), DirectoryError> {
+    // `None` until this node serves requests.
     let Some(mut refill) = anti_entropy.pending_refill() else { return Ok(()) };
     let mut rounds = JoinSet::new();
     let mut followed_epoch = Epoch(0);
@@ -83,8 +89,9 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
     let mut incomplete = IncompleteSources::new();
 
     loop {
-        // If this node has voted with an outdated disk, two groups of members may have decided on different topologies.
-        // A refill would then make this node part of a second majority, so it waits until there is one again (G26).
+        // If this node has voted on the topology with an outdated disk, it may have contradicted its forgotten votes.
+        // Two groups of members may then have different topologies, and a refilled node would give its group a quorum
+        // that competes with the other's. So `run` tries again until the next decision leaves one topology (G26).
         if anti_entropy.may_have_forked() {
             reached("refills that waited for one topology");
             return Ok(());
@@ -97,8 +104,9 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
             && !awaits_earlier_refills
         {
             store_checked_at = clock.now();
-            // `follow_store` drops the partitions whose partial trust the store has withdrawn. `take_up` then adds
-            // every untrusted partition that the refill lacks.
+            // The store withdraws its partial trust in a partition that loses further rows, and the rounds so far are
+            // then void. `follow_store` drops such partitions from the refill. `take_up` adds every untrusted partition
+            // that the refill lacks, so they begin again. `n_max` is the largest N of any bucket.
             refill.follow_store(&store.recovery().partly_trusted());
             refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
@@ -152,9 +160,9 @@ fn on_round_ended(round: EndedRound, refill: &mut Refill, incomplete: &mut Incom
     refill.on_round_ended(source, &partitions, source_status, clock.now());
 }
 
-/// Records a gap in the change feed of each bucket, with an N of up to `n_max`, in which too many replicas have lost
-/// writes together. This must come before the partitions are trusted, because their reads may then show an earlier
-/// state than the feed has delivered.
+/// Records a gap in the change feed of each bucket, with an N of up to `n_max`, in which the replicas that have lost
+/// writes make up a quorum. This must come before the partitions are trusted, because their reads may then show an
+/// earlier state than the feed has delivered.
 async fn note_feed_gaps(
     store: &Arc<Store>,
     anti_entropy: &AntiEntropy,
@@ -167,14 +175,15 @@ async fn note_feed_gaps(
 
     let mut losses = Vec::new();
     for &partition in partitions {
-        // The nodes that have lost writes in this partition. `replicas` below is the range of N that is affected.
+        // The nodes that have lost writes in this partition.
         let mut disks = Vec::new();
         if let Some(sources) = incomplete.get(&partition) {
             disks.extend(sources);
         }
         disks.push(view.this());
 
-        // Buckets with an N of up to `n_trusted` were already checked for gaps when the partition was trusted partly.
+        // `replicas` is the range of N whose buckets are checked. Those with an N of up to `n_trusted` were already
+        // checked when the partition was trusted partly.
         let n_trusted = partly_trusted.get(&partition).copied().unwrap_or(0);
         let replicas = usize::from(n_trusted) + 1..=usize::from(n_max);
 
@@ -195,7 +204,7 @@ async fn trust(
     partitions: &[PartitionId],
     worst_source_status: PartitionSyncStatus,
 ) -> Result<(), DirectoryError> {
-    // `ready` has the partitions in which every replica has responded to the election.
+    // `ready` has the partitions whose elections have succeeded. In the others, some replica did not respond.
     let ready = anti_entropy.elect_after_refill(partitions, anti_entropy.n_max()).await;
 
     let store = store.clone();

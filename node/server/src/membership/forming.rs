@@ -1,11 +1,12 @@
 //! The first state of the membership task, in which this node has no cluster yet.
 //!
-//! In this state only the bootstrap state machine runs (`task.rs`). It bootstraps a new cluster or joins an existing
-//! one. As soon as the cluster's bootstrap record is on disk, [`FormingNode::into_member`] creates the task's second state.
-//! A member that restarts already has that record, and takes this step at once.
+//! The membership task is the one task that handles gossip and changes of the topology. In this state it runs only the
+//! bootstrap state machine, which forms a new cluster or joins an existing one. Either way, the result is the
+//! *bootstrap record*: the cluster's first members and its first ring. Once that record is on disk,
+//! [`FormingNode::into_member`] creates the task's second state. A member that restarts already has the record, and
+//! takes this step at once.
 //!
-//! The *bootstrap record* describes how the cluster was formed. A member's *record* (`NodeInfo`) is what gossip spreads
-//! about it, such as its name and addresses.
+//! A *member's record* (`NodeInfo`) is something else: what gossip spreads about one member, such as its addresses.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -56,7 +57,7 @@ impl FormingNode {
         }
     }
 
-    /// Publishes what this node is waiting for.
+    /// Tells the rest of the process what this node is waiting for before it can form or join a cluster.
     pub(super) fn publish(&self) {
         self.task.publish(PublishedMembership {
             waiting_for: self.task.bootstrap.waiting_for(),
@@ -68,6 +69,7 @@ impl FormingNode {
     /// on it.
     pub(super) fn into_member(self, bootstrap_record: BootstrapRecord) -> Member {
         let Self { task, options, upgrade, mut votes, mut remembered, catalogue, registry } = self;
+        // A node is new if its data directory had no topology when the process started.
         let is_new = votes.is_none();
 
         // A node that has just joined starts from what the member that admitted it has sent.
@@ -78,14 +80,16 @@ impl FormingNode {
         // `chain` is this node's part in the decisions on the topology, and `chain.in_force` the topology that it uses.
         let chain = TopologyChain::new(task.this.id, &bootstrap_record, votes);
         let records = newest_records(&bootstrap_record, remembered, &chain.in_force);
+        // Tell the network layer at which addresses the members are reached.
         task.network.addresses(&records);
 
-        // Set the default N to that of the bootstrap, even if this node's setting differs. Then load (`take`) the
-        // bucket properties and access tokens from the registry, where a cluster without a catalogue keeps them. If
-        // there is a catalogue, `begin_catalogue` below replaces them.
+        // The default N is that of the cluster, even if this node's own setting differs.
         task.buckets.follow(bootstrap_record.layout.n());
+        // Load the bucket properties and the access tokens from the registry, where an older cluster without a
+        // catalogue keeps them. If there is a catalogue, `begin_catalogue` below replaces them.
         task.buckets.take(&registry, &task.store);
         task.access.take(&registry);
+        // The topology has the present N of each bucket whose N was changed.
         task.buckets.follow_topology(&chain.in_force, &task.store);
 
         let this = task.this.clone();
@@ -113,7 +117,9 @@ impl FormingNode {
         };
 
         member.begin_catalogue(catalogue);
+        // Pass the topology to gossip and to the network layer.
         member.announce_topology();
+        // Give the store the time on which the members' clocks agree, by which values expire.
         member.agree_on_time();
         HealthDriver::spawn(&member.task);
         member

@@ -1,21 +1,28 @@
 //! Builds and removes secondary indexes in the background. The node calls [`Indexes::advance`] repeatedly, and the
 //! indexes take turns, one page of rows at a time.
 //!
+//! An index consists of *entries*, which are engine rows, and one row with its [`Progress`]: its phase, and the last
+//! row that the phase has processed. A build goes through these phases:
+//!
+//! ```text
+//! Clearing   removes old entries
+//! Counting   counts the bucket's keys
+//! Named      indexes the keys that have a value; from here on, clients' writes update the index too
+//! Unnamed    indexes deleted and expired documents, unless the cluster version allows *lean* indexes without them
+//! Ready      queries use the index
+//! ```
+//!
+//! The phases are called so because only a key with a value has a *name*, the row by which listings find it. An index
+//! that is dropped, or may be damaged, is *reset* to `Clearing`.
+//!
 //! Each page goes through these steps:
 //!
-//! 1. Queue the page's entries and then the index's new [`Progress`], under the same generation of the engine. The
-//!    engine stores no later write of a generation once one has failed (E6, E7). So the progress is on disk only if the
-//!    entries are, and the work can continue from there after a crash.
-//! 2. Once the progress is written, put it into effect in memory. Writes follow the new phase from then on.
-//! 3. Wait for the writes that began before that, because they still follow the previous phase.
-//!
-//! The engine's *generation*, unlike a bucket's, is a number that rises whenever a write fails. A batch that is
-//! submitted under an older one fails too.
-//!
-//! A build has these phases. `Clearing` removes old entries, and `Counting` counts the keys. `Named` indexes the keys
-//! that have a value, and so a *name*, the row by which listings find them. `Unnamed` indexes deleted and expired
-//! documents, unless the cluster version allows *lean* indexes, which leave them out. Writes update the index from
-//! `Named` on, and queries use it once it is `Ready`.
+//! 1. Queue the page's entries and then the new progress, under the same *generation* of the engine. That number rises
+//!    whenever a write fails, and all later writes under the old number fail too (E6, E7). So the progress is on disk
+//!    only if the entries are, and the work can continue from there after a crash.
+//! 2. Once the progress is written, put it into effect in memory. Clients' writes follow the new phase from then on.
+//! 3. Wait for the writes that began before that. A write that began during `Counting`, for example, adds no entries,
+//!    so `Named` must not scan its key before it has finished.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -111,8 +118,8 @@ impl Indexes<'_> {
         let next = IndexPage { store, id: &id, progress: &progress, generation }.run(task)?;
         let page_was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
 
-        // A reset allows the engine to drop damaged rows. The engine records that outside its commit log, so the reset
-        // must be durable first.
+        // Once the indexes are reset, the engine may drop damaged rows, and records that outside its commit log. If a
+        // crash then undid the reset, an index with missing entries would count as ready. So a reset is synced.
         let durability = if task == IndexTask::Reset { Durability::Fsync } else { Durability::Interval };
         store.write_entries(SmallVec::from([id.progress_write(next.as_ref())]), generation, durability)?;
         upkeep.awaited = Some(store.writes.in_flight.earlier());
@@ -129,7 +136,8 @@ fn put_into_effect(store: &StoreCore, id: &IndexId, queued: QueuedProgress) -> R
     }
 
     let is_ready = queued.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Ready);
-    // A ready index logs the entries that writes replace (departures), so that running queries miss no key.
+    // A write can move a key into the part of the index that a running query has already read. So that the query does
+    // not miss it, a ready index logs the entries that writes replace (`departures`).
     if is_ready {
         store.indexes.departures.begin_log(&id.prefix(), store.clock.steady());
     } else {
@@ -149,8 +157,9 @@ impl LocalIndexes {
     ) -> Result<Option<(IndexId, Progress, IndexTask)>, StoreError> {
         let is_damaged = engine.damage().iter().any(concerns_indexes);
 
-        // The progress rows were damaged at the start (`is_incomplete`), and can now be read. Writes have not updated
-        // their indexes in the meantime, so each joins this disk's indexes (`held`) in the first phase.
+        // `is_incomplete`: the progress rows were damaged when the store opened, so writes have not updated their
+        // indexes. Now that the rows can be read, add those indexes to `held`, the list of this disk's indexes, and
+        // build them from the beginning.
         if !is_damaged && self.table.lock().is_incomplete {
             let stored = progress::read_all(engine)?;
             let mut table = self.table.lock();
@@ -207,6 +216,7 @@ impl IndexPage<'_> {
             IndexTask::Reset => Ok(Some(Progress::default())),
             IndexTask::Remove => {
                 let next = self.clear()?;
+                // `clear` moves on to the next phase once it has removed the last entry.
                 let may_have_entries = next.phase == Phase::Clearing;
                 Ok(may_have_entries.then_some(next))
             }

@@ -1,12 +1,16 @@
 //! Avoids reading large values that an operation does not need.
 //!
-//! For a large row, the engine stores a small *summary* beside the key (`partitions/summary.rs`). A short summary has
-//! little more than the row's digest. A longer one contains the row's [`Head`]: the object without its values. That is
-//! enough for a read that needs only the digest, and for a write that removes all of the old values anyway. In all
-//! other cases, the whole row is read.
+//! For a large row, the engine stores a small *summary* beside the key, and can return it without reading the row. A
+//! short summary has little more than the row's digest. A longer one contains the row's [`Head`]: the object without
+//! its values. Two kinds of operation need no more than that:
 //!
-//! A result counts as a *vote* in a quorum only if this node has lost no writes of the key, and the row is of its
-//! bucket's present generation. `mode` says whether a call may wait for the disk.
+//! - A read that asks this replica only for the digest, to compare it with another replica's.
+//! - A write that removes all of the old values. To replace a value of 10 MB, it needs the old dots, but not the bytes.
+//!
+//! Whenever the summary is not enough, the whole row is read, and the caller handles it as usual. That includes a
+//! summary that may not count in a quorum: this node may have lost writes of the key, or the row may date from before a
+//! change of its bucket's mode (an earlier *generation*). `mode` in this file is an `IoMode`, which says whether a call
+//! may wait for the disk.
 
 use bytes::Bytes;
 use rondo_ring::Epoch;
@@ -48,12 +52,14 @@ impl Store {
         let core = &self.core;
         let look_up = || core.summary_or_row(key, mode, |summary| core.digest_for_request(key, summary));
 
+        // `look_up` is called only if the row is not in the cache of recent values.
         let found = core.read_cached(key, look_up).ok_or(StoreError::NeedsDisk)?;
         // Fails if the key's replicas have changed since the epoch `planned`, with which the request was planned.
         core.unless_moved(key, planned, found)
     }
 
-    /// The approximate size of a key's row, without reading a large value. `None` if it cannot be read in this mode.
+    /// The approximate size of a key's row. A large row is not read, because its head records its size
+    /// (`Head::bytes_in`). `None` if the size cannot be read in this mode.
     pub fn size(&self, key: &Key, mode: IoMode) -> Option<usize> {
         let engine = &self.core.engine;
         if let Some(envelope) = self.core.writes.value_cache.get(key.row()) {
@@ -87,6 +93,7 @@ impl StoreCore {
                 None => self.row(key, mode).map(HeadRead::Row),
             },
             Ok(Some(ValueOrSummary::Value(envelope))) => {
+                // Note the row's size, so that a key with too many or too large siblings is reported.
                 self.recovery.troubled.note_read(&self.siblings, key, &envelope);
                 Some(HeadRead::Row(Ok(Some(envelope))))
             }
@@ -122,8 +129,9 @@ impl StoreCore {
 
     /// Reads the published row for a write, or only its head if the write removes all of its values.
     ///
-    /// The *published* row is the one that reads see. `access` holds the key's lock, with the bucket's rule (`gate`)
-    /// and its secondary indexes (`indexing`). `None` only if the disk has to be read and `mode` does not allow it.
+    /// The *published* row is the one that reads see. `access` holds the key's lock. Its `gate` has the bucket's mode
+    /// and generation, and its `indexing` the bucket's secondary indexes. `None` only if the disk has to be read and
+    /// `mode` does not allow it.
     pub(in crate::store) fn head_or_row_for_write(
         &self,
         access: &KeyAccess<'_>,
@@ -138,6 +146,8 @@ impl StoreCore {
 
         self.summary_or_row(key, mode, |summary| {
             let head = Head::decode(summary)?;
+            // The row must have been written in the bucket's present mode. Below cluster version 7, a change of the
+            // mode began no new generation, and `has_ended` recognises the rows from before such a change.
             let is_current = head.object.generation == access.gate.generation() && !access.gate.has_ended(&head.object);
             if !is_current || !old_values.are_all_removed(&head.object) {
                 return None;

@@ -1,18 +1,27 @@
-//! Defines and encodes *heads*. A document is stored as entries, such as the value of one field. A head is the entry
-//! that stands for a whole write, and carries the document's TTL.
+//! Defines and encodes *heads*, which record when a document expires and which writes belong to it.
 //!
-//! Every write leaves one head. It replaces the heads that its coordinator held of the current document, so a document
-//! has several heads only after concurrent writes, or while it keeps an expired predecessor.
+//! A document is stored as *entries*, such as the value of one field. Every write also adds one entry for itself, its
+//! head, and removes the heads of the current document that its coordinator holds. So a document has one head, unless
+//! there were concurrent writes, or an expired document of the same key is still stored.
 //!
 //! A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Each head
 //! says when its life began and when it expires (the [`LifeSpan`]), and which writes belong to it (the [`Lineage`]).
 //! `life.rs` combines the heads into the life that readers get.
 //!
-//! A write that sets a TTL also leaves a *TTL mark*, an entry that keeps this TTL in force until another write removes
-//! it. A write that leaves the TTL alone repeats it in its head, with the time when it was set. So a patch does not
-//! undo a concurrent renewal, which was set later. A head that repeats a TTL whose mark is gone is an *orphan*.
+//! # Concurrent TTLs
 //!
-//! A *counter* here is the number in a dot, which is close to the time of the write in µs.
+//! Ann creates a document at 9:00, to expire at 10:00. Her write also leaves a *TTL mark*, an entry that the next write
+//! which sets a TTL or deletes the document removes. At 9:20 Bob patches a field. A patch leaves the TTL alone, so his
+//! head repeats hers: "expires at 10:00, set at 9:00, with Ann's mark". Now suppose that he has missed another write:
+//!
+//! - A renewal at 9:10. Its head says "set at 9:10". The TTL that was set last wins, so Bob's later patch does not undo
+//!   the renewal.
+//! - A delete at 9:10. Bob's field survives it as a new document, which must not expire at 10:00 with the old one.
+//!
+//! In both cases Ann's mark is gone after the merge, which makes Bob's head an *orphan*: it drops the TTL that it has
+//! repeated, and counts as if his write had created the document.
+//!
+//! A *counter* in this file is the number in a dot, which is close to the time of the write in µs.
 
 use std::cmp::Reverse;
 
@@ -26,16 +35,18 @@ const USUAL_BYTES: usize = 160;
 /// The time from the creation of a document to its expiry. Times are in µs since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LifeSpan {
+    /// When the document was created.
     pub(super) born_us: u64,
     /// The counter of the write that has created the document.
     pub(super) since: u64,
-    /// When the expiry was set. A patch or an increment that creates the document repeats the time of the previous
-    /// setting instead. Its coordinator may not have known that the document exists, and its TTL must then lose against
-    /// the existing one.
+    /// When the TTL was set. Of concurrent TTLs, the one with the latest `set_at` wins.
+    ///
+    /// A patch or an increment that creates the document does not put its own time here, but the latest `set_at` that
+    /// its coordinator holds, or 0. The document may exist on other replicas, and must then keep its TTL.
     pub(super) set_at: u64,
     /// 0 means never.
     pub(super) expires_us: u64,
-    /// The counter of the [`Kind::TtlMark`] that keeps this expiry in force, or 0.
+    /// The counter of the [`Kind::TtlMark`] that was written when this TTL was set. 0 if there is no such mark.
     pub(super) ttl_mark: u64,
 }
 
@@ -45,7 +56,7 @@ impl LifeSpan {
     }
 }
 
-/// A decoded entry of [`Kind::Head`] or [`Kind::Deletion`].
+/// A decoded entry of [`Kind::Head`], or of [`Kind::Deletion`], which is the head of a write that has left no field.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) dot: Dot,
@@ -60,24 +71,27 @@ pub(super) struct Head {
     pub(super) lineage: Option<Lineage>,
 }
 
-/// What a write builds on.
+/// The part of a head that was added in cluster version 8. Above all, it lists the writes of the head's life.
 #[derive(Clone, Debug)]
 pub(super) struct Lineage {
     /// The writes of its life, including itself.
     pub(super) writes: CausalContext,
-    /// The counter of the previous write by the same storage instance in `writes`, or 0. Writes that another replica
-    /// has carried out too are skipped.
+    /// The counter of the head that the same storage instance wrote before this one in this life, or 0.
+    ///
+    /// It skips a request that has a *duplicate*, because another replica has carried it out too. A client may have
+    /// seen only that duplicate, so one counter could not tell whether the client knows the request.
     pub(super) previous: u64,
-    /// The expiry that the write would have set if it had created the document. It applies if the head becomes an
-    /// orphan.
+    /// The expiry that the write would have set if it had created the document. It replaces the repeated expiry if the
+    /// head becomes an orphan.
     pub(super) own_expires_us: u64,
     /// All replicas had seen every TTL that was set before this time
-    /// ([`agreed_us`](super::ReplicaAssumptions::agreed_us)).
+    /// ([`agreed_us`](super::ReplicaAssumptions::agreed_us)). A head that had expired by then is never made an orphan,
+    /// because its TTL mark may be missing only because it was reaped.
     pub(super) agreed_us: u64,
 }
 
-/// Converts the dot of a head to the dot of its write's other entries. In every write with a lineage, the two dots are
-/// consecutive.
+/// Converts the dot of a head to the dot of its write's other entries. A write with a lineage takes two consecutive
+/// dots, and the head gets the second.
 pub(super) fn fields_dot(head: Dot) -> Dot {
     Dot { counter: head.counter.saturating_sub(1), ..head }
 }
@@ -125,8 +139,8 @@ impl Head {
         self.modified_us.max(self.span.born_us)
     }
 
-    /// Makes the write count as one that has created the document, because the TTL that it repeats is no longer in
-    /// force.
+    /// Turns this head into an orphan, because its TTL mark is gone. Its life then begins with its own write. `set_at`
+    /// becomes 0, so any TTL that a write has really set wins against it.
     pub(super) fn orphan(&mut self) {
         let born_us = self.written_us();
         let since = fields_dot(self.dot).counter;
@@ -142,7 +156,8 @@ impl Head {
         (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.ttl_mark)
     }
 
-    /// Whether the write with this dot belongs to the head's life.
+    /// Whether the write with this dot belongs to the head's life. Without a lineage, that is assumed of every write
+    /// since the creation of the document.
     pub(super) fn claims(&self, dot: Dot) -> bool {
         match &self.lineage {
             Some(lineage) => lineage.writes.contains(dot),
@@ -158,15 +173,21 @@ impl Head {
 
     /// Whether `is_known` holds for all earlier requests that the head's storage instance has carried out in this life.
     ///
-    /// `is_known` gets the dot of a head, and typically tests whether a client has seen it. If a request was carried
-    /// out more than once, any of its attempts counts.
+    /// `is_known` gets the dot of a head, and typically tests whether a client has seen it. This matters for
+    /// increments, because each instance stores only the sum of its own. A client may reset that sum only if it has
+    /// seen every increment in it.
+    ///
+    /// Suppose that n1 has carried out the requests A, B and C, that this is the head of C, and that n2 has carried out
+    /// B too. Then `previous` names A, which must be known, and stands for all requests before it. B must be known
+    /// through either n1's attempt or n2's.
     pub(super) fn are_earlier_requests_known(&self, receipts: &Receipts, is_known: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
         if *previous != 0 && !is_known(Dot { counter: *previous, ..self.dot }) {
             return false;
         }
 
-        // `previous` skips the requests that have duplicate attempts, so those are looked up in the receipts.
+        // Find the requests that `previous` has skipped, like B. `duplicates` yields the receipts of each request that
+        // was carried out more than once.
         let is_skipped = |dot: Dot| dot.actor == self.dot.actor && dot.counter > *previous && writes.contains(dot);
         let mut skipped =
             receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| is_skipped(attempt.dot)));

@@ -1,37 +1,44 @@
 //! Builds the response to a write that adds no version: a retry, or a renewal of a TTL.
 //!
-//! The rules for a client's write call it with the request, a `Change`, and return the resulting `Updated` to the
-//! store. The response includes the encoded row, which is still stored and replicated: the client needs W
-//! acknowledgements, and the other replicas may lack the first attempt.
+//! For example, Ann's PUT is stored, but its response is lost. Her retry finds the *receipt* that the first attempt has
+//! left in the row, with the dot and the time of that attempt. Nothing new is written, and she gets a response that
+//! describes the first attempt.
 //!
-//! The context in a response covers the write and what its client had seen, but no concurrent version that the client
-//! has not seen. `Object::answer_context` computes it for plain values, and `Object::context_of_retry` for documents.
+//! `Change` is the client's request, `row` is the key's object, and `Updated` is the response. It includes the encoded
+//! row, which is stored and replicated as after any write: the client needs W acknowledgements, and the other replicas
+//! may lack the first attempt.
+//!
+//! The context in a response must not cover a concurrent version that the client has not seen, or the client's next
+//! write would replace that version. So it is built from the client's own context and the dot of its write, by
+//! `Object::answer_context` for plain values, and by `Object::context_of_retry` for documents.
 
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
 
 /// The response to a retry. `earlier` is the receipt that the attempt which was applied has left in the row.
 pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_us: u64) -> Updated {
-    // A later write may have replaced that attempt's version. The response then describes this stand-in, which is
-    // rebuilt from the receipt.
+    // The response needs the dot and the times of that attempt's version, which a later write may have replaced. This
+    // stand-in has them, rebuilt from the receipt.
     let expires_us = change.expiration().map_or(0, |expiration| expiration.after(earlier.at_us));
     let metadata = Metadata { modified_us: earlier.at_us, expires_us, ..Metadata::default() };
     let stand_in = Sibling { dot: earlier.dot, value: None, metadata };
 
-    // The request has stored several siblings in one step, each under its own write id.
+    // A line of a batch can store several siblings at once: its own version and the `further_versions`, each under its
+    // own write id. The context must cover them all.
     if change.further_versions.is_some() {
         let context = context_of_all(row, change, earlier);
         return Updated { context, ..of_version(row, change, &stand_in, now_us) };
     }
 
     if row.is_document() {
-        // The one version of a document may stand for concurrent writes too, and they all share its TTL.
+        // All writes to a document, even concurrent ones, are merged into one version with one TTL. So the context
+        // comes from the receipts, and the expiry is the document's present one.
         let context = row.context_of_retry(change.context.as_ref(), earlier);
         let expires_us = row.expiries_us().next().unwrap_or(0);
         return Updated { context, expires_us, ..of_version(row, change, &stand_in, now_us) };
     }
 
-    // A renewal has no version of its own. It has changed the version that readers get (`shown`), provided that this
-    // version is no newer than the receipt (`follows`).
+    // A renewal has no version of its own. It has changed the TTL of a version that readers get (`shown`), and that
+    // was written no later than the renewal (`follows`). Any other write finds its version by its write id.
     let version = if change.renews() {
         row.shown(now_us, change.conflict).find(|version| earlier.follows(version))
     } else {
@@ -49,7 +56,8 @@ fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalCon
     let other_ids = change.further_versions.iter().flatten().map(|version| version.metadata.write_id);
 
     if !row.is_document() {
-        // Find each version by its write id, and take its dot and the dots of its duplicates.
+        // If several replicas have carried out the request, each has given a version its own dot. `attempts_of` returns
+        // all of these dots.
         let other_versions = other_ids.filter_map(|id| row.written_as(id));
         let other_dots = other_versions.flat_map(|version| row.attempts_of(version.dot)).collect();
         return row.answer_context(&other_dots, earlier.dot);
@@ -62,7 +70,7 @@ fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalCon
     context
 }
 
-/// The response to a request whose version the row already has.
+/// The response to a retry or a renewal, which reports the dot and the times of `version`.
 pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_us: u64) -> Updated {
     // The versions that the first attempt replaced are gone. Of the concurrent versions the client has seen only
     // those in its context.
@@ -74,7 +82,7 @@ pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_u
         siblings: row.shown(now_us, change.conflict).count(),
         modified_us: version.metadata.modified_us,
         expires_us: version.metadata.expires_us,
-        // The store fills in `hinted` and `base`, and the caller sets `is_replayed`.
+        // The store fills in `hinted` and `base`, which are for replication. The caller marks a retry as `is_replayed`.
         hinted: 0,
         has_counters: row.has_counters(),
         citations: row.citations(),

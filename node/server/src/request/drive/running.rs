@@ -5,7 +5,16 @@
 //! returns further actions, until the machine has finished.
 //!
 //! The loop runs in the task of the client's request, which polls a [`PendingAnswer`]. Once the client has its response
-//! or has disconnected, the loop continues in a task of its own.
+//! or has disconnected, the loop continues in a task of its own. A write with N=3 and W=2, for example, goes like this:
+//!
+//! ```text
+//! event                           actions
+//! (start)                         UpdateHere
+//! Updated: the new version        Send to n2, Send to n3
+//! Durable: it is on this disk
+//! Reply from n2                   AnswerWrite: the client's task is done
+//! Reply from n3, an error         HintHere, in the task of its own
+//! ```
 //!
 //! Actions whose names end in `Here` work on this node's own store. Each event carries the *step*, the number of the
 //! action that caused it. `planned` is the epoch of the topology for which the request chose its replicas.
@@ -105,8 +114,8 @@ struct RunningMachine<M: Machine> {
     answer: Option<Result<M::Answer, Failure>>,
     /// Whether the client's task has taken the response.
     has_answered: bool,
-    /// Set while this is a conditional write. If several replicas evaluate conditions on the key at once, their tickets
-    /// decide which goes first, and the others wait until this one is dropped.
+    /// Set while this write evaluates a condition. One replica normally evaluates all conditions on a key, but two may
+    /// overlap while that role moves. Their tickets decide which goes first, and the other waits until it is dropped.
     ticket: Option<HeldTicket>,
     /// When the machine wants to be woken if no event arrives.
     wake_at: Option<Now>,
@@ -164,7 +173,8 @@ impl<M: Machine> RunningMachine<M> {
         self.now = self.driver.clock.now();
 
         // Before the machine decides what to do about late replicas, it gets what this node has learnt meanwhile: the
-        // size of the key's siblings, the replicas' response times, and which nodes have stopped responding.
+        // size of the key's siblings (a read fails at once if they are too large to fetch), the replicas' response
+        // times, and which nodes have stopped responding.
         let actions = self.machine.notice_siblings(self.driver.local.store().sibling_sizes());
         self.carry_out(actions);
         self.compare_replicas();
@@ -173,6 +183,7 @@ impl<M: Machine> RunningMachine<M> {
         }
 
         let actions = self.machine.on_event(StepNumber::default(), Event::Wake, self.now);
+        // The log of slow requests leaves out a wake-up that only sets the next timer.
         let only_waits_again = matches!(actions[..], [Action::WakeAt(_)]);
         if !only_waits_again {
             self.steps.note(self.elapsed(), &Event::Wake);
@@ -190,7 +201,8 @@ impl<M: Machine> RunningMachine<M> {
             self.driver.commits.record(self.now, elapsed, 1);
         }
 
-        // The replica may have failed only for lack of time. The machine gives it more if the others are no quicker.
+        // The replica may have failed only for lack of time. If the measurements show that the others are no quicker,
+        // the machine gives it more.
         if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
             self.compare_replicas();
         }
@@ -309,9 +321,10 @@ impl<M: Machine> RunningMachine<M> {
     fn start_nested_read(&self, step: StepNumber, mut read: Read) {
         let driver = &self.driver;
         let began = driver.clock.now();
-        // Every read earns some credit for hedging.
+        // Hedges have a budget, which grows with the number of reads.
         driver.hedges.earn();
 
+        // The read decides from each replica's 95th percentile of read latency when that replica is late.
         let mut actions = read.begin(|node| driver.replicas.read_p95(node), began);
         // The replicas of a key that is being written usually differ, so the read asks for objects instead of digests.
         if driver.local.store().is_writing(read.key()) {

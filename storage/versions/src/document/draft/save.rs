@@ -4,17 +4,30 @@
 //! others have written in the meantime. So a save writes only the values that its client has changed (D3). It finds
 //! them by comparing the body with the *seen fields*: hashes, in the context token, of the values that the client read.
 //!
-//! There is one exception. If the client has changed a member of an object that another write has removed meanwhile,
-//! readers must not get that member alone. The save then *restores* the object: it writes the unchanged members too
-//! (D5).
+//! For example, Ann reads `{"jam":1,"tea":1}`, and saves `{"jam":1,"tea":5}`. Meanwhile Bob has written too:
 //!
-//! Where the context does not tell what the client has done, the save is refused. That needs cluster version 8
-//! (`footing.is_exact`). Before it, `refuse_if_exact` returns `Ok`, and the code after it makes a best guess.
+//! - If he has set `jam` to 2, the save writes only `tea`, and readers get `{"jam":2,"tea":5}`.
+//! - If he has deleted the document, writing only `tea` would *tear* it: readers would get `{"tea":5}`, which no client
+//!   has written. So the save *restores* the removed object, by writing the unchanged `jam` too (D5).
 //!
-//! These are methods of `Draft`, a document while a write changes it. `held` has the stored entries, `life.shows` picks
-//! the unexpired fields among them, and `is_alive` says whether there are any. The node is *behind* if the client has
-//! seen writes that have not arrived here. Everything inside an object begins with the object's path, and the whole
-//! document has the empty path.
+//! Where the context does not tell what the client has done, `refuse_if_exact` refuses the save. That needs cluster
+//! version 8 (`footing.is_exact`). Before it, the call returns `Ok`, and the code after it makes a best guess.
+//!
+//! # The stored document
+//!
+//! A document is stored as *entries*, each with a path, a kind and the dot of its write. The *fields* among them make
+//! up the JSON: values, objects (`Kind::Object`, which only says that the object exists), and *tallies*, each the sum
+//! of one storage instance's increments to a counter. Other entries are *marks*, which tell concurrent writes what a
+//! write has done. A member's path begins with its object's path, and the whole document has the empty path.
+//!
+//! These are methods of `Draft`, a document while a write changes it:
+//!
+//! - `held` has the entries from before the write, including those of expired *lives* of the key.
+//! - `life.shows` is true for an unexpired field, and `is_alive` says whether there is any.
+//! - `current_at` gives the unexpired entries at a path that this write has not removed so far.
+//! - `author.has_seen` says whether the client's context covers a dot. `self.has_seen` also counts an entry as seen if
+//!   the client has seen another attempt of the same request.
+//! - `is_behind` says that the client has seen writes that have not arrived at this node.
 
 use rondo_simulation::{mutant, reached};
 
@@ -46,6 +59,7 @@ enum EntryFate {
 impl<'a> Draft<'a> {
     /// Writes the values of the body that the client has changed, and removes the fields that it has taken out.
     pub(super) fn save(&mut self, fields: &Fields) -> Result<(), DocumentError> {
+        // The body comes as entries too.
         let sent = fields.0.to_vec();
         let nodes = shown::nodes(&sent);
         let DividedLeaves { mut written, mut unchanged } =
@@ -56,9 +70,9 @@ impl<'a> Draft<'a> {
             self.refuse_if_exact()?;
         }
 
-        // A document that has expired here may have been renewed elsewhere, and Bob may have patched it there. A value
-        // that Ann only sends back must not win against his, so it is `Doubtful`, which loses against any concurrent
-        // `Value`.
+        // Write the unchanged values of removed objects again. If the document has expired here, it may have been
+        // renewed elsewhere, and Bob may have patched it there. A value that Ann only sends back must not win against
+        // his, so it is then `Doubtful`, a kind of value that loses against any concurrent `Value`.
         let restored_kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         let removed = self.objects_to_restore(&changed, &unchanged)?;
         for leaf in unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)) {
@@ -113,6 +127,7 @@ impl<'a> Draft<'a> {
         // If the document is deleted or expired, or the client has seen nothing of it (as after a 404), a value counts
         // as changed unless the seen fields show otherwise.
         let starts_anew = !self.is_alive || (self.seen_fields.is_empty() && !self.has_seen_any(&[]));
+        // A write that removes any field leaves a `FieldRemoved` mark, which does not say which field it was.
         let has_unseen_removal =
             self.current_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
         let writes_unchanged = mutant("writes unchanged fields");
@@ -139,15 +154,15 @@ impl<'a> Draft<'a> {
 
     /// Whether the entry is a field that the client has seen, and that no write has changed since.
     fn is_intact(&self, entry: &Entry<'_>) -> bool {
-        // A value that has expired since the read still shows what the client has seen, if its own hash confirms that.
+        // If the seen fields have a hash for each value, an expired field counts too, because its hash will confirm
+        // that the client has read it. Otherwise only unexpired fields count.
         let is_stored = if self.seen_fields.has_each_value() { entry.kind.is_field() } else { self.life.shows(entry) };
         if !is_stored || !self.has_seen(entry) {
             return false;
         }
 
-        // Suppose that Ann has read 15, from a plain 5 and a tally of 10 (the sum of one storage instance's
-        // increments), and the tally has since grown to 11. The plain 5 is still there, but it is not what she has
-        // read.
+        // Suppose that Ann has read 15, from a plain 5 and a tally of 10, and the tally has since grown to 11. She has
+        // then seen only a part of that tally. The plain 5 is still there, but it is not what she has read.
         let has_grown = self.current_at(entry.path).any(|other| self.has_seen_part_of(&other));
         !has_grown
     }
@@ -209,7 +224,7 @@ impl<'a> Draft<'a> {
             return Ok(Vec::new());
         }
 
-        // Without a record of the removal, it can be unclear whether the whole object was removed, or only its members.
+        // Without a removal mark, it can be unclear whether the whole object was removed, or only its members.
         let is_in_doubt =
             |object: &&[u8]| !self.has_unseen_removal_mark(object) && self.may_have_been_emptied(object, unchanged);
         if objects.iter().any(is_in_doubt) {
@@ -223,20 +238,21 @@ impl<'a> Draft<'a> {
         Ok(objects)
     }
 
-    /// Whether a write that the client has not seen has removed the object, as far as this node can tell.
+    /// Whether a write that the client has not seen has removed the object, as far as this node can tell. Any of three
+    /// signs is enough: a mark says so, the object's own entry is gone, or nothing is left that the client saw in it.
     fn was_removed_since_read(&self, object: &[u8]) -> bool {
         self.has_unseen_removal_mark(object) || self.has_lost_object(object) || !self.has_seen_any(object)
     }
 
-    /// Whether the object, or one around it, was removed after the client's read. Such a removal leaves a *mark*, an
-    /// entry that only records it.
+    /// Whether a mark shows that the object, or one around it, was removed after the client's read.
     fn has_unseen_removal_mark(&self, object: &[u8]) -> bool {
         let is_after_read = |dot: Dot| {
             // The client has seen the removal, or another attempt of the same request.
             if self.author.has_seen(dot) || self.duplicates.contains(dot) {
                 return false;
             }
-            // No reader's context has the removals of an expired life, but they came before all present fields.
+            // A removal in an expired life looks unseen, because no reader's context covers it. But it came before all
+            // present fields, and so before the read.
             let is_from_expired_life = self.is_alive && self.life.has_outlived(dot);
             !is_from_expired_life
         };
@@ -252,7 +268,7 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // If Ann sends fewer values than she has read, she has taken members out. That is a change like any other.
+        // If Ann sends fewer values than she has read (`values`), she has taken members out, which is a change too.
         unchanged.len() < self.seen_fields.values()
     }
 
@@ -266,19 +282,21 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // The client has sent back unchanged at least as many values as it has read.
+        // If the client has sent back unchanged all values that it has read, its changes only add members.
         let has_only_added = unchanged.len() >= self.seen_fields.values();
         if has_only_added {
             return false;
         }
 
+        // Look for an object in which this node lacks both an unchanged member and a changed one.
         let is_missing = |path: &&[u8]| !self.has_seen_any(path);
         let incomplete_objects = path::enclosing(unchanged.iter().map(|leaf| leaf.path).filter(is_missing));
         let mut changed_objects = changed.iter().copied().filter(is_missing).filter_map(path::parent);
         changed_objects.any(|object| incomplete_objects.binary_search(&object).is_ok())
     }
 
-    /// Whether one of the object's own entries ([`Kind::Object`]) that the client has seen is gone.
+    /// Whether one of the object's own entries ([`Kind::Object`]) that the client has seen is gone. An object has one
+    /// such entry for each write that has concurrently created it.
     fn has_lost_object(&self, path: &[u8]) -> bool {
         // If this node is behind, the entry may only have yet to arrive.
         let can_tell = self.footing.is_exact && !self.is_behind;
@@ -305,14 +323,16 @@ impl<'a> Draft<'a> {
         unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !self.exists(leaf.path))
     }
 
-    /// Whether an unchanged leaf is written again, because it is in one of the `removed` objects.
+    /// Whether an unchanged leaf is written again: it is in one of the `removed` objects, and has gone with it.
     fn is_restored(&self, leaf: &[u8], removed: &[&[u8]]) -> bool {
         let mut removed_around = path::ancestors_and_self(leaf).filter(|path| removed.binary_search(path).is_ok());
         removed_around.any(|object| {
+            // The object was certainly removed. Restore the leaf, unless what the client saw of it is still there.
             if self.has_lost_object(object) {
                 return !self.has_seen_any(leaf);
             }
-            // The object may only look removed because its members were replaced one by one. Their successors stay.
+            // The object may only look removed, because others have overwritten all its members. Restore the leaf only
+            // if its path is empty, so that their values stay.
             !self.exists(leaf)
         })
     }
@@ -365,8 +385,10 @@ impl<'a> Draft<'a> {
         if is_unchanged { self.fate_beside_unchanged(entry, field) } else { EntryFate::Replaced }
     }
 
-    /// Decides on a stored entry at the path of a field that the client has left unchanged. The entry is either the
-    /// value that the client has read, or a concurrent one.
+    /// Decides on a stored entry at the path of a field that the client has left unchanged.
+    ///
+    /// Concurrent writes can leave several values at one path, of which readers get one. If Ann has read `"a"` and
+    /// sends it back, `"a"` stays, and her save resolves the conflict against the concurrent `"b"`.
     fn fate_beside_unchanged(&self, entry: &Entry<'_>, field: &Entry<'_>) -> EntryFate {
         if field.kind != Kind::Object {
             // All entries of a counter together make the number that the client has read.
@@ -387,12 +409,15 @@ impl<'a> Draft<'a> {
             }
         }
 
+        // The entry has lost the conflict. A member of an object is only hidden, for the reason given at `overrule`.
         let is_member = entry.kind.is_value() && !entry.path.is_empty();
         if is_member && self.footing.is_exact { EntryFate::Overruled } else { EntryFate::Replaced }
     }
 
-    /// Hides a value that is concurrent with an unchanged one. If it were removed instead, a delete that has seen only
-    /// the winning value would leave the object without this member (D5).
+    /// Hides a value that is concurrent with an unchanged one, by adding a mark that names its dot.
+    ///
+    /// Suppose that `"b"` were removed instead, while Bob deletes the document and has seen only `"a"`. Both values
+    /// would be gone, and what survives his delete would be an object without this member (D5).
     fn overrule(&mut self, concurrent: &Entry<'_>) {
         if !self.has_seen(concurrent) {
             return;

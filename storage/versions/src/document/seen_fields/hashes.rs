@@ -1,13 +1,18 @@
 //! Tells which values in a PUT its client has changed (D3), from hashes of the values that the client has read.
 //!
 //! A read puts these hashes into the context token, as part of the [seen fields](super). Each *leaf* of the document (a
-//! value or an empty object, passed as a `ShownNode`) is hashed together with its path. A small document gets one hash
-//! for each leaf. In a large one, the leaves are divided into *groups* by the hashes of their paths, and only the sum
-//! of each group's hashes is kept. These groups have nothing to do with grouped buckets.
+//! value or an empty object, passed as a `ShownNode`) is hashed together with its path.
 //!
-//! A value that the client has read is *intact* if it is still stored. Hashes can collide, so a sent value is compared
-//! with the intact value itself, and the hash only confirms that the client was shown that value. The hash alone
-//! decides only if another write has replaced or removed the value.
+//! Suppose that Ann reads `{"jam":1,"tea":1}`, Bob sets `jam` to 2, and Ann sends `{"jam":1,"tea":5}`:
+//!
+//! - The `tea` that she has read is *intact*: it is still stored. Her 5 is compared with that stored 1, which is safer
+//!   than comparing hashes, because those can collide. The result is `Changed`.
+//! - The `jam` that she has read is gone, so only its hash can decide. Her token has the hash of `jam` = 1, so the
+//!   result is `Unchanged`, and Bob's 2 stays.
+//!
+//! A token has no room for a hash of each leaf of a large document. The leaves are then divided into *groups* by the
+//! hashes of their paths, and only the sum of each group's hashes is kept. A sum does not always tell which of its
+//! values were changed, and the result is then `Unknown`. These groups have nothing to do with grouped buckets.
 //!
 //! Hashes come in two widths: *short* ones of 32 bits before cluster version 9, and *long* ones of 64 bits from then
 //! on. A hash normally ignores how a value is spelled (`9.9` or `9.90`). Nodes of release 0.2 hash the exact spelling
@@ -21,8 +26,8 @@ use crate::wire::{Reader, Sink};
 
 /// The most hashes in a token. If a document has more values, each hash stands for a group of them.
 pub(super) const HASHES_MAX: usize = 256;
-/// How many long hashes a token may have even if there is no room for them. With larger groups, too many values would
-/// stay `Unknown`, and their writes would be refused.
+/// The least number of groups for long hashes, even if they take more than the room that is offered. With fewer and
+/// thus larger groups, too many values would stay `Unknown`, and their writes would be refused.
 const HASHES_MIN: usize = 32;
 /// To find which `Unknown` values of a group are unchanged, every combination of up to this many is tried.
 const DOUBTS_MAX: usize = 6;
@@ -137,8 +142,8 @@ impl Hashes {
             return Self::of_groups(HashWidth::Short, nodes, HASHES_MAX);
         }
 
-        // Nodes of release 0.2 look for the literal hashes, so those are added where they differ. The count must stay
-        // below `HASHES_MAX`, because `read` takes that count to mean grouped hashes.
+        // Nodes of release 0.2 look for the literal hashes, so those are added where they differ. A list of short
+        // hashes has no flag for groups: exactly `HASHES_MAX` of them are read as sums. So the count stays below that.
         let mut all: Vec<u64> = leaves(nodes).map(hash).collect();
         for (index, leaf) in leaves(nodes).enumerate() {
             let literal = literal_hash(leaf);
