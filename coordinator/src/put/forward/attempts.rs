@@ -1,20 +1,22 @@
 //! Decides for a forwarded write which node is asked next, and when the client is answered. Each event leads to one
 //! [`ForwardDecision`], which `forward.rs` carries out.
 //!
-//! An *attempt* asks one node to coordinate the write. The node must begin within a time limit or refuse, and the next
-//! node is asked only after its reply or after that time. So at most one node can still begin the write, but several
-//! silent nodes may have begun it. Three rules follow:
+//! An *attempt* asks one node to coordinate the write. The node must begin within a time limit or refuse. Its *turn*
+//! lasts until its reply or the end of that time, and only then is the next node asked. For example:
 //!
-//! - The client is told that nothing was written only if no node can have begun the write (C3).
-//! - A success is held back while another node can still begin, because that node would replace what the client writes
-//!   next (C12).
-//! - Once a node may have begun, further attempts are *marked* as retries, so that the replicas count all attempts as
-//!   one write (C17).
+//! 1. This node asks replica A, which does not reply in its turn. A may have written, but can no longer begin.
+//! 2. It asks B, and *marks* that attempt as a retry, so that the replicas count both as one write (C17).
+//! 3. If B succeeds, so does the client. If B and C decline, the outcome is unknown, because of A.
+//!
+//! So at most one node can still begin the write (`nodes.may_begin()`), but several may have begun it. The client is
+//! told that nothing was written only if none can have (C3). A success is held back while a node can still begin,
+//! because that node would replace what the client writes next (C12).
 //!
 //! A node that does not succeed can *decline* (it has not begun, and another node may do better), *reject* the write
 //! (for example for its condition, as every replica would) or *fail* (it has begun, but has not reached W).
 //!
-//! A node's *turn* lasts until the next node may be asked. `nodes.may_begin()` is true while a node can still begin.
+//! The first attempt can be *brief*, with very little time to begin, so that a hung node is left early. A blind write's
+//! *second round*, which replaces versions that its coordinator lacked, must also start within the time to begin.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -33,6 +35,7 @@ const BEGUN_MAX: usize = 3;
 
 /// What every decision needs to know of its write.
 pub(super) struct ForwardContext<'a> {
+    /// The key's replicas, the quorum, and this node's id (`this`).
     pub(super) plan: &'a Plan,
     pub(super) timers: &'a Timers,
     pub(super) steps: &'a OpenSteps,
@@ -41,8 +44,7 @@ pub(super) struct ForwardContext<'a> {
     pub(super) is_repeatable: bool,
     /// Whether later attempts are marked as retries, and the first one is not.
     pub(super) is_first_unmarked: bool,
-    /// Whether a marked attempt completes a blind write that has had no time for its *second round*, in which it
-    /// replaces the concurrent versions that its coordinator lacked.
+    /// Whether a further, marked attempt can complete a write that has had no time for its second round.
     pub(super) retry_completes: bool,
     /// Whether the write is an *extra line*: one of very many writes that a batch runs at once. Such a write fails as
     /// busy rather than hold a large value in memory.
@@ -81,8 +83,8 @@ pub(super) struct ForwardAttempt {
 /// The nodes that were asked to coordinate the write, and what they have reported.
 #[derive(Debug, Default)]
 pub(in crate::put) struct Forwarding {
-    /// The `candidates` (the next one is last), the nodes that were `asked`, and in `waiting` those that have not
-    /// replied. `next_ask_at` is the end of the current turn or, after a rejection, of the wait for silent replicas.
+    /// The `candidates` (`push` makes a node the next one), the nodes that were `asked`, and in `waiting` those that
+    /// have not replied. `next_ask_at` is the end of the current turn or of a pause, and `wait_until` sets it.
     pub(super) nodes: Forwarder,
     /// Nodes that get another turn, because the request reached them too late or before they knew that they are
     /// replicas.
@@ -113,7 +115,8 @@ enum UnmarkedAttempt {
     Unconfirmed(WriteAnswer),
 }
 
-/// Whether a node has declined because its disk was too slow or the bucket was fenced.
+/// Whether a node has declined for a reason that soon passes: its disk was too slow, or the bucket was fenced. If all
+/// nodes then decline, the write pauses and starts over, instead of failing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::put) enum Stall {
     #[default]
@@ -164,6 +167,7 @@ impl Forwarding {
             self.nodes.wait_until(context.now + slack);
         }
 
+        // If the turn is over, `advance` also notes that its node can no longer begin.
         let is_turn_over = self.nodes.advance(context.now);
         if self.written.is_some() {
             return self.succeed();
@@ -179,6 +183,7 @@ impl Forwarding {
             return self.ask_next(context);
         }
 
+        // Stop waiting for the silent nodes. They may have written, so they count as in doubt.
         if self.may_give_up() {
             self.in_doubt += self.nodes.waiting.len();
             self.nodes.waiting.clear();
@@ -206,8 +211,9 @@ impl Forwarding {
 
         match ForwardReport::of(result, context.plan.epoch) {
             ForwardReport::Written(mut answer) => {
-                // The receipt that the replica has found may come from another attempt by this node. It then does not
-                // show that the client has retried.
+                // `is_replayed` tells the client that an earlier request of its own had already made the write. If this
+                // node has made other attempts, the receipt that the replica has found may be from one of those
+                // instead.
                 if self.written.is_some() || self.outcome() != Outcome::NotApplied {
                     answer.is_replayed = false;
                 }
@@ -224,11 +230,10 @@ impl Forwarding {
                 self.in_doubt += 1;
 
                 match failure {
-                    // A coordinator may start a second round only within its time to begin. A *brief* first attempt
-                    // gets very little time, so that a hung node is left early. After such an attempt, `repeat_brief`
-                    // makes the same node the next candidate, to complete the write.
+                    // After a brief attempt, the node may only have lacked the time for the second round.
+                    // `repeat_brief` tests for such an attempt, and if so makes the same node the next candidate.
                     Failure::Unavailable { .. } if self.nodes.repeat_brief(from) => {}
-                    // The coordinator has W votes, but a slow replica has left it no time for the second round (C22).
+                    // It has W votes, but a slow replica has left it no time for the second round (C22). Ask it again.
                     Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
                         self.nodes.candidates.push(from);
                     }
@@ -277,7 +282,8 @@ impl Forwarding {
 
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
 
-        // A node that has lacked only time may be asked again at once.
+        // `setback` is set if more time might have helped. `ask_again` then makes the node the next candidate if its
+        // attempt was brief, or if it is the key's evaluator and another replica would do no better.
         if let Some(setback) = reason.setback() {
             let is_asked_again = self.nodes.ask_again(from, setback, context.now);
             if is_asked_again {
@@ -303,6 +309,7 @@ impl Forwarding {
             return self.ask_next(context);
         }
 
+        // After a rejection, wait one more turn for the silent nodes, but no longer:
         // 1. A is silent, so B is asked, and reports that the condition has failed.
         // 2. A's attempt may be the very reason for that failure.
         // 3. If A declines soon, the client gets B's answer. Otherwise the outcome is unknown, and the client need not
@@ -372,12 +379,13 @@ impl Forwarding {
         self.nodes.candidates.extend(self.to_ask_again.drain(..).rev());
     }
 
+    /// Chooses the next coordinator, which may be this node. Waits or gives up if no candidate is suitable.
     pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         let this = context.plan.this;
 
         // The request may have reached every replica too late. If this node now coordinated as a fallback, it would use
-        // no replica, and could fail although they are alive. So each replica that was asked only once gets a second
-        // turn first.
+        // no replica, and could fail although they are alive. So each node in `to_ask_again` that was asked only once
+        // gets a second turn first.
         let is_this_next = self.nodes.candidates.last() == Some(&this);
         if is_this_next {
             let times_asked = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count();

@@ -12,6 +12,14 @@
 //!
 //! A member's `Role` in the topology is `Normal`, `Leaving` while it hands over its partitions, or `Lost` once it has
 //! been given up. A node that restarts while it is still `Leaving` asks the voters to let it stay.
+//!
+//! A topology that lacks this node does not say why. So the process remembers whether it was asked to leave, and the
+//! last topology that had it. An ordinary departure goes like this:
+//!
+//! 1. The role becomes `Leaving`, and the other members copy the node's partitions.
+//! 2. Once it serves no reads, the node refuses new hints, and delivers those that it has.
+//! 3. The voters decide on a topology without it.
+//! 4. The node passes on any rows that it still has, records its departure on disk, and the process exits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,8 +105,8 @@ impl Member {
     /// Whether this node is leaving, but the voters must not release it yet, because it has hints or may still get
     /// some.
     ///
-    /// Once reads no longer go to this node, it accepts no further hints. So under the same topology, the result never
-    /// changes back to true.
+    /// As a side effect, this makes the store refuse further hints once reads no longer go to this node. So under the
+    /// same topology, a result of false never changes back to true.
     pub(super) fn stays_for_hints(&self) -> bool {
         if !self.is_leaving() {
             return false;
@@ -117,7 +125,7 @@ impl Member {
     fn close_hints_if_departing(&self) -> bool {
         let topology = self.topology();
         let this = self.task.this.id;
-        // A slot of `None` means that reads of the partition do not go to this node.
+        // `places_of` gives this node's replica slot in each partition. `None` means that reads do not go to this node.
         let has_handed_over = self.is_leaving() && topology.places_of(this).all(|(_, slot)| slot.is_none());
         let has_left = self.departure.is_asked_to_leave && topology.member(this).is_none();
         let is_closed_permanently = has_handed_over || has_left;

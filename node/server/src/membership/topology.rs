@@ -5,13 +5,14 @@
 //! tick. `changes.rs` supplies the facts from which a proposal is made, and `install.rs` puts a decided topology into
 //! force. A vote is durable before it is sent, and a topology is durable before this node uses it.
 //!
-//! A node whose disk is an old copy may have forgotten how it voted, and is said to *lack votes*. It abstains until it
-//! learns a decision that was made after its start (G14). To bring one about, it proposes a *renewal*: a next topology
-//! that changes nothing.
-//!
 //! One voter, the *driver*, proposes ordinary changes, from the reports that the members send it. If a majority of the
 //! voters is lost, all remaining members decide together instead, in a *recovery*.
 //!
+//! A node whose disk is an old copy may have forgotten how it voted, and is said to *lack votes*. It abstains until it
+//! learns a decision that was made after its start (G14), because it cannot have voted on the one after that. To bring
+//! such a decision about, it proposes a *renewal*: a next topology that changes nothing.
+//!
+//! [`TopologyChain`] has the state, and `Member` is the membership task that owns it and does the I/O.
 //! `store::<TopologyVotes>()` begins to write the votes to disk if they have changed, and `once_durable` also runs a
 //! callback when they are there.
 
@@ -62,6 +63,7 @@ pub(super) type TopologyVotes = AcceptorState<Topology>;
 pub(super) struct TopologyChain {
     /// The Paxos state machine. `known()` is the latest decided topology, and `state()` is what must be stored.
     pub(super) decisions: Decisions<Topology>,
+    /// The votes as they are on disk, and the state of the write that saves them.
     writes: Writes<TopologyVotes, Member>,
     /// The topology that this node uses. It can be behind the latest one that `decisions` knows.
     pub(super) in_force: Arc<Topology>,
@@ -79,12 +81,15 @@ pub(super) struct TopologyChain {
     /// Since when all buckets have had an N below that of the layout.
     too_wide_since: Option<Duration>,
 
-    /// The disk's history of starts, as this chain last saw it. The history changes while the node serves only if a
-    /// member that was away remembers more than the disk has, which shows that the disk is an old copy.
+    /// The disk's record of this node's starts, as of the last `assess_disk`.
+    ///
+    /// It serves to notice an old copy late. Say the only member that remembers a later start was away when this node
+    /// started. When it returns, the store changes this record, which nothing else does while the node serves.
     starts: StartHistory,
     /// The epoch of the topology that the disk had when this process started.
     first_epoch: Epoch,
-    /// Whether the topology had advanced beyond `first_epoch` when the disk turned out to be an old copy.
+    /// Whether this node may have voted before its disk turned out to be an old copy. It is assumed to if the topology
+    /// had advanced beyond `first_epoch` by then.
     has_voted_with_old_disk: bool,
 
     /// When the disk had been checked, so that this node could serve. `None` until then.
@@ -104,7 +109,8 @@ pub(super) struct TopologyChain {
     logged_conflict: Option<Conflict>,
     /// The recovery that this node has proposed, until the proposal ends.
     proposed_recovery: Option<PendingRecovery>,
-    /// The recovery that is decided for the topology, until the catalogue has followed.
+    /// The recovery that is decided for the topology. It is kept until the catalogue, which has its own chain of
+    /// decisions, has been recovered too.
     decided_recovery: Option<PendingRecovery>,
 }
 
@@ -163,15 +169,17 @@ impl TopologyChain {
         is_disk_ready && now >= self.next_step
     }
 
-    /// Notes the position in the chain of the topology that another member uses.
+    /// Notes which topology another member uses, so that this node can catch up if it is behind.
     pub(super) fn hear(&mut self, from: NodeId, position: Position, now: Duration) {
         if let Err(conflict) = self.decisions.hear(from, position, now) {
             self.log_conflict(conflict);
         }
     }
 
-    /// Whether other members may have a different topology under the same epoch, because this node took part in
-    /// decisions with an old disk. The next decision leaves a single topology (G26).
+    /// Whether other members may have a different topology under the same epoch.
+    ///
+    /// Say this node has voted for topology 8, was restored from an older disk, and has helped to decide another
+    /// topology 8 before it found out. The next decision leaves a single topology, and also clears `lacks_votes` (G26).
     pub(super) fn may_have_forked(&self) -> bool {
         self.has_voted_with_old_disk && self.decisions.state().lacks_votes
     }

@@ -1,13 +1,19 @@
 //! The change feed's bookkeeping: it assigns stamps, and remembers which changes this disk may be missing.
 //!
-//! Every entry of the feed has a *stamp*, a time in µs since 1970 that only increases on one disk. Once a reader has
-//! been served up to a stamp, no later entry may get a lower one (S11). So the ledger first stores a *promise*: after a
-//! restart the stamps continue above it, whatever the clock says.
+//! Every entry of the feed has a *stamp*, a time in µs since 1970 that only increases on one disk. A reader resumes
+//! after the last stamp that it has been served, so no later entry may get a lower one (S11):
+//!
+//! 1. A reader is served up to stamp 100.
+//! 2. The node restarts with a slow clock, and a write gets stamp 90.
+//! 3. The reader resumes after 100, and never sees that write.
+//!
+//! So before it serves up to 100, the ledger stores a *promise*, a stamp of at least 100. After a restart, the stamps
+//! continue above the promise.
 //!
 //! A reader must also learn when the feed is incomplete. The ledger distinguishes two kinds of loss:
 //!
-//! - Entries are missing on this disk only, so another replica may still have them. See [`FeedStamps::damaged_upto`] and
-//!   [`Record::since`].
+//! - Entries are missing on this disk only, so another replica may still have them. They were damaged
+//!   ([`FeedStamps::damaged_upto`]), or the disk did not know yet that the bucket has a feed ([`Record::since`]).
 //! - The writes themselves may be lost on so many replicas that keys have gone back to an earlier state. That is a
 //!   *gap*, and the client is told of it. See [`FeedGaps`] and [`FeedStamps::gap_upto`].
 //!
@@ -65,7 +71,8 @@ pub(super) struct LedgerState {
     is_unsaved: bool,
     /// The records that have been used since the start, by bucket.
     records: BTreeMap<String, Record>,
-    /// The periods that came into force while this disk had no objects at all. They cannot have missed a write here.
+    /// The periods that came into force while this disk had no objects at all. Their feeds have an entry for every
+    /// write that the disk has stored.
     began_on_empty_disk: BTreeSet<Period>,
     /// Whether a bucket without a feed may still have entries.
     pub(super) may_have_leftovers: bool,
@@ -81,7 +88,7 @@ pub type FeedGaps = BTreeMap<String, u64>;
 /// The stored stamps that apply to all buckets.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FeedStamps {
-    /// No page was read beyond this stamp.
+    /// The promise: no reader has been served beyond this stamp.
     promised: u64,
     /// Entries up to this stamp may be lost on this disk.
     pub(super) damaged_upto: u64,
@@ -174,8 +181,10 @@ impl Ledger {
         self.last_stamp.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// Estimates a stamp for a change that happened at some unknown time up to `stamp`. Each call returns a different
-    /// one, because a page cannot end in the middle of entries with the same stamp.
+    /// Makes up a stamp for a key whose real entry may be lost, and which changed at some unknown time up to `stamp`.
+    ///
+    /// The result is `stamp` plus a small number that differs with each call, but is not in the future. The stamps must
+    /// differ because a page cannot end in the middle of entries with the same stamp.
     pub(super) fn stamp_soon_after(&self, stamp: u64, now_us: u64) -> u64 {
         let offset = self.estimates.fetch_add(1, Ordering::Relaxed);
         stamp.saturating_add(offset).min(self.next_stamp(now_us))
@@ -292,7 +301,8 @@ impl ChangeFeed<'_> {
             return;
         }
 
-        // A disk that was restored from an old copy has forgotten its promises, so it is treated like a new disk.
+        // The gap must reach beyond every position that a client may have. A disk that was restored from an old copy
+        // has forgotten its promises, so it goes as far ahead of its clock as a new disk does.
         let at_us = self.core.clock.now_us().saturating_add(FIRST_AHEAD_US);
 
         // If the ledger cannot be saved now, the next page saves it.
@@ -301,7 +311,8 @@ impl ChangeFeed<'_> {
         });
     }
 
-    /// Returns the gaps that the rules of their buckets do not cover yet, and forgets the others.
+    /// Returns the gaps that still have to be entered in the catalogue, so that all nodes know of them. Forgets those
+    /// that the catalogue has by now, and those of buckets without a feed.
     pub fn unshared_gaps(&self) -> FeedGaps {
         let mut state = self.core.buckets.ledger.state.lock();
         let rules = self.core.buckets.rules();

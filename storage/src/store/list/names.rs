@@ -7,8 +7,18 @@
 //! - For a query, the name is an entry of a secondary index. The prefix identifies the index and ends with a *stem*,
 //!   the values of the fields that the query fixes. The position has the values of the other fields, and the key.
 //!
-//! A plain listing has one range of names. A query can have several, which [`MergedRanges`] merges by position.
-//! `list.rs` takes the positions one at a time to fill a page, which is called a *walk*.
+//! Take an index on `/status` and `/created`, and a query for the status "new" or "open". It has two ranges of names,
+//! one for each stem (the encoding is simplified here):
+//!
+//! ```text
+//! prefix of the index   stem    position
+//! orders by_status      new     2024-01-05 order-7
+//! orders by_status      open    2024-01-03 order-4
+//! ```
+//!
+//! [`MergedRanges`] merges the ranges by position, so `order-4` comes first. A plain listing has only one range.
+//! `list.rs` takes the positions one at a time to fill a page, which is called a *walk*. A walk *stops* once it has
+//! examined too many names, such as removed ones, and says how far it has come, so that the next page continues there.
 //!
 //! A walk can *jump* past the rest of a *folder*: the keys that are equal up to the listing's delimiter, which the
 //! client sees as one item.
@@ -82,6 +92,7 @@ impl<'a> MergedRanges<'a> {
         if let Some(after) = &listing.after {
             names.keep_after(&names.name_of(after), self.order);
         }
+        // "After `end` in the opposite order" keeps the names before `end`.
         if let Some(end) = &listing.selection.end {
             names.keep_after(&names.name_of(end), self.order.reversed());
         }
@@ -102,7 +113,8 @@ impl<'a> MergedRanges<'a> {
 
         let Some(step) = self.take_first() else { return Ok(WalkStep::End) };
 
-        // An array can put a key at the same position under two stems. The walk returns it only once.
+        // An array can put a key at the same position under two stems, for example with the status `["new","open"]`.
+        // The walk returns it only once.
         for range in &mut self.ranges {
             if range.peeked.as_ref() == Some(&step) {
                 range.peeked = None;
@@ -119,7 +131,8 @@ impl<'a> MergedRanges<'a> {
             WalkStep::End => None,
         });
 
-        // A stop covers its own position, so another range's name at that position must come before the stop.
+        // The `bool` says whether the step is a stop. A stop tells the caller that its position is done, so another
+        // range's name at that position must come first.
         let (first, ..) = candidates.min_by(|(_, one, one_is_stop), (_, other, other_is_stop)| {
             self.order.compare(*one, *other).then(one_is_stop.cmp(other_is_stop))
         })?;
@@ -280,8 +293,10 @@ impl<'a> RangeScan<'a> {
         Ok(())
     }
 
-    /// Whether this is an index entry whose key has an earlier entry in the range. The walk skips such entries, so that
-    /// a query reads a row about once, however many entries an array gives it (X6).
+    /// Whether this is an index entry whose key has an earlier entry in the whole range.
+    ///
+    /// An array gives a key one entry for each item: `[3,5]` has entries at 3 and at 5. A query for 1 to 9 returns the
+    /// key at 3, and skips the entry at 5, so it reads the row about once (X6).
     fn follows_earlier_entry(&self, name: &[u8], value: &[u8]) -> bool {
         let whole_range = self.whole_range.each_ref().map(Vec::as_slice);
         // The entry's value says where the previous and the next entry of the same version are.
@@ -291,6 +306,7 @@ impl<'a> RangeScan<'a> {
     /// Narrows the unscanned names to those that follow `name` in the given order.
     fn keep_after(&mut self, name: &[u8], order: Order) {
         match order {
+            // Appending a zero byte gives the smallest name above `name`.
             Order::Ascending if *name >= *self.from => self.from = [name, &[0]].concat(),
             Order::Descending if *name < *self.to => self.to = name.to_vec(),
             Order::Ascending | Order::Descending => {}

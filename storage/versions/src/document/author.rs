@@ -16,8 +16,9 @@ use crate::{ActorId, CausalContext, Dot, Metadata};
 pub struct Author<'a> {
     /// The dot of the new entries.
     pub dot: Dot,
-    /// A later dot, for the head. A client that has not seen all fields does not get this dot in its context, so it
-    /// cannot remove the head of those fields.
+    /// A later dot, for the head. It is separate so that a client's context can cover the write's fields without its
+    /// head. A client that has not seen all fields of the document gets such a context, and so cannot remove the head
+    /// that those fields still need.
     pub head: Dot,
     /// The dot counter above which the row has every write of this instance. It is 0 on a replica, which keeps all that
     /// it wrote. It can be higher on a fallback, which removes its writes once it has delivered them.
@@ -32,9 +33,11 @@ pub struct Author<'a> {
     pub metadata: &'a Metadata,
     /// The writes that every replica has seen.
     pub stable: &'a CausalContext,
-    /// The storage instances that will never write again.
+    /// The storage instances that will never write again. Their sums in a counter are final, and can be folded into
+    /// one.
     pub gone: &'a [ActorId],
-    /// Whether a replica is known to miss writes.
+    /// Whether a replica is known to miss writes. A counter then keeps more receipts of its increments, because that
+    /// replica may hold another attempt of one.
     pub is_apart: bool,
 }
 

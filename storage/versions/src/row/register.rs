@@ -8,9 +8,14 @@
 //! A leader sometimes writes the present value again under a new dot, for example to have a majority accept it in its
 //! own round. Clients must not see a new ETag or context for that, so they know a version by its first dot, its *name*.
 //!
-//! A request can have several *attempts*, because a client or a node that gets no response sends it again. An attempt
-//! that is applied leaves a receipt, and `RequestHistory` holds the row's decoded receipts. A later attempt that finds
-//! the receipt gets the first outcome again. One that finds none is refused if the row may have forgotten it.
+//! Much of the file keeps a write from being applied twice. A write can have several *attempts*, in two ways:
+//!
+//! - The *client* gets no response, and sends a new request with the same `Idempotency-Key`.
+//! - A *node* gets no response from the leader, and sends the same request again. `attempted_after` is then set.
+//!
+//! An attempt that is applied leaves a receipt in the row, and `RequestHistory` holds the decoded receipts. Say an
+//! addition of 1 has made the number 8. A later attempt finds the receipt, and gets 8 again without adding. If it finds
+//! none, it is evaluated as new, unless the row may have forgotten the receipt. It is then refused.
 //!
 //! The register is an `Object`, and `register()` returns its one version. A write is a `Change`. Its `attempt.asked_us`
 //! is the *request's time*: when the first node began the client's request, or 0 if unknown.
@@ -45,8 +50,8 @@ pub enum RegisterOutcome {
         /// The new number after an addition.
         sum: Option<i64>,
     },
-    /// Like `Written`, but the write was certainly made by an earlier request of the client, and not by a node that has
-    /// sent the present request twice.
+    /// Like `Written`, but the write was certainly made by an earlier request of the client, which is told that it has
+    /// retried. A request that only a node has sent twice gets `Written`.
     Replayed {
         /// The name of the version.
         dot: Dot,
@@ -194,9 +199,9 @@ pub fn evaluate<'a>(
 
     let history = RequestHistory::of(current, facts);
     let earlier = match find_earlier_attempt(&history, current, change, attempted_after, facts) {
-        // A later line of the same batch has taken effect here. But that line may be on this leader's disk alone, while
-        // the other replicas have applied this one. So the refusal is returned as an outcome, which a majority must
-        // confirm, and not as an error.
+        // The lines of a batch on one key apply in order, and a later one has already taken effect here. But that line
+        // may be on this leader's disk alone, while the other replicas have applied this one. An error would go
+        // straight to the client, so the refusal is returned as an outcome, which a majority must confirm first.
         Err(Refusal::Overtaken) => {
             return Ok(RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Overtaken, history: None }));
         }
@@ -318,8 +323,9 @@ fn find_earlier_attempt(
     let id = change.metadata.write_id;
 
     if let Some(earlier) = history.check_attempt(change, facts)? {
-        // A client may use one `Idempotency-Key` for several renewals, so a renewal can be new in spite of a receipt.
-        // It is never new if a node has resent it (`attempted_after`).
+        // A script may send the same `Idempotency-Key` with all its renewals. If each only got the first outcome, the
+        // value would expire, so a renewal can be new in spite of a receipt (`renews_again`). It is never new if a node
+        // has resent it (`attempted_after`).
         let is_new_renewal = attempted_after.is_none() && retry::renews_again(change, current, &earlier);
         let overlooks_renewals = mutant("recalls no renewal");
         let is_overlooked = overlooks_renewals && change.renews();
@@ -328,17 +334,20 @@ fn find_earlier_attempt(
         }
     }
 
+    // A receipt has the same `Idempotency-Key`, but for different content.
     if history.receipts.has_other_content(id) {
         return Err(Refusal::IdempotencyKeyReused);
     }
 
+    // There is no receipt. If a node has resent the request, that does not prove that it is new:
+    //
     // 1. A node sends an addition to the leader, which applies it and fails.
     // 2. After many other writes, the row forgets the receipt.
     // 3. The node sends the addition to the next leader, and it would count twice.
     //
-    // Either of two facts rules this out: the row has forgotten no receipt with a counter above `attempted_after`, or
-    // none from the request's time on. The second helps a node that knew no counter of the key. It holds whatever the
-    // clocks show, because no attempt dates its receipt before the request's time.
+    // The lost receipt would have a counter above `attempted_after`, and a time no earlier than the request's. So
+    // refuse only if the row may have forgotten receipts by both measures. The time helps a node that knew no counter
+    // of the key. It holds whatever the clocks show, because no attempt dates its receipt before the request's time.
     if let Some(counter) = attempted_after {
         let asked_us = change.attempt.asked_us;
         let may_lack_by_time = asked_us == 0 || history.receipts.may_lack_since(id, asked_us);
@@ -347,6 +356,7 @@ fn find_earlier_attempt(
         }
     }
 
+    // The same danger for a client's retry: its first attempt may be so old that the receipt is gone.
     if history.may_lack_retry(change, facts) {
         return Err(Refusal::OutcomeForgotten);
     }

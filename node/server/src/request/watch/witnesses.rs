@@ -1,8 +1,11 @@
 //! Chooses the *witnesses* of a watch: the members whose logs of writes it depends on.
 //!
-//! A watch learns of a write if it can read the log of one member that has stored it. So it must know which members may
-//! have the writes of its *scope* (a whole bucket, or one partition of it), and how many of them store every
-//! acknowledged write. Two kinds of member are left out:
+//! A watch learns of a write if it can read the log of one member that has stored it. With W = 2, every acknowledged
+//! write is on two members, so the watch misses nothing while one is silent. If two are silent, it may. So it must know
+//! which members may have the writes of its *scope* (a whole bucket, or one partition of it), and on how many of them
+//! each write is (`writes_min`).
+//!
+//! Two kinds of member do not count, so that their silence does not disturb the watch:
 //!
 //! - *Outsiders* have no keys of the scope. The bucket has no replicas in their region, or the scope is a single
 //!   partition of which they are not replicas.
@@ -29,7 +32,8 @@ pub(super) struct Witnesses {
     outsiders: Vec<NodeId>,
     /// The fewest witnesses that an acknowledged write is on, unless its request set a lower W than the bucket's.
     pub(super) writes_min: usize,
-    /// For a scope of one partition, how many witnesses a read needs, if that is a fixed number.
+    /// For a scope of one partition, how many witnesses a read needs, if that is a fixed number. A watch of that
+    /// partition can go on with as few, even if they are less than half.
     reads_min: Option<usize>,
 }
 
@@ -45,6 +49,7 @@ impl Witnesses {
         let n = view.replication(&scope.bucket, bucket.first_n());
         let replicas = fewest_replicas(view, n, bucket);
 
+        // `Self::all` takes the number of replicas that a write needs. The remaining levels need at least a majority.
         let witnesses = match bucket.w {
             ConsistencyLevel::Count(w) => Self::all(replicas.min(w.into())),
             ConsistencyLevel::One => Self::all(1),
@@ -52,6 +57,8 @@ impl Witnesses {
             _ => Self::all(replicas / 2 + 1),
         };
 
+        // `r.count` is `None` for a level that is no fixed number. A sloppy read needs only one real replica, because
+        // fallbacks make up the rest.
         let reads_min = match bucket.quorum {
             _ if scope.is_whole() || bucket.is_linearizable() => None,
             QuorumKind::Strict => bucket.r.count(bucket.n).map(usize::from),
@@ -86,7 +93,8 @@ impl Witnesses {
         Self::all(quorums.min().unwrap_or(1))
     }
 
-    /// Whether a watch can go on with `count` out of `all` witnesses. It needs half of them, or as many as a read.
+    /// Whether a watch can go on with `count` out of `all` witnesses. It needs half of them, or as many as a read. This
+    /// does not mean that it misses nothing, which `writes_min` decides.
     pub(super) fn are_enough(&self, count: usize, all: usize) -> bool {
         2 * count >= all || self.reads_min.is_some_and(|min| count >= min)
     }

@@ -1,16 +1,27 @@
-//! The part of a write that deals with the TTL: it drops expired entries, and adds the write's head.
+//! The part of a document's write that deals with the TTL: it drops expired entries, and adds the write's head.
 //!
-//! A key can expire and be written again. The writes from one creation to the next expiry are a
-//! [life](crate::document::life). A node cannot always be sure that a life has ended, because a replica that it cannot
-//! reach may have renewed the TTL in time. So it keeps the entries of such a life, hidden from readers.
+//! A document is stored as *entries*, each a small part of one write, such as the value of one field. A key can expire
+//! and be written again, and the writes from one creation to the next expiry are a [life](crate::document::life). A
+//! node cannot always be sure that a life has ended:
 //!
-//! Every write leaves a [head](crate::document::head). That entry says when the life began and when it expires (its
-//! *span*), and which writes belong to the life (its *lineage*). A write that sets the TTL also leaves a *TTL mark*.
-//! Later heads repeat that TTL, which stays in force only as long as the mark exists.
+//! 1. A document is to expire at 10:00. At 9:59 Ann renews it on replica A, which is cut off.
+//! 2. At 10:01 Bob writes the key on B. B takes it for expired, so his write begins a new life.
+//! 3. A returns. The document has never expired, so readers must get its old fields again.
+//!
+//! B therefore keeps the entries of such an *uncertain* life, hidden from readers.
+//!
+//! To tell the lives apart, every write adds a [head](crate::document::head), an entry with two parts:
+//!
+//! - Its *span* says when the life began and when it expires.
+//! - Its *lineage* has the dots of all writes of the life. The head *claims* those writes.
+//!
+//! A write that sets the TTL also adds a *TTL mark*. Later heads repeat that TTL, but it stays in force only while the
+//! mark exists. So a write can end a TTL even for concurrent writes that it does not know of.
 //!
 //! These are methods of `Draft`, a document while a write changes it. `held` has its entries from before the write, and
-//! `author` is the storage instance that writes. `life` is the present life, and also lists the `ended` ones.
-//! `footing.is_exact` is true from cluster version 8 on, which introduces lineages and TTL marks.
+//! `author` is the storage instance that writes. `life` is the present life: `life.has` is true for its entries, and
+//! `life.ended` lists the earlier lives, oldest first. `footing.is_exact` is true from cluster version 8 on, which
+//! introduces lineages and TTL marks.
 
 use rondo_simulation::mutant;
 
@@ -69,8 +80,8 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // A head *claims* the writes of its life. An entry of an ended life stays if that life stays: readers must get
-        // it back if an absent replica has renewed the TTL (D4).
+        // The entry is not of the present life, so a head that claims it is of an ended one. The entry stays if that
+        // life is uncertain: readers must get it back if an absent replica has renewed the TTL (D4).
         if life.all_heads().any(|head| head.claims(entry.dot)) {
             return kept_heads().any(|head| head.claims(entry.dot));
         }
@@ -81,7 +92,9 @@ impl<'a> Draft<'a> {
     /// For an entry that no head here claims, whether such a head may still arrive. If the entry went now, its removal
     /// would spread, and the life of that head would lack a field that no client has removed.
     fn may_get_a_head(&self, entry: &Entry<'_>) -> bool {
-        // `life.since` is set only if the life has a head without a lineage.
+        // A head without a lineage (`life.since` is then set) claims writes only by their counters, so the entry is
+        // simply too old. If all heads list their writes, the entry's own head may be missing, unless every replica has
+        // seen the write.
         let all_heads_name_their_writes = self.footing.is_exact && self.life.since.is_none();
         all_heads_name_their_writes && !self.author.is_stable(entry)
     }
@@ -98,6 +111,7 @@ impl<'a> Draft<'a> {
         // All replicas have seen every TTL that was set before `agreed_us`. A renewal is set before the expiry, so none
         // can still turn up for a life that had expired by then.
         let uncertain = self.life.ended.iter().filter(|ended| ended.expired_us > self.footing.agreed_us);
+        // The limits differ, and so does the end of the list that is kept. The two constants say why.
         if self.footing.has_quorum {
             uncertain.rev().take(ENDED_MAX).collect()
         } else {
@@ -127,13 +141,16 @@ impl<'a> Draft<'a> {
 
     /// The expired objects that the write must leave alone, because it would *tear* them.
     ///
-    /// A PUT writes only the members that it changes. If the client has not seen such a PUT, removing the object would
-    /// leave just those members. An absent replica may have renewed the object, so it must stay whole like any other
-    /// (D5).
+    /// A PUT writes only the members that it changes. Say Ann's PUT has changed only `count` in
+    /// `{"count":1,"price":3}`, and Bob removes the object without having seen her PUT. He removes only what he has
+    /// seen, which would leave just her `count`. That matters even after the expiry, because an absent replica may have
+    /// renewed the document (D5).
     pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
         let is_kept_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
         let would_be_removed = |entry: &Entry<'_>| is_kept_expired(entry) && self.has_seen(entry);
 
+        // Find the objects around the entries of such unseen PUTs. Then keep those that the edit removes as a whole,
+        // and from which it would really take a field.
         let unseen = merge::entries_of_partial_puts(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
         let mut objects = path::enclosing(unseen.into_iter().filter(is_kept_expired).map(|entry| entry.path));
 
@@ -148,16 +165,18 @@ impl<'a> Draft<'a> {
         let author = self.author;
         let is_exact = self.footing.is_exact;
 
+        // A write that leaves no field counts as a deletion, whatever the client has sent.
         let keeps_field = self.staying().any(|entry| self.life.shows(&entry));
         let is_deletion = !keeps_field && !self.added.iter().any(|entry| entry.kind.is_field());
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
 
-        // The TTL becomes shorter if the old one would still run at the new expiry time. The totals of the counters are
-        // then noted, so that they do not carry over into the next life.
+        // The TTL becomes shorter if the old one would still run at the new expiry time. `update_endings` then notes
+        // the present totals of the counters, which count as removed at the expiry. Otherwise a replica that still goes
+        // by the old TTL could add to a counter, and carry its whole total over into the next life.
         let shortens_ttl = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && shortens_ttl);
 
-        // `ttl_mark` is 0 unless the write only repeats the present TTL.
+        // A write that only repeats the present TTL has inherited its `ttl_mark`. Any other write replaces the mark.
         let sets_ttl = span.ttl_mark == 0;
         if sets_ttl && is_exact {
             self.discard_ttl_mark();
@@ -202,12 +221,17 @@ impl<'a> Draft<'a> {
     }
 
     /// The lineage of this write, given the earlier `writes` of its life.
+    ///
+    /// Besides the writes, it has `previous`, the counter of this instance's previous write in the life, or 0. From
+    /// that, a later write can tell whether a client has seen all that the instance did before.
     fn lineage_after(&self, mut writes: CausalContext) -> Lineage {
         let author = self.author;
         let mut previous = writes.highest(author.dot.actor);
 
-        // The new dots extend the instance's range of counters in this life. The range must not reach below
-        // `knows_after`, because a fallback may have removed its earlier writes from the row.
+        // Add the counters above `after`, up to that of the head. If the instance last wrote with counter 5 and now
+        // takes 9 and 10, that is 6 to 10, which keeps its counters in one range. A first write adds only its own two.
+        //
+        // A fallback may have removed its writes up to `knows_after` from the row, so the range must not claim those.
         let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
         writes.insert_range(after, author.head);
 
@@ -222,6 +246,8 @@ impl<'a> Draft<'a> {
             previous = lineage.previous;
         }
 
+        // `own_expires_us` applies if the TTL that this head repeats turns out to have been ended by a concurrent
+        // write.
         Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
     }
 
@@ -230,6 +256,9 @@ impl<'a> Draft<'a> {
         let author = self.author;
         // A span has the time (`born_us`) and the dot counter (`since`) of the document's creation, the time when its
         // TTL was set (`set_at`), and the dot counter of the TTL mark. The last is 0 until `add_head` adds a mark.
+        //
+        // A new life cannot begin before the last expiry (`earliest_us`). It starts with the old `set_at`: a patch may
+        // only seem to create the document, and its TTL must then lose against the existing one.
         let mut span = if self.is_alive {
             self.life.span
         } else {

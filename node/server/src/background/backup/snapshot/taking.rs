@@ -13,14 +13,18 @@
 //! 2. `Take`: each member takes its snapshot.
 //! 3. `Look`: each member reports its mark again.
 //!
-//! A *witness* is a member that was quiet, and whose mark has not changed. The snapshot is valid if every majority of
-//! replicas includes a witness. A majority stores each commit, so some witness stores it at one of these times:
+//! A *witness* is a member that was quiet in round 1, and whose mark is the same in round 3. So it had no intent at any
+//! time in between. The snapshot is valid if every majority of replicas includes a witness: with N = 3, two of the
+//! three must be witnesses.
 //!
-//! | that witness stores the commit | what the snapshots have of the transaction |
-//! |---|---|
-//! | before round 1 | All of it. The witness was quiet, so the primary was released, and a majority had each new version. |
-//! | between rounds 1 and 3 | This cannot happen, because its mark would have changed. |
-//! | after round 3 | Nothing. A majority has the intents before the commit is sent, so a witness would have had one. |
+//! To see why, take any transaction. A majority stores its commit, so some witness does, at one of three times:
+//!
+//! - Before round 1. That witness was quiet in round 1, so the primary had been released. A majority therefore had each
+//!   new version, and the snapshots have all of the transaction.
+//! - Between rounds 1 and 3. This cannot happen, because the commit is stored in an intent, which changes the mark.
+//! - After round 3. The snapshots then have nothing of the transaction. For them to have a part, the commit would have
+//!   had to be sent before round 2 ended. But a majority has the intents before the commit is sent, so a witness would
+//!   have had one.
 //!
 //! `Confirm` then makes the snapshot readable. The backup's later requests to renew and release it also pass through
 //! this file.
@@ -169,7 +173,7 @@ impl SnapshotAttempt {
             let taken = self.round(before.keys().copied(), SnapshotStep::Take).await;
             let after = self.round(taken.keys().copied(), SnapshotStep::Look).await;
 
-            // Does every majority of every register's replicas include a witness?
+            // `meet_majorities` tests whether every majority of every register's replicas includes such a node.
             if self.backups.meet_majorities(&self.view, |node| is_witness(node, &before, &after)) {
                 return Ok(after);
             }
