@@ -1,13 +1,20 @@
 //! The part of [`Transfers`] that schedules the removal of rows which this node no longer owns.
 //!
-//! If this node has rows of a partition of which it is not a replica, it *leaves* the partition: an [`Exchange`] lets a
-//! replica merge what it lacks, and only then are the rows removed (A9). If this node remains a replica, but not for
-//! all buckets, it *sheds* the other buckets without an exchange.
+//! If this node has rows of a partition of which it is not a replica, it *leaves* the partition, and until then the
+//! partition is a *leftover*. The rows may include writes that no replica has. So an [`Exchange`] first lets a replica
+//! merge what it lacks, and only then are the rows removed (A9):
 //!
-//! A partition that is still to be left is a *leftover*. It is in the field `leaving`, where it goes through the stages
-//! `Due`, `Comparing` (its exchange is running) and `Compared`. It then moves to `removing` until its rows are gone.
-//! `preparation` describes a topology that is waiting to be installed, with the partitions that this node will own in
-//! it.
+//! ```text
+//! in the field `leaving`:   Due -> Comparing (the exchange runs) -> Compared
+//! in the field `removing`:  the store removes the rows
+//! ```
+//!
+//! If this node remains a replica, but not for all buckets, it *sheds* the other buckets without an exchange. For
+//! example, the third replica of a partition sheds a bucket whose N has dropped from 3 to 2. `shedding.rs` chooses
+//! those partitions.
+//!
+//! The field `preparation` describes a topology that is decided but not installed yet, with the partitions that this
+//! node will own in it.
 
 use std::time::Duration;
 
@@ -30,8 +37,9 @@ impl Transfers {
         let topology = view.topology();
         let mut known = std::mem::take(&mut self.leaving);
 
-        // The layout lists a fixed number of replicas for each partition. If some bucket's N is higher, that bucket has
-        // keys on nodes that the layout does not list. This node then cannot tell which partitions it does not own.
+        // The layout lists a fixed number of replicas for each partition, and `n_max` is the largest N of any bucket.
+        // If that is higher, this node may be a replica of partitions for which the layout does not list it. It then
+        // cannot tell which partitions it does not own, and leaves none.
         let table_names_all_replicas = n_max <= topology.n().min(topology.current().n());
         self.leftovers_are_known = table_names_all_replicas;
         if !table_names_all_replicas {
@@ -44,7 +52,8 @@ impl Transfers {
                 continue;
             }
 
-            // Until the partition's tree is built, it is unknown whether there are rows. An empty tree has the root 0.
+            // Until the partition's Merkle tree is built, it is unknown whether there are rows. An empty tree has the
+            // root 0.
             let Some(root) = store.merkle().root(partition) else {
                 self.leftovers_are_known = false;
                 continue;
@@ -54,6 +63,8 @@ impl Transfers {
             let is_handled = self.removing.contains(&partition) || self.preparation.partitions.contains(&partition);
 
             if has_rows && !is_handled {
+                // `since` is the epoch that a replica must have installed before it takes the rows. `follow` updates
+                // the list of replicas to which they can go.
                 let mut leftover = known.remove(&partition).unwrap_or_else(|| Leftover::new(placement.since));
                 leftover.follow(view, &placement);
                 self.leaving.insert(partition, leftover);
@@ -83,7 +94,8 @@ impl Transfers {
             return Some(TransferAction::Remove(partition));
         }
 
-        // `serves_first` is the latest result of `should_postpone_leaving`.
+        // `serves_first` is the latest result of `should_postpone_leaving`. All leftovers share one postponement:
+        // `postponed_until` is cleared only when none is left.
         if self.serves_first {
             let postponed_until = *self.postponed_until.get_or_insert(now + POSTPONE_MAX);
             if now < postponed_until {
@@ -121,8 +133,8 @@ impl Transfers {
         Some(TransferAction::Shed(partition, buckets))
     }
 
-    /// The resize for which this node has shed all the rows that it no longer owns. It is reported to the voters. A
-    /// resize is a change of a bucket's N, and is identified by an epoch.
+    /// The epoch of the current *resize* (a change of a bucket's N), once this node has shed all rows for it. The
+    /// voters wait for this before they end the resize.
     pub fn shed(&self) -> Option<Epoch> {
         self.shedding.done()
     }
@@ -134,7 +146,8 @@ impl Transfers {
     }
 }
 
-/// Whether any new replica is copying from `node`. In the phase `Filling`, the `handovers` list who copies from whom.
+/// Whether any new replica is copying from `node`. New replicas copy a partition while it is in the phase `Filling`,
+/// and its `handovers` list their sources.
 fn is_source(topology: &Topology, node: NodeId) -> bool {
     partitions(topology)
         .filter(|&partition| topology.placement(partition, topology.n()).phase == Phase::Filling)

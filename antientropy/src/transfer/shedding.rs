@@ -1,14 +1,16 @@
 //! Decides when a node *sheds* a partition: it stays a replica, but removes the rows of buckets that it does not own.
 //!
-//! A bucket is stored on the first N nodes of a partition's replica list. So for a node far down the list, the buckets
-//! with a small N are *foreign*. The node can have rows of foreign buckets for three reasons:
-//! - It has moved to a later position in the list.
-//! - A *resize*, which is a change of a bucket's N, has lowered the number of replicas.
+//! A bucket is stored on the first N nodes of a partition's replica list. If the list is n1, n2, n3, a bucket with N=2
+//! is *foreign* to n3. A node can have rows of foreign buckets for three reasons, and each makes the partition *due*:
+//!
+//! - The node has moved to a later position in the list.
+//! - A *resize*, which is a change of a bucket's N, has lowered the number of replicas. The voters end the resize only
+//!   when the nodes report that they have shed (`done`).
 //! - Rows have arrived late, or were copied for a move that was then abandoned.
 //!
-//! After a restart, the node sheds again for a resize that the voters have not ended yet. However, it has forgotten its
-//! earlier positions, and which rows had arrived. So it also *checks* every partition once. A check removes the same
-//! rows, but it has the lowest priority, and nothing waits for it.
+//! This state is only in memory. After a restart, the topology still shows an unfinished resize, but the other two
+//! reasons are forgotten. So the node sheds every partition once after each start, which is called a *check*. Checks
+//! run only while no due partition is ready, and nothing waits for them.
 //!
 //! `Transfers` calls [`Shedding::follow`] about once a second, and [`Shedding::next`] when it is free to remove rows.
 
@@ -39,7 +41,7 @@ pub(super) struct Shedding {
     period_ends: Duration,
     /// The partitions that are due, because one of the three reasons in the module's header applies.
     due: ShedQueue,
-    /// The partitions that have not been shed since this process started.
+    /// The partitions that still need their check, because they have not been shed since this process started.
     unchecked: ShedQueue,
     /// When the checks may begin.
     checks_begin: Option<Duration>,
@@ -84,7 +86,11 @@ impl ShedQueue {
 }
 
 impl Shedding {
-    /// Takes the installed topology. `n_min` is the smallest N of the buckets that were never resized.
+    /// Finds the partitions that have become due in the installed topology, and recomputes which waiting ones are
+    /// ready.
+    ///
+    /// The topology has the N only of buckets that were resized. `n_min` is the smallest N of the others, which shows
+    /// whether any of them can be foreign.
     pub(super) fn follow(&mut self, store: &Store, topology: &Topology, this: NodeId, n_min: ReplicationFactor) {
         let resize = topology.shedding();
         let is_new_resize = resize.is_some() && resize != self.resize;
@@ -112,7 +118,8 @@ impl Shedding {
                 self.arrived_this_period.insert(partition);
             }
 
-            // `Old` is the phase before a move, and `New` the one after it.
+            // A partition is not shed while it moves to other replicas. `Old` is the phase before a move, and `New` the
+            // one after it.
             let is_at_rest = matches!(topology.placement(partition, topology.n()).phase, Phase::Old | Phase::New);
             if is_at_rest {
                 self.due.make_ready(partition, topology, this, n_min);

@@ -1,13 +1,19 @@
 //! Sends a write's new version to the replicas and counts their acknowledgements, which is called a *round*.
 //!
-//! A round begins when this node's store has queued the version. The store's own fsync runs at the same time as those
-//! of the other replicas, and counts as one vote. After each result, `Write::decide` checks whether the client can be
-//! answered. Most writes have one round. A blind write that has missed concurrent versions has a second one.
+//! With N=3 and W=2, a round on the coordinator n1 goes like this. *Here* means in n1's own store.
 //!
-//! The votes are counted in `plan.quorum`, and `plan.this` is this node. A *step* records what one node was asked to
-//! do. It is *outdated* if its acknowledgement no longer counts, for example because the second round has begun. A
-//! replica that does not acknowledge may be replaced after a partition move, be asked again, or get a hint
-//! (`on_reply`).
+//! 1. The store queues the version, and n1 sends it to n2 and n3 (`on_updated`).
+//! 2. The store's fsync ends, which is one vote (`on_durable_here`).
+//! 3. n2 acknowledges, which is another (`on_reply`). `Write::decide` runs after each result, and now answers the
+//!    client.
+//! 4. n3 times out, so it gets a hint (`on_replica_failed`).
+//!
+//! Most writes have one round. But a blind overwrite has to replace all versions, and a replica may report concurrent
+//! ones that n1 did not have. The write then has a *second round*, with a version that replaces those too.
+//!
+//! The votes are counted in `plan.quorum`, where `ask`, `ack` and `fail` only record a node's state. `plan.this` is
+//! this node. A *step* records what one node was asked to do: to merge the version as a replica, or to keep it as a
+//! hint. A step is *outdated* if its acknowledgement no longer counts, for example because the second round has begun.
 
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, NodeId};
@@ -30,7 +36,8 @@ impl Write {
                 let round = ReplicationRound::new(version);
                 self.phase = Phase::FirstRound(FirstRound { round, concurrent_versions: CausalContext::default() });
             }
-            // For the second round, the store has written the version again with a later dot.
+            // The second round needs a later dot if a concurrent version has a later one than the first round. The
+            // store has now written the version again with such a dot.
             Phase::SecondRound(second) if second.round.here == LocalCommit::Rewriting => {
                 // `is_replayed` tells the client that its request was a retry. Keep the first round's value, because
                 // the store may now have found the receipt that the first round left.
@@ -50,7 +57,7 @@ impl Write {
     /// Sends the object to all reachable replicas at once, not only to W of them. A suspect replica gets it too: if it
     /// is only slow, it needs no repair later.
     pub(super) fn send_to_others(&mut self, object: &Bytes, now: Now, actions: &mut Actions) {
-        // A fallback coordinates a write only if no replica can be reached.
+        // If this node is a fallback, there is no replica to send to: it coordinates only if none can be reached.
         if self.is_fallback() {
             return;
         }
@@ -68,8 +75,9 @@ impl Write {
 
     /// Returns the action that asks another replica to merge `object`, which is the version of the current round.
     pub(super) fn merge_action(&self, step: StepNumber, to: NodeId, object: &Bytes, deadline: Now) -> Action {
-        // The base is the digest of the row that the write has replaced. Older nodes do not understand it. A replica
-        // that has the same row can skip decoding its receipts.
+        // The base is an optimisation. It is the digest of the row that the write has replaced here. A replica that has
+        // that same row knows that the object includes its receipts, and need not compare them. Nodes understand it
+        // from the cluster version `MERGE_BASES` on.
         let base = match self.phase.round() {
             Some(round) if self.plan.scope.view.cluster_version() >= ClusterVersion::MERGE_BASES => round.version.base,
             _ => None,
@@ -115,8 +123,10 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Records that this node's store will not carry out its latest operation. If that was the second round and the
-    /// first round is durable, the hints are stored with the first version.
+    /// Records that this node's store has failed in the current round.
+    ///
+    /// Hints are stored only for a version that is durable here. If the second round has failed and the first is
+    /// durable, the replicas that have missed the write get hints with the first version.
     pub(super) fn fail_here(&mut self, actions: &mut Actions) {
         self.phase.fail_here();
         self.store_hints(actions);
@@ -142,6 +152,7 @@ impl Write {
             }
         }
 
+        // The refusal may be temporary, for example because the replica is busy.
         if let Ok(refusal) = result
             && self.is_worth_asking_again(step, refusal)
         {
@@ -153,6 +164,7 @@ impl Write {
     }
 
     fn on_acknowledged(&mut self, step: OpenStep, reply: &ReplicaReply, now: Now, actions: &mut Actions) {
+        // A fallback has stored the version as a hint.
         if step.task == ReplicaTask::Hint {
             self.phase.round_mut().hinted += 1;
         }

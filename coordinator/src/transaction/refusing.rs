@@ -1,21 +1,27 @@
 //! Decides what the client is told after a line of a transaction was *refused*: its condition or its operation has
 //! failed.
 //!
-//! A transaction locks its keys in the order of their names, so one line can be refused before the other keys were
-//! asked. That refusal can be wrong in two ways:
+//! A transaction evaluates and locks its keys in the order of their names, so one line can be refused before the other
+//! keys were asked. Reporting that refusal can be wrong in two ways:
 //!
-//! - An earlier attempt has committed (N8). Say a sale takes the last item, and the client retries it: the stock check
-//!   now fails, although the sale was made. So the written keys, the *witnesses*, are asked for the receipt of a
-//!   commit.
+//! - The request is a retry, and an earlier attempt has committed (N8). Say a sale takes the last item, and the client
+//!   retries it: the stock check now fails, although the sale was made. So the keys that the transaction writes, the
+//!   *witnesses*, are asked for the receipt that a commit would have left.
 //! - An earlier line fails too (N11). Clients act on the first line that fails: if line 1 finds a job already done, it
 //!   does not matter that line 2 finds the account empty. So each earlier line gets a *trial*, which evaluates it
 //!   without locking its key.
 //!
-//! A witness replies `Repeated` if it has the receipt, and `New` if it has none and cannot have discarded one. `New`
-//! proves that no attempt has committed. If no key can tell, the client gets `forgotten()`, a failure with an unknown
-//! outcome.
+//! These calls are the *inquiry*. `refuse` plans it, `inquire` makes the calls once the transaction has released its
+//! locks, and `on_inquired` gives the answer:
 //!
-//! An *entry* is one line, and is named by its index in `entries`, which is sorted by key.
+//! 1. A witness replies `Repeated`: it has the receipt. The client gets the results of that commit.
+//! 2. No key can prove that the request is *new*, that is, that no attempt has committed. A witness proves it by
+//!    replying `New`: it has no receipt and cannot have discarded one. Without proof, the client gets a witness's
+//!    error, or else `forgotten()`, a failure with an unknown outcome.
+//! 3. Otherwise the client gets the first failed trial, or else the original refusal.
+//!
+//! An *entry* is one line, and is named by its index in `entries`, which is sorted by key. `entry.line` is its position
+//! in the request.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -36,12 +42,14 @@ pub(super) struct RefusalInquiry {
     trials: Vec<usize>,
     /// The entries of the written keys that may know of an earlier attempt.
     witnesses: Vec<usize>,
-    /// Whether it is already known that no attempt has committed.
+    /// Whether it is already known that no attempt has committed: the request cannot be a retry, or a key that has
+    /// taken an intent has proved it.
     is_new: bool,
 }
 
 impl Transaction {
-    /// Ends an attempt in which a line was refused.
+    /// Ends an attempt in which a line was refused. The intent on its lowest key, the primary, is gone or will never
+    /// commit. This removes the other intents, the *secondaries*, and then answers the client or begins an inquiry.
     pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: ClockReading) -> TransactionStep {
         if mutant("refuses a retry at one key") {
             return self.remove_secondaries_and_answer(Err(refusal), moment);
@@ -87,8 +95,8 @@ impl Transaction {
         self.entries_where(|entry| entry.writes() && entry.intent.is_none() && !can_skip(entry))
     }
 
-    /// Makes the calls of an inquiry, which lay no intents. They may wait for locked keys, because the transaction no
-    /// longer holds any key (N7).
+    /// Makes the calls of an inquiry, which create no intents. They may wait for locked keys without risking a
+    /// deadlock, because the transaction no longer holds any key (N7).
     pub(super) fn inquire(&mut self, inquiry: RefusalInquiry) -> TransactionStep {
         if !inquiry.trials.is_empty() {
             reached("trials of earlier lines");
@@ -103,6 +111,7 @@ impl Transaction {
             calls.push(self.receipt_call(entry, attempt));
         }
 
+        // `asked` pairs each reply with its entry, so the replies to the trials come first.
         self.asked = [&inquiry.trials[..], &inquiry.witnesses].concat();
         self.phase = TransactionPhase::Inquiring(inquiry);
         TransactionStep { calls, ..TransactionStep::default() }
@@ -130,6 +139,7 @@ impl Transaction {
     fn final_refusal(&self, replies: &[(usize, Reply)], inquiry: RefusalInquiry) -> TransactionFailure {
         let (of_trials, of_witnesses) = replies.split_at(inquiry.trials.len());
 
+        // A witness has a receipt with the same idempotency key, but for other content.
         if let Some(reused) = self.first_failure(of_witnesses, |failure| *failure == Failure::IdempotencyKeyReused) {
             return reused;
         }

@@ -1,7 +1,15 @@
 //! A client's request for a transaction, its limits, and the possible responses.
 //!
 //! A request is a list of *lines*, each of which is one operation on one key. A *check* is a line that only has a
-//! condition. An *intent* is the lock that a transaction puts on a key, together with the key's new version.
+//! condition. A request is of one of three kinds (`TransactionKind`): all lines are `Reads`, all are `Checks`, or it
+//! has `Writes`, which may be mixed with checks.
+//!
+//! A write locks its key with an *intent*, which also holds the key's new version. Reads and checks are optimistic:
+//! they lock nothing, and their keys are read twice to see that they have not changed. If the keys keep changing, the
+//! coordinator starts over and locks them too.
+//!
+//! An *attempt* is one such try of the coordinator. The type `Attempt` is something else: it describes the client's
+//! retries of the whole request.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -109,7 +117,7 @@ impl TransactionFailure {
 }
 
 impl Line {
-    /// Whether it only reads its key.
+    /// Whether the line is a read. A check is not: `Operation::writes` counts it as a write.
     pub fn reads(&self) -> bool {
         !self.operation.writes()
     }
@@ -120,9 +128,9 @@ impl TransactionKind {
     fn locks_at_first(self, line: &Line, cluster_version: ClusterVersion) -> bool {
         match (self, &line.operation) {
             (Self::Reads | Self::Checks, _) => false,
-            // A transaction with an unlocked check takes effect when it reads that key, which is before its commit. So
-            // other reads must wait for its intents (N12). Releases before 0.5.0 do not wait, so checks lock their keys
-            // until the cluster has reached the version `OPTIMISTIC_CHECKS`.
+            // Checks lock their keys until the cluster version is `OPTIMISTIC_CHECKS`. A transaction with an unlocked
+            // check takes effect when it reads that key, which is before its commit. So a read that meets one of its
+            // intents must wait for the decision (N12), and releases before 0.5.0 would return the old value instead.
             (Self::Writes, Operation::Check(_)) => cluster_version < ClusterVersion::OPTIMISTIC_CHECKS,
             (Self::Writes, _) => true,
         }

@@ -3,7 +3,12 @@
 //! A transaction advances in steps. Each [`TransactionStep`] lists [`RegisterCall`]s, which are requests on single
 //! registers. The driver makes the calls and hands their [replies](Reply) back, which yields the next step.
 //!
-//! Most calls create or resolve an *intent*, with which the transaction locks a key until it commits or aborts.
+//! A transaction locks each key that it writes with an *intent*, which also holds the key's new version. So the steps
+//! of a typical transaction create the intents, commit, and apply the intents.
+//!
+//! A call can meet the intent of another transaction. The driver then *resolves* that intent, by applying it if its
+//! transaction has committed or removing it if that has aborted, and repeats the call. The fields `waits`, `is_held`
+//! and `precedence` adjust this.
 
 use std::time::Duration;
 
@@ -25,18 +30,19 @@ pub struct RegisterCall {
     pub key: Key,
     /// What to do.
     pub operation: Operation,
-    /// The bucket's generation when the call's intent was created. If the bucket's mode has changed since, so has its
-    /// generation, and the intent is gone.
+    /// For a call about an existing intent, the bucket's generation when the intent was created. If the generation has
+    /// risen since, the driver knows without asking a replica that the intent is gone.
     pub generation: Option<Generation>,
-    /// Whether the driver waits if another transaction has locked the key. Otherwise it only resolves the intents of
-    /// transactions that are already decided.
+    /// Whether the driver waits if an undecided transaction has locked the key. Otherwise the call fails.
     pub waits: bool,
-    /// True for a commit that may have been carried out before, and for a call that asks about its outcome.
+    /// Whether the commit that this call repeats, or asks about, may already have been carried out. If the call fails,
+    /// its outcome is then reported as unknown instead of as not applied.
     pub was_attempted: bool,
-    /// True for a read that leaves the intent of its key alone, because the intent is the transaction's own, or because
-    /// the transaction wants to inspect it.
+    /// Whether the driver returns the reply to a read as it is, without resolving or waiting for the key's intent. That
+    /// intent is the transaction's own, or one that it wants to inspect.
     pub is_held: bool,
-    /// Set if the transaction may abort others of a lower rank that are in its way (N13). The value is its own rank.
+    /// The transaction's rank, if it may abort undecided transactions of a lower rank that are in its way (N13). A
+    /// transaction that was aborted before ranks higher, and otherwise the one with more keys.
     pub precedence: Option<u64>,
 }
 
@@ -76,7 +82,8 @@ pub type TransactionResult = Result<TransactionAnswer, TransactionFailure>;
 /// What the driver does next, in this order.
 #[derive(Clone, Debug, Default)]
 pub struct TransactionStep {
-    /// The answer for the client. Exactly one step has it. The calls that follow only tidy up.
+    /// The answer for the client. Exactly one step of a transaction has it. The calls of that step and of later ones
+    /// only remove intents.
     pub answer: Option<TransactionResult>,
     /// The time to wait before the calls.
     pub pause: Duration,
@@ -102,8 +109,9 @@ pub struct TransactionOptions {
     /// How many keys may be read concurrently to check their conditions. The driver chooses it by the size of the
     /// values. At least 1.
     pub checks_at_once: usize,
-    /// How often an attempt reads its unlocked keys again, hoping to find them unchanged, before it resorts to locks.
-    /// Normally [`VALIDATIONS_MAX`](super::VALIDATIONS_MAX).
+    /// Keys that are only read or checked are not locked at first, but read repeatedly until two reads agree. This is
+    /// how often they are read again before the transaction starts over and locks them. Normally
+    /// [`VALIDATIONS_MAX`](super::VALIDATIONS_MAX).
     pub validations_max: usize,
     /// Whether this node's wall clock can be trusted. If not, it cannot tell whether a value has expired, so the key's
     /// leader evaluates conditions on values with a TTL.

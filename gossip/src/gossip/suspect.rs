@@ -4,7 +4,8 @@
 //!    suspect while it is accused, or has been silent for unusually long.
 //! 2. An accusation refers to one *stamp*, which is the version of the member's record. A live member that hears of the
 //!    accusation refutes it by publishing a record with a higher stamp.
-//! 3. If the accusation stands for long enough, an accuser marks the member down. The more accusers, the sooner.
+//! 3. If the accusation stands for long enough, an accuser marks the member down. The more accusers, the sooner: by
+//!    default after 3.5 s if one other node *confirms* the accusation by accusing too, and after 2 s if two do.
 //!
 //! One broken link or one isolated zone must not bring a member down. So step 3 needs two accusers, and they must be in
 //! two zones if the nodes that are up span several (G8). A node that sees no other node up cannot find a second
@@ -12,6 +13,10 @@
 //!
 //! A node that is slow itself would accuse healthy members. So `local_health` counts the signs of that as penalty
 //! points, and each point lengthens the wait in step 3.
+//!
+//! `members` has the accusers of each member, as gossip spreads them, and `accusations` has the timers of this node's
+//! own accusations. `updates.push` queues a member's state to be spread. `self.now()` is the *running time*: a clock
+//! that stands still while this process is paused.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,8 +32,8 @@ use crate::records::node_info::RecordVersion;
 const CONFIRMATIONS_MAX: usize = 2;
 /// The accusers must span this many zones, if the nodes that are up do.
 const ACCUSER_ZONES_MIN: usize = 2;
-/// Minimum standard deviation of arrivals, in percent of the heartbeat interval. Even a healthy machine is busy at
-/// times.
+/// The φ detector assumes at least this standard deviation of the times between a member's messages, in percent of the
+/// heartbeat interval. Even a healthy machine is busy at times.
 const DEVIATION_PERCENT: u64 = 40;
 
 /// This node's own accusation against a member that it could not reach.
@@ -61,7 +66,7 @@ impl Gossip {
         }
     }
 
-    /// Like [`liveness`](Self::liveness), but takes a time on the clock that leaves out this node's pauses.
+    /// Like [`liveness`](Self::liveness), but takes the running time.
     pub(super) fn liveness_at(&self, node: NodeId, running_time: Duration) -> Liveness {
         if node == self.members.this().id {
             return Liveness::Up;
@@ -115,7 +120,8 @@ impl Gossip {
             return true;
         }
 
-        // The accusers are all in one zone, which may have been cut off. Only the nodes of that zone believe them.
+        // The accusers are all in one zone, which may have been cut off. This node believes them only if it is in that
+        // zone too.
         let this = self.members.this().id;
         self.count_zones(accusers.chain([this])) == 1
     }
@@ -169,7 +175,8 @@ impl Gossip {
         self.probes.remove(&node);
         let Some(accusation) = self.accusations.remove(&node) else { return };
 
-        // A restart raises the incarnation. Without one, the member was alive all the time, so this node may be slow.
+        // The incarnation is the part of a stamp that a restart raises. If it is unchanged, the member was alive all
+        // the time, so the accusation suggests that this node is slow.
         let was_alive = self.members.info(node).is_some_and(|info| info.incarnation == accusation.stamp.incarnation);
         if was_alive {
             self.local_health.add_points(1);
@@ -196,7 +203,7 @@ impl Gossip {
         }
     }
 
-    /// Decides on one accusation that has stood for at least the minimum time.
+    /// Decides on one accusation that has stood for at least the minimum time. `members_up` does not include this node.
     fn check_accusation(&mut self, node: NodeId, members_up: &[NodeId]) {
         let accusation = self.accusations[&node];
         let Some(member) = self.members.get(node) else { return };

@@ -1,17 +1,21 @@
 //! Drives the agreement that precedes reaping (docs/internals/deletes.md).
 //!
-//! A *dead row*, the row of a deleted or expired object, can be removed only once every replica has seen it. The first
-//! replica of each partition *leads* the agreement on that, and makes one *attempt* in every interval:
+//! A *dead row* is the row of a deleted or expired object. If it were removed while an older version still existed on a
+//! replica, in a hint or in a request under way, that version would come back. So the first replica of each partition
+//! *leads* an agreement on which writes every replica has seen. It makes one *attempt* in every interval:
 //!
-//! 1. It asks every member for the counter of its latest write (the highest dot), and whether it keeps hints.
-//! 2. It waits for the rest of the interval, so that earlier requests finish, and asks again.
-//! 3. It has each pair of replicas run a *complete* round of anti-entropy, which fetches everything that the other
-//!    replica has. Every replica has now seen all writes up to those counters.
-//! 4. It tells the replicas to add the counters to their stable context. The partition is now *settled*, and the store
-//!    reaps the dead rows that the stable context covers.
+//! 1. It asks every member for the highest dot counter that it has used. Say n2 reports 70.
+//! 2. It waits for the rest of the interval, so that the requests from before step 1 finish. It then asks again, and
+//!    continues only if no member keeps a hint or has picked a new storage instance.
+//! 3. It has each pair of replicas run a *complete round* of anti-entropy, in which one fetches everything that the
+//!    other has. Every replica has now seen n2's writes up to 70.
+//! 4. It tells the replicas to add the counters from step 1 to their stable context. The partition is now *settled*,
+//!    and the stores reap the dead rows that the stable context covers, such as a tombstone with n2's dot 65.
 //!
-//! The state machine [`Stability`] (`antientropy/src/stability.rs`) decides these steps, and this file sends its
-//! requests. `stability/member.rs` serves them. `stability/queries.rs` answers related questions for client requests.
+//! A member that holds up any step *delays* reaping: the dead rows stay until a later attempt succeeds.
+//!
+//! The state machine [`Stability`] decides these steps, and this file sends its requests. `stability/member.rs` serves
+//! them, and `stability/queries.rs` answers related questions for client requests.
 
 mod member;
 mod queries;
@@ -32,8 +36,8 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::base::workers::Worker;
 use crate::time::Clock;
 
-/// An attempt is *spoiled* if it was delayed only by members that are up. Such members are reported only after this
-/// many spoiled attempts in a row, because every restart spoils one or two.
+/// The status names members that delay reaping although they are up only after this many *spoiled* attempts in a row.
+/// An attempt is spoiled if it was delayed, but by no member that is away. Every restart spoils one or two.
 const SPOILED_MIN: u32 = 3;
 
 /// The progress of reaping, in the partitions of which this node is the first replica.
@@ -55,8 +59,10 @@ impl ReapingStatus {
         self.delays = delays;
     }
 
-    /// The status with only the delays that are likely to last. The latest attempt may be minutes old, so a member that
-    /// is back by now is left out, unless attempts keep being spoiled.
+    /// The status with only the delays that are likely to last.
+    ///
+    /// The latest attempt may be minutes old, so a member that is up by now is left out. After `SPOILED_MIN` spoiled
+    /// attempts in a row, all members are listed.
     fn lasting(&self, is_away: impl Fn(NodeId) -> bool) -> Self {
         let mut status = self.clone();
         if self.spoiled < SPOILED_MIN {

@@ -1,19 +1,20 @@
 //! The bucket properties that are in force on this node, in the form that requests need.
 //!
 //! Whenever the catalogue changes, the membership task passes its entries to [`Buckets::take`] or [`Buckets::change`].
-//! They parse the entries once, tell the store and the background workers what has changed, and replace the tables
-//! that requests read. Only that one task writes, and a lookup takes no lock.
-//!
-//! `entry.rs` has the format of a bucket's entry, and `factors.rs` works out which N each bucket has in force.
+//! They parse the entries once, tell the store and the background workers what has changed, and replace the tables that
+//! requests read. Only that one task writes, and a lookup takes no lock. A method named `follow` passes new settings to
+//! the component on which it is called.
 //!
 //! Besides its properties, a bucket has a *state*, which records changes that are under way or past:
 //!
+//! - A *fence* pauses the requests of an empty bucket while its mode or N changes.
 //! - A *resize* moves the data of a bucket whose N has changed.
 //! - A *conversion* changes the mode of a bucket that has data. It *closes* the bucket to clients for a while, and
 //!   keeps the data in a temporary *staging bucket*.
 //!
-//! The *factors* are a map from each bucket's name to the N that it has in force. During a resize that is still the old
-//! N, so the factors also depend on the topology.
+//! The property `n` is only the requested N. If an operator raises it from 3 to 5, the N in force stays 3 until the
+//! topology says that the resize has filled the new replicas. The *factors* (`factors.rs`) are a map of the N in force,
+//! such as `{"": 3, "logs": 1}`, where the empty name stands for all buckets that are not listed.
 
 mod entry;
 mod factors;
@@ -43,8 +44,9 @@ pub struct Buckets {
     defaults: ArcSwap<Defaults>,
     /// Every bucket that has an entry.
     by_name: ArcSwap<BucketMap>,
-    /// The few [unusual](is_unusual) buckets: those that began with an N of their own, are fenced, or are marked for a
-    /// resize. Only these are needed to compute the factors and to list the fences.
+    /// The few [unusual](is_unusual) buckets of `by_name`: those that began with an N of their own, are fenced, or are
+    /// marked for a resize. The others have the default N and no fence, so only these are scanned to compute the
+    /// factors and to list the fences.
     unusual: ArcSwap<BucketMap>,
     /// The buckets with limits on their traffic.
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
@@ -61,7 +63,8 @@ pub struct Buckets {
     conversions: watch::Sender<BTreeMap<String, Conversion>>,
     /// When the last conversion of any bucket ended, in µs since 1970, or 0.
     converted_us: AtomicU64,
-    /// Wakes the worker that puts the [gaps](super::gaps) of change feeds into the catalogue.
+    /// Wakes the worker that puts [gaps](super::gaps) into the catalogue. A gap tells the readers of a bucket's change
+    /// feed that it may lack changes.
     pub(crate) gaps_noted: Notify,
 }
 
@@ -87,7 +90,7 @@ impl Buckets {
         self.defaults.load().bucket().clone()
     }
 
-    /// The defaults that an operator has chosen, with the history of their changes.
+    /// Like `defaults`, but with the rules for applying them to buckets, and the history of their changes.
     pub fn chosen(&self) -> Arc<Defaults> {
         self.defaults.load_full()
     }
@@ -199,11 +202,12 @@ impl Buckets {
         self.hash_factors(&factors);
         follow_replication(store, &factors);
 
-        // It can take several topologies to replace a lost member. Only the first one causes a gap in the change feeds.
+        // When a member is declared lost, the writes that only it had are gone, so change feeds can have a gap. The
+        // member can stay in several topologies while it is replaced, and only the first one counts.
         let was_lost = |node| before.as_ref().is_some_and(|before| is_lost_member(before, node));
         let has_new_loss = topology.members().iter().any(|member| member.role == Role::Lost && !was_lost(member.id));
         if has_new_loss {
-            // `note_losses` records a gap in each bucket in which the lost members made up a quorum.
+            // `note_losses` records a gap in each bucket with a change feed in which the lost members made up a quorum.
             let losses = Vec::from_iter(topology.current().partitions().all().map(Loss::of_members));
             self.note_losses(topology, &losses, store);
         }
@@ -243,9 +247,8 @@ impl Buckets {
     /// `are_decided` is true if they come from the catalogue, and false if they come from the gossiped registry, which
     /// precedes it below cluster version 7.
     fn put_in_force(&self, buckets: BucketMap, are_decided: bool, store: &Store) {
-        // The factors, and so `factors_hash`, are computed from the unusual buckets. But a release that uses the
-        // registry hashes every bucket. The hashes must be equal on all nodes, so all buckets count as unusual until
-        // there is a catalogue.
+        // The factors list only the unusual buckets, but the older releases that use the registry list every bucket.
+        // `factors_hash` must be equal on all nodes, so all buckets count as unusual until there is a catalogue.
         let unusual = buckets.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
 
@@ -256,7 +259,8 @@ impl Buckets {
         self.hash_factors(&factors);
         follow_replication(store, &factors);
 
-        // The store needs the N of each bucket whose leaders serve reads under a lease.
+        // The store needs the N of each bucket whose leaders serve reads from their own copy, under a lease. Such a
+        // bucket is linearizable, and so is among the unusual ones.
         let leased = unusual.values().filter(|bucket| bucket.lease_reads);
         store.registers().follow_leases(leased.map(|bucket| bucket.n));
         self.follow_limits(&buckets);

@@ -1,16 +1,22 @@
 //! The default N, R, W and `strict`, and how buckets follow them (docs/decisions/0051-changing-the-defaults.md).
 //!
-//! A bucket *follows* each default that it has not set itself, also when an operator changes that default later. Its
-//! state records which values are its *own*. Two rules keep a change of the defaults from silently breaking R + W > N
-//! in a bucket:
+//! A bucket *follows* each default that it has not set itself, also when an operator changes that default later. The
+//! flags `has_own_*` in its state record which values are its *own*. Two rules keep a change of the defaults from
+//! silently breaking R + W > N in a bucket:
 //!
-//! - R and W follow the defaults as a pair. A bucket that sets one of them owns both.
+//! - R and W, the *levels*, follow the defaults as a pair. A bucket that sets one of them owns both.
 //! - A bucket whose own R or W is a number also owns its N. So does a linearizable bucket.
+//!
+//! For example, the default N is 3, and the bucket `carts` sets `r=2`. It then owns R, W and N. If an operator raises
+//! the default N to 5, `carts` keeps N=3, and the buckets that have set nothing get N=5.
+//!
+//! When the N of a bucket with data changes, a *resize* moves the data, and the topology records the new N. So the
+//! catalogue keeps the bucket's *first N*, from which its resizes start. That is either `FirstN::Own(n)`, or
+//! `FirstN::Default(n)` for a bucket that takes part in the resizes of the default N. The `n` in the latter is always
+//! the default with which the cluster was bootstrapped, and is stored in `state.first_default`.
 //!
 //! The defaults are one entry of the catalogue. Until an operator first changes them there is no entry, and they are
 //! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
-//!
-//! A *level* is a value of R or W. A *resize* moves a bucket's data when its N changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,7 +72,7 @@ impl Defaults {
 
     /// The defaults of a cluster that was bootstrapped with these properties, and has never changed them.
     pub(crate) fn bootstrapped(mut bucket: Bucket) -> Self {
-        // `first_default` is the N with which a bucket began, if that was the default. `first_n()` returns it.
+        // This keeps the N from the bootstrap when `n` changes later. `first_n()` returns it.
         bucket.state.first_default = Some(bucket.n);
         Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
@@ -105,16 +111,16 @@ impl Defaults {
         self.history.was_resized
     }
 
-    /// Whether an operator has decided in which regions buckets are kept, given these replica slots. If not, the status
-    /// asks for that decision.
+    /// Whether the default N reaches a second region, or an operator has knowingly left it in one. If neither holds in
+    /// a cluster with several regions, the status warns that buckets have all their replicas in the first region.
     pub fn are_chosen_for(&self, places: &ReplicaSlots) -> bool {
-        // A bucket uses the first N slots. This counts the regions among them.
+        // A bucket uses the first N replica slots. `iter` yields each region among them once.
         let reaches_second_region = places.of_bucket(self.bucket.n).iter().len() > 1;
         if reaches_second_region {
             return true;
         }
 
-        // Staying in one region counts as a decision if N was set while all these regions already had slots.
+        // An operator who set N while all the present regions had slots has chosen to stay in one region.
         places.iter().all(|(region, _)| self.history.regions.contains(region))
     }
 
@@ -144,7 +150,10 @@ impl Defaults {
         level.check(n, LevelUse::Write).unwrap_or(ConsistencyLevel::All)
     }
 
-    /// Returns a bucket with these fields changed. `null` lets N, R and W, or `strict` follow the defaults again.
+    /// Returns a bucket with the changes that a client has sent in `fields`, and updates which values are its own.
+    ///
+    /// A `null` *resets* a field: it follows the default again. If only one of R and W is reset, both follow the
+    /// defaults, unless the same request gives the other a value.
     pub(crate) fn change_bucket(
         &self,
         current: &Bucket,
@@ -175,6 +184,8 @@ impl Defaults {
         }
 
         let mut bucket = base.changed(&given)?;
+        // N is known now, so a level that was reset gets the default for that N. This matters if the other level was
+        // given: the bucket then owns both, and `applied_to` leaves them alone.
         if bucket.mode == current.mode {
             if is_reset("r") {
                 bucket.r = self.level_for(bucket.n, self.bucket.r);
@@ -184,8 +195,8 @@ impl Defaults {
             }
         }
 
-        // A client can give R or W as `strong`. What that stands for depends on the other level, so it is resolved
-        // last.
+        // A client can give R or W as `strong`: at least a majority, and enough to overlap the other level. The other
+        // level may just have changed, so `strong` is resolved again.
         bucket.resolve_strong(&given);
 
         // Registers cannot be resized, and a numeric R or W is only right for one N. Neither can follow the default N.
@@ -205,8 +216,7 @@ impl Defaults {
         Ok(self.applied_to(bucket))
     }
 
-    /// The *first N* that a bucket with these properties gets if it is empty. That is the N with which a bucket begins.
-    /// Once it has data, only a resize changes its replicas.
+    /// The first N that an empty bucket with these properties gets.
     pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
         // Registers cannot be resized, so a resize of the default N must not include them.
         if bucket.is_linearizable() {

@@ -1,8 +1,11 @@
 //! Finds the time that the members agree on, so that a single wrong clock cannot decide that a value has expired.
 //!
 //! Members report their wall clocks in every gossip exchange. [`Member::agree_on_time`] then picks the median of all
-//! clocks and passes it to the store. A time is *confirmed* once a majority of the clocks has agreed on it. A node that
-//! has no confirmed time yet also asks the other members for theirs ([`Member::ask_for_time`]).
+//! clocks and passes it to the store. If three members show 12:00:00, 12:00:01 and 15:00:00, the time is 12:00:01, also
+//! on the third.
+//!
+//! A time is first *confirmed* when this node knows the clocks of a majority, and all that could be the median agree. A
+//! node that has no confirmed time yet also asks the other members for theirs ([`Member::ask_for_time`]).
 //!
 //! A clock is stored as its *origin*: the time that it showed when this node's monotonic clock was zero, in µs since
 //! 1970. A clock that shows 12:00:10 at monotonic second 10 has the origin 12:00:00. An origin stays constant while the
@@ -66,8 +69,9 @@ fn time_us(origin_us: u64, now: Duration) -> u64 {
 impl MemberClocks {
     /// Notes the wall clock of a member. `round_trip_us` is set if the message is a response to this node's request.
     ///
-    /// A delayed message looks like a clock that was set back. Only a response can tell the two apart, because it is no
-    /// older than its round trip.
+    /// A message that took 300 ms gives an origin that is 300 ms too early. So the latest origin heard is the best one,
+    /// and an earlier one usually just means a delay. Only a response can show that the clock was really set back,
+    /// because its delay is at most its round trip.
     pub(super) fn hear(&mut self, from: NodeId, wall_us: u64, round_trip_us: Option<u64>, now: Duration) {
         // A member that has just started may not report its clock yet.
         if wall_us == 0 {
@@ -75,7 +79,8 @@ impl MemberClocks {
         }
         let clock = self.reported.entry(from).or_default();
 
-        // The message took some time to arrive, so the true origin is this one or a later one.
+        // The true origin is `heard_us` plus the message's delay. The report fits if it is no earlier than the known
+        // origin, or if the round trip explains the difference.
         let heard_us = origin_us(wall_us, now);
         let fits_known_origin = heard_us.saturating_add(round_trip_us.unwrap_or(0)) >= clock.origin_us;
         if fits_known_origin {
@@ -122,6 +127,7 @@ impl MemberClocks {
         let mut reached_us = None;
         if knows_majority {
             self.update_confirmed(candidates);
+            // A majority of the clocks are at `earliest` or later.
             reached_us = Some(own_us.min(time_us(earliest, now)));
         }
 
@@ -167,7 +173,11 @@ impl MemberClocks {
 
 impl Member {
     /// Tells the store the time that most members agree on, and the times of the slowest and the fastest clock.
+    ///
+    /// The store's clock provides the last two to code that compares times from different nodes, such as the age of a
+    /// retry or of a transaction's intent.
     pub(super) fn agree_on_time(&mut self) {
+        // `chain.in_force` is the current topology.
         let members = self.chain.in_force.members().iter().map(|member| member.id);
         let others = Vec::from_iter(members.filter(|&id| id != self.task.this.id));
         let now = self.now();

@@ -1,14 +1,19 @@
-//! The membership task of a node that belongs to a cluster. (Until the node has formed or joined one, the task runs
-//! `forming.rs` instead.)
+//! The event loop of the membership task, for a node that belongs to a cluster. (Until then, the task runs
+//! `forming.rs`.)
 //!
-//! [`Member::on_event`] is the entry point for everything that happens: timer ticks, requests and responses of other
-//! nodes, and calls from the rest of this node. It passes each event to the state machine that it concerns. This file
-//! drives gossip itself, and the neighbouring files add the methods for the topology, the catalogue, upgrades and
-//! clocks.
+//! [`Member::on_event`] receives timer ticks, messages of other nodes, and calls from the rest of this node. It passes
+//! each event to the state machine that it concerns:
 //!
-//! The result is the [`PublishedMembership`] state, above all the [`View`] by which coordinators route requests.
+//! - Gossip finds out which members are up, and spreads each member's *record* ([`NodeInfo`]), such as its name and
+//!   addresses. This file drives it.
+//! - The others run the Paxos decisions on the topology and the catalogue, upgrade the cluster, and agree on the time.
+//!   Sibling files add their methods to `Member`.
 //!
-//! A member's *record* ([`NodeInfo`]) is what gossip spreads about it, such as its name and addresses.
+//! The task's output is the [`PublishedMembership`], which the rest of the node reads. Its main part is the [`View`]:
+//! the topology together with each member's liveness, by which coordinators route requests.
+//!
+//! A disk is an *old copy* if it has gone back in time, like a restored snapshot. Its node may have forgotten its
+//! votes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -50,17 +55,17 @@ pub(super) struct Member {
     /// The record of how the cluster was formed.
     pub(super) bootstrap_record: Arc<BootstrapRecord>,
     pub(super) gossip: Gossip,
-    /// This node's part in the chain of decisions on the topology.
+    /// The topology in force, and this node's part in the Paxos decisions on the following ones.
     pub(super) chain: TopologyChain,
     pub(super) upgrade: UpgradeDriver,
     /// Whether the data directory had no topology when the process started.
     pub(super) is_new: bool,
     /// This node's part in the decisions on the catalogue. `None` below cluster version 7.
     pub(super) catalogue: Option<CatalogueChain>,
-    /// The bucket properties and access tokens, until the catalogue has taken them over.
+    /// The bucket properties and access tokens below cluster version 7, where gossip spreads them.
     pub(super) registry: RegistryState,
-    /// The number and the storage instance of this start. Set once the node has checked whether its disk is an *old
-    /// copy*, such as a restored snapshot.
+    /// The number and the storage instance of this start. Set once the node has checked whether its disk is an old
+    /// copy.
     pub(super) start: Option<NodeStart>,
     /// Whether this node takes requests.
     pub(super) serving: bool,
@@ -127,10 +132,12 @@ impl Member {
             Message::AskTime(_) => self.answer_time(),
             // `highest` is the highest cluster version that the joining node supports.
             Message::Join(info, highest) => self.answer_join(from, *info, highest),
+            // The sender's progress, from which this node, as a voter, computes the next topology.
             Message::Report(report) => {
                 self.chain.reports.take(from, *report, now);
                 Message::Ok
             }
+            // The sender has all its data again. This only goes into the event history.
             Message::Repaired(detail) => self.note_repaired(from, &detail),
             message => self.gossip.handle(from, message, now),
         };
@@ -228,11 +235,12 @@ impl Member {
         }
 
         let changed_members = self.gossip.take_changed();
-        // These are entries of the registry that other nodes have sent.
+        // These are bucket properties and access tokens that other nodes have gossiped.
         let incoming_entries = self.gossip.take_incoming();
 
         let others = changed_members.iter().filter(|&&node| node != self.task.this.id);
         let records = Vec::from_iter(others.filter_map(|&node| self.gossip.members().info(node)).cloned());
+        // This sets the addresses at which the network reaches those members.
         self.task.network.addresses(&records);
         if !changed_members.is_empty() {
             self.members_unsaved = true;
@@ -326,7 +334,8 @@ impl Member {
         liveness
     }
 
-    /// Whether the published state is up to date in what [`refresh_view`](Self::refresh_view) watches besides liveness.
+    /// Whether the published state is up to date apart from liveness: in whether this node serves, in the round-trip
+    /// times to distant members (`distances`), and in the two fields below.
     fn is_rest_of_view_current(&self) -> bool {
         let published = self.task.published.load();
         let is_view_current = match &published.view {
@@ -374,7 +383,7 @@ impl Member {
         let mut members = self.gossip.members().infos();
         members.sort_by(|a, b| a.name.cmp(&b.name));
 
-        // A node *lacks votes* if its disk is an old copy that may have forgotten how it voted.
+        // A node *lacks votes* if it may have forgotten how it voted. It abstains until it learns of a newer decision.
         let lacks_topology_votes = self.chain.decisions.state().lacks_votes;
         let lacks_catalogue_votes =
             self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes);
@@ -385,12 +394,13 @@ impl Member {
             members: Arc::new(members),
             out_of_reach: Arc::new(self.out_of_reach().collect()),
             waiting_for: self.task.bootstrap.waiting_for(),
+            // All operations that this node accepted under a topology before this epoch have finished.
             installed: self.chain.installation.installed,
             // A node is *given up* if the cluster has removed it and carries on without its data. It must not pass its
             // rows on, because their keys may have been deleted since.
             is_given_up: self.is_given_up(),
-            // Nor does it deliver its hints, unless it was leaving. The hints of a leaving node can be the only copies
-            // of acknowledged writes.
+            // A node that is given up also discards its hints, unless it was leaving the cluster. The hints of a
+            // leaving node can be the only copies of acknowledged writes.
             are_hints_given_up: self.are_hints_given_up(),
             lacks_votes: lacks_topology_votes || lacks_catalogue_votes,
             may_have_forked: self.chain.may_have_forked(),

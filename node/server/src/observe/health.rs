@@ -114,6 +114,8 @@ impl Observer<'_> {
         let observed = self.observe(&view, &findings);
         let mut problems = self.problems(&view, &findings, &observed);
 
+        // Two things make the cluster unavailable. This is the first: requests with the default R and W fail, and so do
+        // those of a bucket that is in use. `health` checks the second, a partition that is below its quorum.
         let is_unavailable = observed.quorums.is_unavailable();
         let health = if is_unavailable { Health::Unavailable } else { health(observed.partitions, &problems) };
         reconcile(&mut problems, health);
@@ -250,8 +252,12 @@ fn count_partitions(
     findings: &BTreeMap<NodeId, OwnFindings>,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> Partitions {
-    // Keep only the problems and backlogs of each member's findings, and drop `is_silent` and `untrusted`. Otherwise
-    // one late response, or a refill that no request depends on, would change the health.
+    // Keep only the problems and backlogs of each member's findings. Above all, this clears two fields:
+    //
+    // - `is_silent`, which says that the member has not sent its findings. One late response must not change the
+    //   health.
+    // - `untrusted`, the partitions in which the member waits for a refill. A refill changes the health only if it
+    //   makes requests fail, which `Observations::quorums` covers.
     let mut relevant_findings = BTreeMap::new();
     for (node, found) in findings {
         let problems = found.problems.clone();
@@ -277,11 +283,12 @@ fn health(partitions: Partitions, problems: &[Problem]) -> Health {
 /// Makes the list of problems agree with the health.
 fn reconcile(problems: &mut Vec<Problem>, health: Health) {
     if health == Health::Healthy {
-        // In a healthy cluster, no partition depends on an absent member. Such a member then needs an operator only if
-        // it is down.
+        // In a healthy cluster, no partition depends on an absent member. So drop the members that were declared lost
+        // (`Removed`), or that only fail this node's requests. A member that is down stays in the list, because it
+        // still needs an operator.
         problems.retain(|problem| !matches!(problem, Problem::Absent { why: Absence::Removed | Absence::Failing, .. }));
     } else if !problems.iter().any(Problem::is_reason) {
-        // A cluster that is not healthy always gives a reason.
+        // A cluster that is not healthy must give a reason. No problem in the list is a cause, so add a general one.
         problems.push(Problem::UnderReplicated);
     }
 }

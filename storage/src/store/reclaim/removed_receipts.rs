@@ -1,19 +1,22 @@
 //! Remembers how recent the [receipts](crate::versions::receipts) of removed rows were. A row recognises a retry by its
 //! receipts, so without the row this could happen:
 //!
-//! 1. Ann PUTs a value, and her response is lost.
-//! 2. Bob deletes the key, and the row is reaped together with Ann's receipt.
+//! 1. Ann PUTs a value at 12:00, and her response is lost.
+//! 2. Bob deletes the key, and later the row is reaped together with Ann's receipt.
 //! 3. Ann retries. The key looks as if it had never been written, so the deleted value comes back.
 //!
-//! So before a row is removed, the store notes the time of its latest receipt from a client. A retry of a request from
-//! before that time is refused, and later requests are carried out (V12).
+//! So before a row is removed, the store notes the time of its latest receipt from a client, here 12:00. The write path
+//! asks for that time (`until_us`). Ann's retry says that her first attempt was no later, so it is refused with an
+//! unknown outcome. A request that began at 12:01 cannot have had a receipt in that row, and is carried out (V12).
 //!
-//! In memory, the keys are hashed into groups, with one time for each group. The disk has only the latest time for each
-//! kind of [`Removal`], and after a restart that time counts for all keys.
+//! To save memory, the keys are hashed into groups, with one time for each group. The disk has only the latest time for
+//! each kind of [`Removal`], and after a restart that time counts for all keys. A time that is too late is safe: it
+//! only refuses more retries.
 //!
-//! A request's *window* is the time after its first attempt in which a retry is recognised. Reaping waits until the
-//! windows are over. But a change of a bucket's mode *ends* its generation, and removes the rows at once. Requests
-//! whose window is still open are then also remembered one by one, in memory.
+//! A row keeps a receipt for a *window* of time, in which its client may retry. Reaping waits until the windows are
+//! over. But a change of a bucket's mode *ends* its generation, and removes the rows at once. The requests whose window
+//! is still open, the *ended requests*, are then also remembered one by one, in memory. Their retries are refused even
+//! if they do not say when the first attempt was.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -34,8 +37,7 @@ const ROW: &[u8] = b"store/removed-receipts";
 /// The number of hash groups, which have nothing to do with grouped buckets. A key shares its time with the others in
 /// its group.
 const GROUPS: u64 = 1 << 16;
-/// The maximum number of requests of ended generations that are remembered one by one. Their retries are recognised
-/// even without an `Idempotency-Age`, the header in which a client says how long ago its first attempt was.
+/// The maximum number of ended requests that are remembered.
 const ENDED_REQUESTS_MAX: usize = 1 << 20;
 
 /// Why a row is removed.
@@ -87,8 +89,10 @@ struct Removals {
     ended_requests: HashSet<EndedRequest>,
 }
 
-/// Identifies a request to a key. A write id combines hashes of the `Idempotency-Key` and of the content. Only the
-/// first is kept, because the same PUT has another content type once its bucket holds documents.
+/// Identifies a request to a key, by the key's token and the hash of the `Idempotency-Key`.
+///
+/// A write id has a hash of the content in its low bits. That part is left out, because the same PUT has another
+/// content type once its bucket holds documents.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct EndedRequest {
     token: u64,
@@ -181,6 +185,7 @@ impl RemovedReceipts {
 
         let state = &mut *self.state.lock();
         match removal {
+            // The noted time is an exclusive bound, so it is 1 µs after the receipt.
             Removal::Reaped => state.reaped.raise(key, latest_us.saturating_add(1)),
             Removal::Ended => {
                 state.ended.raise(key, latest_us.min(now_us) + 1);
@@ -202,8 +207,10 @@ fn may_be_retried(receipt: &Receipt, now_us: u64) -> bool {
 }
 
 impl StoreCore {
-    /// Notes the receipts of a row. Call it before the row's removal is queued: if this write fails, the engine fails
-    /// the writes that were queued after it, and so the row stays (E6).
+    /// Notes the receipts of a row that is about to be removed, and queues the write that saves the times.
+    ///
+    /// Call it before the row's removal is queued. If this write fails, the engine also fails the writes that were
+    /// queued after it, so the row cannot go without the times being saved (E6).
     pub(in crate::store) fn note_removal(
         self: &Arc<Self>,
         access: &KeyAccess<'_>,

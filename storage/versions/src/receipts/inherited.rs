@@ -23,7 +23,8 @@ use crate::{ActorId, Dot, Metadata, Object};
 const ID_MASK: u64 = 0x5bd1_e995_c2b2_0000;
 /// The counter in the dot of an inherited receipt. No write has this counter.
 const INHERITED_COUNTER: u64 = 0;
-/// The actor in that dot, in an eventual bucket. Any will do except [`ActorId::REGISTER`], whose receipts stay longer.
+/// The actor in that dot, in an eventual bucket. It only has to differ from [`ActorId::REGISTER`], which marks the
+/// receipts of linearizable keys and makes them stay longer.
 const EVENTUAL_ACTOR: ActorId = ActorId(1);
 
 impl Object {
@@ -31,10 +32,12 @@ impl Object {
     /// [write of a conversion](crate::Attempt::inherited). The row must have been merged from all replicas.
     pub fn requests_to_inherit(&self, now_us: u64) -> Bytes {
         let mut receipts = self.receipts();
-        // The row has what all replicas hold, so no receipt has to wait for an absent one.
+        // Drop the receipts that are too old or too many. A row normally keeps some of them until every replica has
+        // seen their writes. This row was merged from all replicas, so `u64::MAX` says that none has to stay for that.
         receipts.forget(now_us, u64::MAX);
 
-        // Only the latest `KEPT` are passed on: as many as a row remembers at any rate of writes.
+        // Only the latest `KEPT` are passed on. That is the number of receipts that a row is guaranteed to keep,
+        // however often it is written.
         let of_clients = Vec::from_iter(receipts.iter().filter(|receipt| receipt.has_idempotency_key()));
         let first = of_clients.len().saturating_sub(Receipts::KEPT);
 
@@ -50,13 +53,15 @@ impl Object {
 }
 
 impl Receipts {
-    /// Adds the [requests of the last generation](Object::requests_to_inherit). `written` is the dot of the converted value.
+    /// Adds an inherited receipt for each id in `requests`, which comes from [`Object::requests_to_inherit`]. `written`
+    /// is the dot of the converted value, and only shows whether the key is now a register.
     pub(crate) fn inherit(&mut self, requests: &[u8], written: Dot, now_us: u64) {
         let actor = if written.actor == ActorId::REGISTER { ActorId::REGISTER } else { EVENTUAL_ACTOR };
         let dot = Dot { actor, counter: INHERITED_COUNTER };
 
         let mut reader = Reader::new(requests);
         while let Ok(id) = reader.u64() {
+            // The receipt is dated now, so its retry window begins again.
             self.add(Receipt::new(id ^ ID_MASK, dot, now_us));
         }
     }

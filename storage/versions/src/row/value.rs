@@ -1,22 +1,35 @@
 //! Applies a client's write of a plain value to its row: a PUT, a DELETE, or a new TTL.
 //!
 //! `row.rs` calls [`write()`] once it knows that the write is not a retry to be replayed, and that its condition holds.
-//! Most of this file decides which versions the write replaces: those that its client has seen, and expired ones that
-//! no replica can have renewed. The rest limits the number and the size of siblings.
+//! In the usual case it is Dynamo's rule. Say the row has the siblings `a` and `b`, and a client that has read only `a`
+//! PUTs `c`. Then `c` gets a new dot and replaces `a`, and `b` stays as its sibling. The write also leaves a receipt in
+//! the row, by which a retry is recognised.
 //!
-//! A write that cannot be decided from this replica's row alone is refused with [`Refusal::Behind`]. The coordinator
-//! then reads the other replicas and tries again. The write's `findings` say how that went: `is_final` means that the
-//! write must now be decided, and `is_weak` that no majority was read. `knows_quorum` holds if the row has all that a
-//! quorum held.
+//! The rest of this file is the exceptions: which other versions a write replaces or spares, and the limits on
+//! siblings.
 //!
-//! The write is a `Change`. Three less common kinds of write have their own rules here:
+//! # The arguments
 //!
-//! - A write with `further_versions` stores several siblings in one step. The code says that they are *beside* its own
-//!   version.
-//! - A plain overwrite that has missed a version at another replica is written again, to replace that version. This is
-//!   its *second round*, and `findings.first_round` has its first dot.
-//! - A retry must not undo later writes. So a write leaves a receipt in `history`, the row's decoded receipts, and also
-//!   stores the receipts that its client's context cites.
+//! - `change` is the write. `change.attempt` says whether it is a retry, and since when its client has been trying.
+//! - `history` is the row's receipts, decoded. It is `None` if the write leaves no receipt.
+//! - `facts` is what this node knows, such as the time, its storage instance (`actor`), and what every replica has seen
+//!   (`stable`).
+//!
+//! # Asking the other replicas
+//!
+//! If this replica's row is not enough to decide, the write is refused with [`Refusal::Behind`]. The refusal's context
+//! names versions that must be fetched; here it is always empty. The coordinator reads the other replicas, and calls
+//! again. The change then says how that read went:
+//!
+//! - `knows_quorum()`: the row has all that a quorum held.
+//! - `findings.is_weak`: no majority was read.
+//! - `findings.is_final`: the coordinator will read no more, so `Behind` is not allowed.
+//!
+//! # Two rare kinds of write
+//!
+//! - A write with `further_versions` stores several siblings in one step. They are *beside* its own version.
+//! - If a blind overwrite has missed a version at another replica, its coordinator writes it again, to replace that
+//!   version. This is its *second round*, and `findings.first_round` has its first dot.
 
 use rondo_simulation::{mutant, reached};
 
@@ -48,7 +61,7 @@ pub(super) fn write(
     }
     let replaced = with_expired(seen.clone(), row, change, facts)?;
 
-    // The versions beside the write's own get the counters just below this dot.
+    // This also reserves the counters just below the new dot, one for each version beside the write's own.
     let dot = facts.fresh_dot_after(count_beside(change), row, &seen)?;
     let expires_us = facts.expires_us(change.expiration());
 
@@ -60,20 +73,23 @@ pub(super) fn write(
 
     let size_before = SizeBeforeWrite::measure(row, change, facts);
 
-    // This storage instance has not written the key between its previous dot and the new one. So the client's context
-    // can cover all the counters in between: after dots 10 and 25, it covers 11 to 25, and needs no gap. A fallback may
-    // have forgotten its writes up to the counter `knows_after`, so the range begins no lower.
+    // Keep the context for the response compact. A storage instance has one counter for all keys, so its dots in this
+    // key may be 10 and then 25. No version of the key has the dots in between, so the context can cover 11 to 25 as
+    // one range. A fallback may have forgotten its writes up to the counter `knows_after`, so there the range begins no
+    // lower. On a replica, `knows_after` is 0.
     let previous_counter = row.context.highest(dot.actor).max(facts.knows_after);
     seen.insert_range(previous_counter, dot);
 
     let first_counter = first_counter(row, change, facts);
     let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
     let version = Sibling { dot, value: change.value.clone(), metadata };
+    // This removes the versions in `replaced`, and adds the new one.
     row.update_knowing(facts.knows_after, &replaced, version);
     if change.further_versions.is_some() {
         write_beside(row, change, dot, &mut history, facts);
     }
 
+    // The *shown* versions are those that a reader gets: not deleted, expired, or hidden by a later write.
     let siblings = row.shown(now_us, change.conflict).count();
     size_before.check_growth(row, siblings, change)?;
     leave_receipt(row, change, dot, &mut history);
@@ -155,7 +171,7 @@ pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
     seen
 }
 
-/// Whether a write without a context is concurrent with all versions.
+/// Whether a write without a context replaces nothing, and so becomes a sibling of all versions.
 fn adds_sibling(change: &Change) -> bool {
     if change.further_versions.is_some() || change.blind == BlindPut::Overwrite {
         return false;
@@ -196,11 +212,14 @@ fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change)
 
 /// Stores the receipts that the client's context cites, for versions that have not reached this replica (V14).
 ///
+/// A context can carry (*cite*) the receipts of the versions that its client has read. They are needed here:
+///
 /// 1. Ann PUTs `a`. Only n1 stores it, and her response is lost.
 /// 2. Bob reads `a` at n1, and PUTs `b` with that context at n2.
 /// 3. Ann retries at n2. Without the receipt that Bob's context has brought, `a` would replace `b`.
 ///
-/// If the row has another attempt of a cited request, that version is added to `seen`, and is replaced too (V11).
+/// If Ann's retry has reached n2 before Bob's write, the row has a second version of `a`, with another dot. That
+/// version is added to `seen`, so that Bob replaces it too (V11).
 fn keep_cited(
     history: &mut RequestHistory,
     row: &Object,
@@ -225,9 +244,10 @@ fn keep_cited(
             seen.insert(duplicate.dot);
         }
 
-        // A citation does not say whether a fallback made the attempt, and a fallback may have forgotten its earlier
-        // attempts. A `knows_after` just below its own counter says that this attempt has replaced no earlier one, so
-        // their receipts stay. Receipts store the field from cluster version 11 on.
+        // A receipt implies that its attempt has replaced the earlier attempts of the same storage instance, down to
+        // the counter `knows_after`. That is wrong for a fallback, which may have forgotten them, and a citation does
+        // not say whether a fallback made the attempt. So this receipt is set to imply nothing. `has_fallback_receipts`
+        // is true from cluster version 11 on, where receipts store the field.
         if facts.has_fallback_receipts {
             cited.knows_after = cited.dot.counter.saturating_sub(1);
         }
@@ -249,6 +269,7 @@ fn with_expired(
     facts: &WriteFacts<'_>,
 ) -> Result<CausalContext, Refusal> {
     let is_full = row.siblings.len() >= usize::from(change.siblings_max);
+    // An expired version is an obstacle if it uses up the limit on siblings, or if the write requires an absent key.
     let needs_room = is_full || change.condition == Some(Condition::Absent);
 
     for version in row.siblings.iter().filter(|version| version.has_expired(facts.now_us)) {
@@ -276,10 +297,12 @@ fn with_expired(
 
 /// Gives the version that readers get a new TTL (V9), and returns it.
 fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &WriteFacts<'_>) -> Sibling {
-    // Of two TTLs of a version, a merge keeps the one with the higher `renewed_us`. From cluster version 8 on, that
-    // number just counts the renewals, so its minimum is 0. A renewal has read a quorum, so its count exceeds that of
-    // every acknowledged renewal. Before version 8 it is the time, by which a failed attempt could win over a later
-    // renewal.
+    // If two replicas have different TTLs for a version, a merge keeps the one with the higher `renewed_us`.
+    // `row.renew` raises that number, to at least `renewed_us_min`:
+    //
+    // - From cluster version 8 on (`keeps_receipts`), it just counts the renewals. A renewal has read a quorum, so its
+    //   count exceeds that of every acknowledged renewal.
+    // - Before version 8, it is the time of the renewal.
     let renewed_us_min = if facts.keeps_receipts(row) { 0 } else { facts.now_us };
 
     let shown = row.shown(facts.now_us, change.conflict).next().map(|version| version.dot);
@@ -310,7 +333,9 @@ fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, history: &mut Opti
     }
 }
 
-/// The size of a key's values up to which a write may add a sibling.
+/// The size of a key's values up to which a write may add a sibling. It is the lower of two limits: one from the
+/// bucket's limit on siblings, and one from the node's memory. Until the write knows what a quorum has, the first is
+/// only `ALONE_BYTES_MAX`.
 fn values_bytes_max(change: &Change, facts: &WriteFacts<'_>) -> usize {
     let of_bucket = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
     let of_node = facts.node.siblings_bytes_max();
@@ -324,7 +349,8 @@ fn values_bytes_max(change: &Change, facts: &WriteFacts<'_>) -> usize {
     of_bucket.min(of_node)
 }
 
-/// The size of a row before a write. Merges can take a row beyond every limit, so only a write that makes it larger is refused.
+/// The size of a row before a write. Merges can take a row beyond every limit, so only a write that makes it larger is
+/// refused.
 struct SizeBeforeWrite {
     /// The versions that a reader gets.
     shown: usize,
@@ -333,7 +359,8 @@ struct SizeBeforeWrite {
     bytes: usize,
     /// The size of the values up to which this write may add a sibling.
     bytes_max: usize,
-    /// What a refusal tells the client, so that its next write resolves the siblings. `None` if no limit is near.
+    /// The context of all versions, and their receipts. A refusal gives them to the client, whose next write then
+    /// replaces all siblings. `None` if this write cannot exceed a limit.
     resolving: Option<(CausalContext, Citations)>,
 }
 

@@ -28,6 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 impl Driver {
     /// Whether a read may begin at once: the bucket has no fence, and still has the N for which the read was `planned`.
     /// If not, it needs [`n_after_fence`](Self::n_after_fence).
+    ///
+    /// A `FirstN` is the N that a bucket got while it was empty, which is the N that changes under a fence. Later
+    /// changes, of a bucket with data, are in the topology and do not concern this file.
     pub(crate) fn may_read_with(&self, bucket: &str, planned: FirstN) -> bool {
         if mutant("reads for the former N") {
             return true;
@@ -39,8 +42,8 @@ impl Driver {
     /// Waits until the bucket has no fence, and returns its N.
     ///
     /// A strict read fails if the fence is still there at the deadline. A sloppy read waits for a third of its time,
-    /// and then uses the N that this node knows. Either fails if the bucket has got another mode, because the read was
-    /// prepared for the former one.
+    /// and then uses the N that this node knows. Either fails if the bucket gets another mode (a new generation) during
+    /// the wait, because the read was prepared for the former mode.
     pub(crate) async fn n_after_fence(
         &self,
         bucket: &str,

@@ -1,15 +1,26 @@
 //! Takes the steps of one conversion, on the node that the catalogue names as its *runner*.
 //!
-//! A conversion gives a bucket with data another mode or N. The first two steps, `Draining` and `Copying`, close the
-//! bucket to clients and copy its keys to a temporary *staging bucket*. They need the operator's [`Order`], which only
-//! the first runner has, and any failure undoes them. Then one edit of the catalogue drops the old rows. From there on
-//! the conversion can only go forward: `Filling` writes the keys back, and `Cleaning` deletes the copy. These two steps
-//! are retried until they succeed, and another node can resume them.
+//! A conversion gives a bucket with data another mode or N. It copies the keys aside, drops the old rows, and writes
+//! the keys back. Each step begins with an edit of the bucket's entry in the catalogue:
+//!
+//! ```text
+//! edit     step      what happens
+//!          Draining  The bucket is closed to clients. The members finish their writes.
+//! freeze   Copying   The stores fence the bucket. The keys are copied to a temporary staging bucket.
+//! switch   Filling   The bucket has its new properties and has lost its old rows. The keys are written back.
+//! open     Cleaning  The bucket is open again. The staging bucket is emptied.
+//! end
+//! ```
+//!
+//! The first two steps need the operator's [`Order`], which only the first runner has. Any failure *undoes* them: the
+//! conversion jumps to `Cleaning`, with the bucket unchanged. After `switch` it can only go forward, so the last two
+//! steps are retried until they succeed, and another node can resume them.
 //!
 //! At any time, an operator can cancel the conversion, or another node can take it over. So the runner keeps checking
 //! the catalogue. It also reports its progress there, which shows the other nodes that it is alive.
 //!
-//! The staging bucket's values are *pages*, each a list of `Item`s. An item is one key with its value and its receipts.
+//! The staging bucket's values are numbered *pages*, each a list of `Item`s. An item is one key with its value and its
+//! receipts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +91,7 @@ impl Runner {
 
     async fn take_steps(&self, order: Option<Order>) {
         let is_early = self.is_in(ConversionStep::Draining) || self.is_in(ConversionStep::Copying);
+        // A runner that has taken over has no order, so it cannot continue the first two steps.
         let prepared = match &order {
             Some(order) => self.prepare(order).await,
             None if is_early => Err("the node that ran it has stopped".into()),
@@ -91,8 +103,9 @@ impl Runner {
             Err(why) => Some(self.with_full_disk(why).await),
         };
 
-        // This changes nothing if the conversion has reached `Filling`. So it is done whether or not `prepare` failed,
-        // and its result says what comes next: an edit that seems to have failed may have been made.
+        // `prepare` can report a failure although its last edit was made, for example after a timeout. So only the
+        // catalogue can say what comes next. This edit undoes a conversion that is still in its first two steps, leaves
+        // any other alone, and returns the state that results.
         let conversion = self.undo_if_early().await;
         if let Some(why) = failure
             && is_over(conversion)
@@ -160,8 +173,8 @@ impl Runner {
         let closed_us = self.now_us();
 
         self.advance(move |entry, writes| Ok(entry.freeze(id, node, writes))).await?;
-        // This is the highest round of any leader of registers. The converted registers must begin above it, or their
-        // ETags could go back.
+        // A register's ETag includes the round (term number) of its leader. This is the highest round so far. The
+        // converted registers must begin above it, or their ETags could go back.
         let round = self.await_members(ConversionStep::Copying).await?;
 
         let before = self.shared.buckets.get(&self.name);
@@ -187,7 +200,8 @@ impl Runner {
         self.advance(move |entry, writes| entry.switch(id, node, &fields, &copied, &topology, writes)).await
     }
 
-    /// Waits until every member has confirmed this step. Returns the highest round that any has promised.
+    /// Waits until every member has put this step into force and has finished its earlier work on the bucket. Returns
+    /// the highest round that any member has promised to a leader of registers.
     async fn await_members(&self, step: ConversionStep) -> Result<Round, String> {
         let request = StepRequest { bucket: self.name.clone(), id: self.id, step };
         let until = self.shared.clock.now() + MEMBERS_PATIENCE;
@@ -211,6 +225,7 @@ impl Runner {
         let mut bytes = 0;
         let mut after = None;
         loop {
+            // This is a page of the listing, which can become several pages of the staging bucket.
             let page = source.list(after).await?;
             if let Some(key) = page.locked {
                 return Err(format!("the key {key:?} has an unfinished transaction"));
@@ -311,8 +326,10 @@ impl Runner {
         Ok(())
     }
 
-    /// Whether the bucket can be written with its new N. A bucket that was ever resized gets its N from the topology,
-    /// and registers cannot be written until that N equals the property `n`.
+    /// Whether the bucket can be written with its new N.
+    ///
+    /// If a bucket's N has ever changed while it had data (a *resize*), the N in force is the one in the topology,
+    /// which can lag behind the property `n`. A linearizable bucket cannot be written until the two are equal.
     fn has_its_n(&self, bucket: &Bucket) -> bool {
         let Some(view) = (self.driver.newest_view)() else { return false };
         !bucket.is_linearizable() || view.replication(&self.name, bucket.first_n()) == bucket.n.into()
@@ -376,7 +393,8 @@ impl Runner {
         if has_advanced { Ok(()) } else { Err(INTERRUPTED.into()) }
     }
 
-    /// Edits the bucket's entry in the catalogue, and returns the result of the call of `edit` that was decided.
+    /// Edits the bucket's entry in the catalogue. `edit` may be called several times, and this returns the result of
+    /// the call whose writes the voters have decided on.
     async fn edit<T: Send + 'static>(
         &self,
         edit: impl Fn(BucketEntry<'_>, &mut Writes) -> Result<T, BucketError> + Send + 'static,
