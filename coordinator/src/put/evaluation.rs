@@ -1,18 +1,25 @@
 //! Makes a conditional write wait for other nodes that are evaluating a condition on the same key (C31).
 //!
 //! Normally all nodes send the conditional writes of a key to one replica, its *evaluator*. While that role moves, two
-//! replicas may both act as the evaluator. Each has read a quorum, so at least one has learnt of the other
-//! ([`evaluators`](crate::evaluators) explains how). This file is the step between that read and the evaluation.
+//! replicas may both act as the evaluator, and both could find a key absent and create it. But each first reads a
+//! majority, and replicas report who else has read the key for a condition ([`evaluators`](crate::evaluators)). So at
+//! least one learns of the other. This file is the step between that read and the evaluation:
 //!
-//! Usually there is no other evaluator, and the step sends no message. Otherwise the write asks each of them until it
-//! gives permission, and then reads again. An evaluator that does not reply is *left out*: the write continues without
-//! its permission, because a dead or frozen node must not hold up its successor.
+//! 1. B has read the key for Bob's write, and asks its own record of evaluators for permission (`evaluate`). Usually
+//!    that is granted at once, without any message.
+//! 2. This time the record names A, which is working on Ann's write. B asks A again and again (`MayEvaluate`).
+//! 3. A gives permission once a majority has Ann's write (`is_evaluating`).
+//! 4. B reads the key again, finds her version, and goes back to step 1. This time A counts as `asked`.
 //!
-//! `evaluate` first asks this node's own record of evaluators, through `Action::RequestPermission`. The reply either
-//! grants permission, names the nodes to ask, or says that this node is shutting down. In the last case the write is
-//! *handed over*: it is forwarded to the *successor*, the next replica in the preference list.
+//! An evaluator that does not reply is *left out*: the write continues without its permission, because a dead or frozen
+//! node must not hold up its successor.
 //!
-//! Once it has permission, the write keeps other evaluators waiting until a majority has stored it (`is_evaluating`).
+//! A node that is shutting down gives its own writes no permission, because other evaluators will soon be unable to ask
+//! it. It *hands them over*: it forwards them to its *successor*, the next replica in the preference list.
+//!
+//! `Write` is the state machine of the request. Its `plan` has the replicas and the quorum, and `plan.this` is this
+//! node. Its `steps` are the operations whose results are outstanding. `update` makes the store evaluate the condition
+//! and write the version. `fail_here` records that this node will not store the write.
 
 use std::time::Duration;
 
@@ -37,7 +44,7 @@ use crate::{Action, Actions, Now};
 /// The other evaluators of the key, once the write has learnt of any.
 #[derive(Debug)]
 pub(super) struct OtherEvaluators {
-    /// The write's place in the order in which evaluators give way to each other.
+    /// Decides between two evaluators that ask each other at once. The write with the lower ticket goes first.
     ticket: Ticket,
     /// The evaluators that have yet to give permission.
     awaited: Vec<AwaitedEvaluator>,
@@ -55,7 +62,8 @@ struct AwaitedEvaluator {
     sent_at: Now,
     /// How long its reply may take.
     patience: Duration,
-    /// The earliest time at which the node may be left out.
+    /// Until this time the node is presumed active, and is not left out even if its reply is overdue or a request
+    /// fails.
     awaited_until: Now,
 }
 
@@ -66,7 +74,8 @@ impl Write {
             return false;
         }
 
-        // Every site renews a TTL by itself, because a renewal conflicts with no other write.
+        // A renewal of a TTL that involves only the client's site (`stays_in_site`) waits for no evaluator, because a
+        // renewal conflicts with no other write.
         let is_local_renewal = self.request.stays_in_site() && self.request.change.renews();
         let is_supported = self.plan.scope.view.cluster_version() >= ClusterVersion::EVALUATORS;
         is_supported && !is_local_renewal
@@ -137,6 +146,7 @@ impl Write {
     /// Handles this node's decision on whether the write may evaluate its condition.
     pub(super) fn on_permission(&mut self, permission: EvaluationPermission, now: Now, actions: &mut Actions) {
         if self.is_answered {
+            // The request has already failed, for example at its deadline, so the write must not begin.
             return self.fail_here(actions);
         }
 
@@ -147,6 +157,7 @@ impl Write {
         }
     }
 
+    /// Begins to wait for the permission of these evaluators.
     fn ask_evaluators(&mut self, ticket: Ticket, evaluators: &[Evaluator], now: Now, actions: &mut Actions) {
         reached("other evaluators asked");
 
@@ -192,6 +203,7 @@ impl Write {
         !self.is_answered && self.other_evaluators.as_ref().is_some_and(|others| !others.awaited.is_empty())
     }
 
+    /// Leaves out the evaluators that are overdue, and asks again those that have refused or failed.
     pub(super) fn on_evaluators_wake(&mut self, now: Now, actions: &mut Actions) {
         // A late wake-up means that this node was stopped or starved. A reply may have arrived and still be unread, so
         // the lost time does not count against the evaluators.
@@ -246,6 +258,7 @@ impl Write {
 
         match result {
             Ok(ReplicaReply::MayEvaluate(true)) => self.stop_waiting_for(from, now, actions),
+            // Its own write is still under way, so it stays awaited.
             Ok(ReplicaReply::MayEvaluate(false)) => reached("other evaluators waited for"),
             // After an error, the request is repeated only while the node is presumed to be active.
             _ if now < evaluator.awaited_until => {}
@@ -313,6 +326,7 @@ impl Write {
         match self.phase {
             Phase::Unwritten | Phase::Forwarding(_) => false,
             Phase::Reading | Phase::Updating => !self.is_answered,
+            // In these phases the version exists, and is being sent to the replicas.
             Phase::FirstRound(_) | Phase::SecondRound(_) => !self.has_failed() && !self.is_seen_by_next_evaluator(),
         }
     }
@@ -331,6 +345,7 @@ impl Write {
 
         let level = if self.request.stays_in_site() { ConsistencyLevel::LocalQuorum } else { ConsistencyLevel::Quorum };
         let majority = self.plan.anew(QuorumPurpose::Write(level)).quorum;
+        // The acknowledgement of a fallback does not count, because it does not put the version on a replica.
         majority.is_met_by(|replica| self.plan.quorum.has_voted_itself(replica))
     }
 }

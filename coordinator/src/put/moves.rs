@@ -1,19 +1,29 @@
 //! Lets a write continue when its partition moves to other replicas while it runs (C15).
 //!
-//! Every operation carries the epoch for which it was planned. A replica refuses an operation that was planned for an
-//! outdated set of replicas, and names the current ones. The write then continues with those. Acknowledgements from
-//! replicas that stay remain valid. All other replicas are asked, or asked again, which costs one round trip.
+//! Every operation carries the epoch for which it was planned. A replica refuses one that was planned for outdated
+//! replicas. Its refusal has `MovedReplicas`: the replicas that it knows, and in `since` the epoch in which they last
+//! changed. For example:
 //!
-//! If this node's own store refuses the write, nothing is stored yet. So the write begins again, here or at one of the
-//! current replicas. But once the write is stored here, this node coordinates it to the end, even if it is no longer a
-//! replica. Another coordinator would give the write a second dot (C1).
+//! 1. A plans a write for A, B and C in epoch 7, stores it, and sends it. B acknowledges it.
+//! 2. C refuses: since epoch 8, writes go to A, B, C and D.
+//! 3. A switches its plan to epoch 8 (`follow`). B's *vote*, its acknowledgement, stays valid.
+//! 4. A sends the write to C again, and to D (`ask_current_replicas`). That costs one round trip.
 //!
-//! The write's `plan` holds the replicas, their epoch and their votes (acknowledgements). A refusal carries
-//! `MovedReplicas`: the replicas that the refusing node knows, and in `since` the epoch in which they last changed. A
-//! *step* is an operation whose result is outstanding, and is *outdated* if its acknowledgement would no longer count.
-//! `phase.round()` is `None` until this node's store has given the write its dot.
+//! There are three ways into this file:
 //!
-//! A write also begins again if its bucket gets another N before the write is stored (`on_other_n`).
+//! - Another replica refuses, as above (`follow_refusal`).
+//! - This node's own store refuses (`on_moved_here`).
+//! - The bucket has got another N before the write was stored (`on_other_n`).
+//!
+//! What happens next depends on whether this node's store has given the write its dot. Until then, `phase.round()` is
+//! `None`, and the write can begin again, here or at another replica. Afterwards, the write is in a *round*, in which
+//! its version is sent to the replicas. This node then coordinates it to the end, even if it is no longer a replica,
+//! because another coordinator would give it a second dot (C1).
+//!
+//! The write's `plan` holds the replicas, their epoch and their votes. Its *write set* has all nodes that take writes,
+//! which during a move are the old replicas and the new ones. To `reopen` a replica is to discard its vote and mark it
+//! as not asked. A *step* is an operation whose result is outstanding. It is *outdated* if its acknowledgement would no
+//! longer count.
 
 use rondo_ring::{Epoch, FirstN, NodeId, Phase as MovePhase};
 use rondo_storage::store::StoreError;
@@ -39,14 +49,15 @@ impl Write {
             return self.repeat_here(now, actions);
         }
 
-        // The write has learnt from another node that this node is a replica, but this node's store does not know yet.
+        // The refusal names nothing newer than the plan. So the write has learnt from another node that this node is a
+        // replica, but this node's store does not know yet. Try again a little later.
         let is_store_behind = replicas.since <= self.plan.epoch;
         if is_store_behind && !self.is_answered {
             return self.schedule_retry(step, now, actions);
         }
 
-        // Give up on this node's store. A refused merge costs only this node's vote, because the version already
-        // exists. After any other refusal, the write is forwarded or fails.
+        // Give up on this node's store. `Merge` stores a version that already exists, so its refusal costs only this
+        // node's vote. After any other refusal, the write is forwarded or fails.
         if step.task == ReplicaTask::Merge {
             self.on_commit_failed(now, actions);
         } else {
@@ -57,6 +68,7 @@ impl Write {
     /// Begins again, because the bucket has got another N. The replicas for the old N may not be those that serve
     /// reads, so a read could miss the acknowledged write.
     pub(super) fn on_other_n(&mut self, n: FirstN, now: Now, actions: &mut Actions) {
+        // It is too late to begin again, so this counts as a failure of this node's store.
         if self.is_answered || self.phase.round().is_some() {
             return self.on_store_error(StoreError::GivenUp, now, actions);
         }
@@ -75,7 +87,8 @@ impl Write {
     pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
         match self.phase.round() {
             None => self.restart(now, actions),
-            // The store was to write the version again with a later dot, for a second round. Ask it once more.
+            // The write has found concurrent versions, and the store was to write it again so that it replaces them.
+            // Ask the store once more.
             Some(ReplicationRound { here: LocalCommit::Rewriting, .. }) => self.update(actions),
             Some(round) => {
                 self.merge_here(round.version.object.clone(), actions);
@@ -96,7 +109,8 @@ impl Write {
 
     /// Sends the write to the replicas that the plan has now, after another replica has refused this step.
     pub(super) fn ask_current_replicas(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
-        // If the step is outdated, the replica was already sent what it needs.
+        // If the step is outdated, an earlier refusal has already changed the plan, and the replica was sent the write
+        // again then.
         if !refused.is_outdated {
             // Mark the replica as not asked yet, so that it gets the write again.
             self.plan.quorum.reopen(refused.node);
@@ -106,8 +120,8 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Switches the plan to the reported replicas if they are newer. Returns true if the refused operation can be
-    /// repeated.
+    /// Switches the plan to the reported replicas if they are newer. Returns true if the refused operation is worth
+    /// repeating, because the plan is now newer than the one with which that operation was sent.
     fn follow(&mut self, replicas: &MovedReplicas, now: Now, actions: &mut Actions) -> bool {
         // After the deadline the remaining replicas get hints. Hinted handoff finds the current replicas by itself.
         if now >= self.request.deadline {
@@ -152,7 +166,7 @@ impl Write {
         }
 
         // Several moves may lie between the two plans. So a replica that was joining or leaving in the old plan may
-        // have left, and returned without the write.
+        // have left, and returned without the write. One that a fallback stands in for is not asked again.
         let was_moving = !old_plan.quorum.is_in_all_sets(node);
         let has_fallback = self.fallbacks.asked().iter().any(|(_, replica)| *replica == node);
         was_moving && !has_fallback
@@ -170,7 +184,8 @@ impl Write {
         // A node that is no longer a replica needs no hint.
         self.phase.round_mut().missed_replicas.retain(|replica| self.plan.takes_writes(*replica));
 
-        // `on_missed` arranges a hint, but only for a replica that is marked as failed.
+        // `on_missed` arranges a hint for a replica that is marked as failed, and ignores any other. So after these two
+        // loops, the new replicas that are down get hints.
         for replica in self.plan.down_in_write_set() {
             self.plan.quorum.fail(replica);
         }
@@ -193,7 +208,7 @@ impl Write {
         replicas.retain(|replica| self.plan.quorum.is_open(*replica));
         self.send_to(&replicas, &object, now, actions);
 
-        // This node may have given up the partition, and now receives it again.
+        // This node's own vote was reopened, because it may have dropped the partition and now receives it again.
         if self.plan.quorum.is_open(self.plan.this) {
             self.merge_here(object, actions);
         }
@@ -218,7 +233,8 @@ impl Write {
         self.decide_kind();
         self.reset_fallbacks();
 
-        // `Unknown` means that a node to which the write was forwarded may have stored it.
+        // `Unknown` means that a node to which the write was forwarded may have stored it. `begin` chooses a
+        // coordinator afresh. `coordinate` makes it this node, which must be a replica (`owns`).
         match self.earlier_outcome {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),

@@ -5,8 +5,12 @@
 //! the other copy has seen it and no longer has it. That makes a document an observed-remove map (Shapiro et al., "A
 //! comprehensive study of CRDTs", 2011).
 //!
-//! The rest of Rondo sees a document as an object with a single sibling, which this file derives from the entries. The
-//! sibling's value is empty until [`Object::render`] is called.
+//! For example, Ann patches `/price` at n1 while Bob patches `/stock` at n2. Each write replaces only the entry that
+//! its client has seen at that path, so the merge has both new entries, and readers get both changes.
+//!
+//! The rest of Rondo sees a document as an object with a single sibling, which this file derives from the entries. That
+//! sibling has the ETag and the metadata. Its value is empty until [`Object::render`] is called. In a *summary*, which
+//! listings and watches use, the document has no fields, and the value holds only the length of the JSON.
 //!
 //! To follow a write, start at `document/write.rs`. A read is in `document/shown.rs`, and a merge in
 //! `document/merge.rs`. All of them keep these rules:
@@ -26,7 +30,8 @@
 //!   a write sets another TTL or deletes the document.
 //!
 //! A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Readers get
-//! only the last life, and the earlier ones have *ended*.
+//! only the last life. The earlier ones have *ended*, but their entries stay for a while, because another replica may
+//! have renewed the TTL in time. `life.has` is true for the entries of the last life, and `life.shows` for its fields.
 //!
 //! The submodules define their own further terms. In their examples, Ann and Bob are clients.
 
@@ -151,6 +156,7 @@ impl Document {
     /// left out so that a retry does not change the ETag.
     fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
         let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
+        // `combined_dot` hashes the heads in this order, which is the same on every replica.
         heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
 
         let mut metadata = Metadata::default();
@@ -275,14 +281,15 @@ impl Object {
     pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
         let Some(sibling) = self.document_sibling() else { return Vec::new() };
 
-        // If `seen` also covers expired lives, the seen fields carry the context of the last life. The client's PUT
-        // then uses that context, and so leaves the expired fields alone.
+        // `seen` may also cover the entries of ended lives, which the client was not shown. Its PUT must not replace
+        // those. So the seen fields then carry the context of only the last life, and the PUT uses that instead.
         let last_life = self.context_of_last_life().filter(|last_life| !last_life.covers(seen));
         let budget = HashBudget::for_response(version, seen, &sibling.metadata);
         seen_fields::of_entries(&self.entries().to_vec(), last_life.as_ref(), budget)
     }
 
     /// The [seen fields](Self::seen_fields) for a client that gets a 404, if the object is a document that has expired.
+    /// They hold only the time of that expiry.
     pub fn seen_fields_of_expiry(&self, now_us: u64) -> Option<Vec<u8>> {
         let sibling = self.document_sibling()?;
         if !sibling.has_expired(now_us) {
@@ -324,6 +331,7 @@ impl Object {
         let json_length = u32::try_from(json_length.0).unwrap_or(u32::MAX);
 
         let redundant = self.redundant_heads(document, &Life::of(document.entries.iter()));
+        // `is_summarized` is true for heads and TTL marks, which sort before all other entries.
         let heads_and_marks = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
         let entries = heads_and_marks.filter(|entry| !redundant.contains(&entry.dot)).collect();
 
@@ -333,7 +341,7 @@ impl Object {
     /// Reduces a deleted or expired document to a tombstone: its heads and TTL marks. Returns whether it had more.
     pub(crate) fn shrink_document(&mut self) -> bool {
         let held = &self.as_document().entries;
-        // The document is dead, so if it still has a value, it has expired.
+        // This is called only for a deleted or expired document. A deleted one has no value.
         let has_expired = self.has_value();
 
         // Heads and TTL marks stay (`is_summarized`). The exception is the head of a concurrent delete, which would
@@ -350,7 +358,8 @@ impl Object {
 
     /// The context of a document without the writes of its ended lives. `None` if it has no ended life.
     ///
-    /// A reader has not seen those writes, and it may yet turn out that another replica has renewed them.
+    /// A reader was not shown those writes, so its own write must not replace them. They become visible again if it
+    /// turns out that another replica has renewed the TTL.
     pub(crate) fn context_of_last_life(&self) -> Option<CausalContext> {
         let entries = &self.document.as_ref()?.entries;
         let life = Life::of(entries.iter());

@@ -1,20 +1,27 @@
 //! The catalogue's housekeeping: the requests and proposals that no client asks for. It runs on every tick.
 //!
 //! The catalogue is a chain of *editions*. Each edition names the voters that decide its successor by Paxos. `known()`
-//! is the latest edition that this node has, and `state()` holds its votes on the next. A `ClusterSituation` is the caller's
-//! view of the cluster: the topology, the members that are down, and whether this node serves requests yet.
+//! is the latest edition that this node has, its `position()` is its place in the chain, and `state()` holds this
+//! node's votes on the next. A `ClusterSituation` has the topology, the members that are down, and whether this node
+//! serves.
 //!
-//! A node proposes a new edition in these cases:
+//! Every new edition takes its voters from the topology. A node proposes one without any edit in these cases:
 //!
 //! - It is *stalled*: it has been waiting for a decision for too long.
 //! - The chain has *forked*: a member knows another edition at the same position (G25).
-//! - It is the *driver*, the live voter with the smallest id, and has downloaded the members' registries, which the
-//!   catalogue must import after an upgrade (G24). The field `takeover` runs that download.
-//! - It is the driver, and the topology has other voters than the catalogue (G23).
+//! - It is the *driver*, the topology's live voter with the smallest id, and the catalogue still has other voters than
+//!   the topology (G23).
+//! - It is the driver, and has downloaded the members' *registries*. Those hold the bucket properties from before the
+//!   upgrade to a catalogue, and the edition imports them (G24). The field `takeover` runs that download.
 //!
-//! If no majority of the catalogue's voters can vote any more, the topology's first voter proposes a *recovery*
-//! instead, which needs the agreement of all members. That happens when voters were given up, or when they *lack
-//! votes*: a voter that was restored from an old disk abstains until the next decision (G14).
+//! A proposal needs a majority of the catalogue's voters. If there can never be one again, a *recovery* continues the
+//! chain instead, with the agreement of all members. That happens when an operator has given up most voters, or like
+//! this:
+//!
+//! 1. The voters are A, B and C. B and C are restored from old disks.
+//! 2. They *lack votes*: they may have forgotten what they voted for, so they abstain until the next decision (G14).
+//!    But A alone cannot make that decision.
+//! 3. After 6 s, both report this to the topology's first voter, which then proposes a recovery.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,6 +45,7 @@ const LOST_VOTES_AFTER: Duration = Duration::from_secs(6);
 /// What the upkeep remembers between two ticks.
 #[derive(Default)]
 pub(super) struct Upkeep {
+    /// When the periodic requests are next sent. This is not a Paxos round.
     next_round: Duration,
     awaited: Option<AwaitedDecision>,
     lost_votes: Option<LostVotes>,
@@ -78,6 +86,7 @@ impl Catalogue {
             self.takeover.clear();
             Vec::new()
         };
+        // `takeover` has no requests left once every member's registry is here.
         let has_all_registries = imports_registries && registry_requests.is_empty();
 
         if now >= self.upkeep.next_round {
@@ -124,6 +133,7 @@ impl Catalogue {
 
     /// Starts or stops the timer that measures how long this node has been waiting for a decision.
     fn update_awaited_decision(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
+        // `votes()` is false while this node abstains.
         let is_waiting = self.state().accepted.is_some() || !self.decisions.votes();
         if !situation.is_serving || !is_waiting {
             self.upkeep.awaited = None;
@@ -153,7 +163,8 @@ impl Catalogue {
         self.are_voters_given_up(situation) || self.has_lost_most_votes()
     }
 
-    /// Whether an operator has given up the catalogue's voters, by recovering the topology or by removing most of them.
+    /// Whether an operator has given up the catalogue's voters since the known edition, by a recovery of the topology,
+    /// or by removing so many that the remaining ones are no majority.
     fn are_voters_given_up(&self, situation: &ClusterSituation<'_>) -> bool {
         // An edition records the epoch of the topology from which it took its voters. An epoch includes the number of
         // recoveries so far.
@@ -238,7 +249,8 @@ impl Catalogue {
         let id = self.random.bits();
         let mut edition = DraftEdition::new(self.table(), situation.topology, id).edition;
 
-        // The recovery's count is one higher than that of the last recovery that this node has agreed to.
+        // An epoch consists of a count of recoveries and a version. The count is one higher than that of the last
+        // recovery that this node has agreed to, so the edition ranks above those of the old chain.
         let Ok(count) = u16::try_from(self.state().recovery.count.saturating_add(1)) else { return };
         let Some(epoch) = Epoch::new(count, edition.epoch.version()) else { return };
         edition.epoch = epoch;

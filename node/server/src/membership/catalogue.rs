@@ -1,25 +1,29 @@
-//! Drives the voters' decisions on the catalogue: the bucket properties and access tokens.
+//! Does the I/O for the voters' decisions on the catalogue: the bucket properties and access tokens.
 //!
-//! The rules are in `gossip/src/consensus/catalogue.rs`. This file sends that state machine's requests, stores its
-//! state, and puts the decided entries into force. A client's change enters at [`Membership::edit`], and the membership
-//! task calls [`Member::tick_catalogue`] on every tick.
+//! The voters decide on one *edition* of the catalogue after another, by Paxos. The rules are in a state machine,
+//! `Catalogue`. This file sends its requests, stores its state, and puts the decided entries into force. When a client
+//! changes a bucket at n1:
 //!
-//! Each decided value of the catalogue is an *edition*. It holds only the recent changes, and the other entries are in
-//! a *base* that many editions share. An edition is on this node's disk before it is in force here. Only the revocation
-//! of a token takes effect at once.
+//! 1. [`Membership::edit`] passes the edit to n1's membership task, whose state is `Member`.
+//! 2. [`Member::tick_catalogue`] sends the state machine's requests. Each voter stores its vote before it responds
+//!    (`answer_catalogue`).
+//! 3. n1 announces the decided edition (`Learn`). Each member stores it, puts it into force (`on_stored`), and confirms
+//!    it. Only the revocation of a token takes effect before it is on disk.
+//! 4. The edit returns the members that have confirmed it.
 //!
-//! Voters that were restored from old disks can decide editions that lack earlier changes. A node that learns such an
-//! edition keeps the lost bucket modes and token revocations in force as *amendments*, and proposes them again (G25).
+//! An edition holds only the recent changes. The other entries are in a *base* that many editions share.
+//! `store::<StoredCatalogue>()` begins to write the state to disk if it has changed, and `once_durable` runs a callback
+//! when it is there. `Member::chain` is something else: this node's part in the decisions on the topology.
 //!
-//! A *fence* pauses a bucket's requests while its mode or N changes. So that no write slips past it, this node confirms
-//! an edition with fences only once the client writes that began earlier have ended.
+//! There are three special cases:
 //!
-//! A cluster below `ClusterVersion::CATALOGUE` has no catalogue, and gossips the same entries in the *registry*. After
-//! the upgrade the catalogue imports them, and is then *complete*.
-//!
-//! `Member` is the membership task's state. Its `chain` is this node's part in the separate decisions on the topology.
-//! `store::<StoredCatalogue>()` begins to write the catalogue's state to disk if it has changed, and `once_durable`
-//! runs a callback when it is there.
+//! - A *fence* in a bucket's entry keeps writes out while its mode or N changes. A member confirms such an edition only
+//!   once the client writes that began earlier have ended, so that none slips past the fence.
+//! - Voters that were restored from old disks can decide an edition that lacks earlier changes, such as the revocation
+//!   of a token or a bucket's new mode. A node that has those changes keeps them in force as *amendments* on top of the
+//!   edition, and proposes them again (G25).
+//! - A cluster below `ClusterVersion::CATALOGUE` has no catalogue, and gossips the same entries in the *registry*.
+//!   After the upgrade the catalogue imports them, and is then *complete*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -109,7 +113,7 @@ impl Membership {
 pub(super) struct CatalogueChain {
     /// The state machine. Its `state().known` is the latest decided edition, which may not be on disk yet.
     pub(super) machine: Catalogue,
-    /// The state on disk, which is also the state in force.
+    /// Tracks the writes to disk. Its `durable` is the state on disk, which is also the state in force.
     writes: durable::Writes<StoredCatalogue, Member>,
     /// The epoch of the edition whose token revocations are in force. It can be ahead of the disk.
     revocations_epoch: Epoch,
@@ -129,7 +133,7 @@ impl CatalogueChain {
         self.in_force().is_some_and(Edition::is_complete)
     }
 
-    /// Whether the latest edition that this node has heard of is in force.
+    /// Whether the latest edition that this node has heard of is in force. It is not while its base is being fetched.
     pub(super) fn is_up_to_date(&self) -> bool {
         let latest = self.machine.state().known.epoch();
         !self.machine.is_fetching() && self.in_force().map(Edition::epoch) == Some(latest)
@@ -155,6 +159,7 @@ impl CatalogueChain {
         if durable.amendments.is_empty() && self.machine.state().known.follows(&durable.votes.known) {
             return Amendments::new();
         }
+        // `entries()` is what is in force, with its amendments. `table()` has the entries of the latest edition.
         amendments::between(&durable.entries(), &self.machine.table()).into_iter().collect()
     }
 
@@ -212,8 +217,8 @@ impl Member {
     fn empty_catalogue(&self) -> StoredCatalogue {
         let first_edition = Edition::first(&initial_topology(&self.bootstrap_record));
 
-        // If the disk is an old copy, it may date from before this node's first vote on the catalogue. So having no
-        // catalogue does not prove that the node has never voted.
+        // `lacks_votes` keeps a node from voting if its disk is an old copy, and may have forgotten votes. Such a copy
+        // may date from before the node's first vote on the catalogue, so an empty catalogue inherits the flag.
         let lacks_votes = self.chain.decisions.state().lacks_votes;
         let votes = AcceptorState { lacks_votes, ..AcceptorState::new(first_edition) };
         StoredCatalogue { votes, base: Arc::new(FullEdition::default()), amendments: Amendments::new() }
@@ -234,7 +239,8 @@ impl Member {
         }
 
         let Some(catalogue) = &self.catalogue else { return false };
-        // `has_learnt`: another member has named its edition, and this node has that one or a later one.
+        // `has_learnt` is true once another member has said which edition it has, and this node has that one or a later
+        // one.
         !catalogue.machine.has_learnt() || !catalogue.is_up_to_date()
     }
 
@@ -268,9 +274,10 @@ impl Member {
             situation.down.insert(this);
         }
 
-        // Members that the cluster has given up (`Lost`) may have gone on deciding among themselves. Their entries do
-        // not count, so they propose no amendments. A node also waits while the edition's proposer knew a later
-        // topology than it does (`is_ahead_of`).
+        // Members and forgotten nodes propose amendments. A member that the cluster has given up (`Lost`) does not,
+        // because such members may have gone on deciding among themselves, and those entries do not count. If the
+        // edition comes from a later topology than this node's (`is_ahead_of`), this node may not know its own role
+        // yet, and waits.
         let is_member = topology.member(this).is_some_and(|member| member.role != Role::Lost);
         let may_amend = self.serving && (is_member || is_forgotten);
         if may_amend && !catalogue.machine.state().known.is_ahead_of(topology) {
@@ -279,7 +286,7 @@ impl Member {
 
         let requests = catalogue.machine.tick(&situation, self.task.now());
 
-        // A revocation does not wait for the disk.
+        // Revoke the tokens that the latest edition lacks, without waiting for the disk.
         let latest = &catalogue.machine.state().known;
         if latest.is_complete() && catalogue.revocations_epoch != latest.epoch() {
             catalogue.revocations_epoch = latest.epoch();
@@ -344,6 +351,7 @@ impl Member {
 
         self.once_durable::<StoredCatalogue>(move |member, written| {
             if announces_edition && member.has_writes_before_fences() {
+                // This withholds the confirmation, and makes the sender repeat its request.
                 let abstained = CatalogueResponse::Decision(decisions::DecisionResponse::Abstained);
                 respond(member, Message::CatalogueAnswer(Box::new(abstained)));
             } else {
@@ -435,7 +443,8 @@ impl DurableState<Member> for StoredCatalogue {
     }
 
     fn on_stored(member: &mut Member, before: Option<Self>) {
-        // If there were amendments, the previous edition alone does not describe what was in force.
+        // If there were amendments, the previous edition alone does not describe what was in force. `None` then makes
+        // all entries be replaced, instead of only the changed ones.
         let edition_before = match before {
             Some(before) if before.amendments.is_empty() => Some(before.votes.known),
             _ => None,

@@ -1,8 +1,14 @@
 //! Removes the rows of a partition for which this node is not a replica (S6). Anti-entropy does that in two cases: on
 //! an old replica after another node has taken over, and on a new replica that still has rows from an earlier time.
 //!
-//! Each row is removed under the lock of its key, like any other write. The removal makes passes over the partition
-//! until one finds nothing. Its progress is not stored: after a crash it begins again, and finds what is left.
+//! The caller repeats `PartitionRemoval::advance`. Each call does three things:
+//!
+//! 1. It checks that the removals of the previous call are durable, and otherwise returns `Waiting`.
+//! 2. It reads the next page of rows.
+//! 3. It queues the removal of each row, under the lock of its key like any other write.
+//!
+//! At the end of the partition it begins another *pass*, until one finds nothing to remove. Its progress is not stored:
+//! after a crash it begins again, and finds what is left.
 
 use std::sync::Arc;
 
@@ -42,9 +48,10 @@ pub struct PartitionRemoval {
 
 /// A page of rows whose removal is queued for the engine.
 struct QueuedPage {
-    /// The writes that had begun by then, including the page's own.
+    /// Stands for all writes that had begun when the page was queued, including the page's own.
     earlier: EarlierWrites,
-    /// The engine's generation before the page was queued. It changes if a write fails.
+    /// A number that changes whenever a write of the engine fails, as it was before the page was queued. It is
+    /// unrelated to a bucket's generation.
     generation: u64,
 }
 
@@ -53,9 +60,12 @@ impl Partitions<'_> {
     /// topology, since a write that arrives meanwhile may be removed as well. A node that becomes a replica again
     /// removes its old rows before it installs the topology that says so.
     ///
-    /// If this node may have coordinated writes of the partition, it switches to a new storage instance (S2). A dot
-    /// stands for all earlier writes of its instance to the key. So after another dot of the old instance, the other
-    /// replicas would treat the removed writes as replaced.
+    /// If this node may have coordinated writes of the partition, it switches to a new storage instance (S2). Otherwise
+    /// a write could be lost:
+    ///
+    /// 1. This node writes a key with its dot 5, and later removes the row.
+    /// 2. It becomes a replica again, and writes the key with its dot 9, without having seen the earlier version.
+    /// 3. A dot stands for all earlier writes of its instance to the key, so the other replicas would drop version 5.
     pub fn remove(&self, partition: PartitionId) -> PartitionRemoval {
         PartitionRemoval {
             core: self.core.clone(),
@@ -94,10 +104,12 @@ impl PartitionRemoval {
         self.has_begun = true;
 
         if is_first_step && self.buckets.is_none() {
-            // The stable context would claim that the removed rows were deleted or replaced.
+            // Forget the stable context first. It says that this node has seen certain writes, so the absence of their
+            // rows would be taken to mean that they were deleted.
             Stability { core: &self.core }.forget(self.partition)?;
 
-            // Even if there are no rows, another pass follows, which waits until the context's row is removed.
+            // Forgetting it has queued a write. Even if the partition is empty, another call must follow and wait for
+            // that write.
             self.needs_another_pass = true;
             self.await_queued_writes(generation);
         }

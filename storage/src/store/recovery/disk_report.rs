@@ -1,11 +1,17 @@
-//! The disk report, which is part of every message between nodes. It says up to which write the sender's disk is
-//! durable, and what the sender remembers of the receiver's disk. From these reports a node can learn that it has
-//! started on an old copy of its disk. This file has the format, and `peer_disks.rs` produces and evaluates the
-//! reports.
+//! The format of the disk report, which is part of every message between nodes.
 //!
-//! Progress consists of two numbers. A `NodeStart` identifies one run of a node, by a counter and a storage instance. The
-//! engine gives each write a *sequence number*. If a peer remembers write 70 as durable, and the disk ends at write 60,
-//! the disk is an old copy.
+//! A node cannot tell by itself that it has started on an old copy of its disk, or has lost its last writes in a crash.
+//! So it keeps telling its peers how far its disk has come, and asks them after a restart. `peer_disks.rs` does that.
+//!
+//! The engine gives each write a *sequence number*. If a peer remembers write 70 as durable, and the disk ends at write
+//! 60, the disk is an old copy. A `NodeStart` says which run of the node the numbers belong to.
+//!
+//! A coordinator also sends a write before it has synced it. So the reports are numbered, and confirm such writes
+//! later:
+//!
+//! 1. n1 sends a write to n2, with a report whose `turn` is 7. n2 notes that the write is unconfirmed.
+//! 2. n1 syncs its disk, and a later report has `over` = 8. n2 drops the note.
+//! 3. If n1 had crashed before the sync, the note would tell it which write to fetch back from n2.
 
 use crate::store::directory::starts::{NodeStart, ReportedDisk};
 use crate::versions::ActorId;
@@ -19,19 +25,15 @@ pub struct DiskProgress {
     pub durable: u64,
     /// The number of this report. It increases with each report.
     pub turn: u64,
-    /// Confirms the writes that were sent with a report whose `turn` is below this number: they are on the node's disk,
-    /// and `durable` covers them.
-    ///
-    /// A coordinator sends a write before it has synced it. If the write came with report 7, the receiver remembers it
-    /// until `over` is at least 8.
+    /// All writes that were sent with a `turn` below this number are on the node's disk, and `durable` covers them.
     pub over: u64,
 }
 
 /// A disk report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
-    /// The progress of the sender's disk. It overwrites what the receiver remembers of that disk, which is the evidence
-    /// of an old copy. So after a start it is `None` until the sender has fetched that evidence.
+    /// The progress of the sender's disk. After a restart it is `None` until the sender has asked what the receiver
+    /// remembers of the previous run. A report would overwrite that memory, and with it the evidence of an old copy.
     pub sender: Option<DiskProgress>,
     /// What the sender remembers of the receiver's disk.
     pub receiver: Option<ReportedDisk>,

@@ -11,14 +11,19 @@
 //! refused. So tighter limits in this file mean more refused retries, but never a request that is applied twice,
 //! provided that retries report their age.
 //!
-//! Four more terms are used below:
-//! - A request's *window* is the time for which its receipt normally stays.
-//! - A time is *settled* once every replica has seen all that was written up to it.
-//! - A receipt *awaits a replica* if its request was retried and its time is not settled. An absent replica may hold
-//!   another attempt, and the merge will need both receipts to recognise the duplicate. Such a receipt stays even if it
-//!   is below the horizon.
-//! - A request is *answered* once the row has a later one of the same series. Its client then has the response, so its
-//!   receipt does not count towards the limits, and goes once `answered_us` has reached it.
+//! `Receipts::forget` raises the horizon past each receipt that `may_be_forgotten`, the oldest first. That is the case
+//! if there are too many later receipts, or if the receipt is older than its *window* (a minute for a client's request)
+//! and *settled*: every replica has seen all that was written up to its time. `drop_forgotten` then drops the receipts
+//! up to the horizon. There are two exceptions:
+//!
+//! - A receipt *awaits a replica* if its request was retried and it is not settled. An absent replica may hold another
+//!   attempt, and the merge will need both receipts to recognise the duplicate. It stays even below the horizon.
+//! - A request is *answered* once the row has a later one of the same series, so its client has the response and will
+//!   not retry. Its receipt does not count towards the limits. It goes without raising the horizon, once the row's
+//!   `answered_us` has reached it. `series.rs` advances that time.
+//!
+//! `settled_us` appears in two roles. The argument is what this node knows of all replicas. The field of `Receipts` is
+//! stored with the row, so that every replica that merges the row drops the same receipts.
 
 use rondo_simulation::mutant;
 
@@ -100,8 +105,8 @@ impl Receipt {
         self.is_retried && self.at_us > settled_us
     }
 
-    /// Whether the row may forget this receipt. `later_count` is the number of later receipts under the same horizon.
-    /// Every replica has seen what was written before `settled_us`.
+    /// Whether the row may forget this receipt. `later_count` is the number of later receipts of the same kind: with an
+    /// `Idempotency-Key`, or without. Every replica has seen what was written before `settled_us`.
     fn may_be_forgotten(&self, later_count: usize, now_us: u64, settled_us: u64) -> bool {
         // The row has too many receipts. This overrides all the reasons below for keeping one.
         let age_us = now_us.saturating_sub(self.at_us);
@@ -142,8 +147,9 @@ impl Receipt {
 
     /// The number of later receipts at which this receipt is forgotten, given its age.
     ///
-    /// The limit is 128 (`KEPT`), plus 200 (`BUSY_RATE_MAX`) for each second of age. So a receipt that is 5 s old goes
-    /// after 1,128 later ones, and a key with 100 writes a second keeps all receipts of [`BUSY_WINDOW_US`].
+    /// The limit is 128 (`KEPT`). A receipt with an `Idempotency-Key` gets more while it is younger than
+    /// [`BUSY_WINDOW_US`]: 200 (`BUSY_RATE_MAX`) for each second of its age, up to `KEPT_MAX` in all. So one that is 5
+    /// s old goes after 1,128 later ones, and a key with 100 writes a second keeps its receipts for the whole 20 s.
     ///
     /// On a much busier key, receipts reach the limit while they are young, and the row stays small. That is intended:
     /// no affordable number of receipts would last until a retry arrives there.
@@ -217,9 +223,9 @@ impl Receipts {
 
     /// Makes room for the receipt of a retried transaction, which cannot be refused once it has committed.
     ///
-    /// The oldest receipts that await a replica are declared settled. That is safe in a register, where no absent
-    /// replica can hold a duplicate. If a delayed first attempt arrives after its receipt has gone, the horizon refuses
-    /// it.
+    /// If 1,024 or more receipts await a replica, the oldest are declared settled, so that fewer remain. That is safe
+    /// in a register, where no absent replica can hold a duplicate. If a delayed first attempt arrives after its
+    /// receipt has gone, the horizon refuses it.
     pub(crate) fn make_room(&mut self) {
         let given_up = self.awaiting_replica().nth_back(Self::RETRIED_AFTER_TRANSACTION - 1);
         let Some(until_us) = given_up.map(|receipt| receipt.at_us) else { return };
@@ -244,8 +250,8 @@ impl Receipts {
         let of_nodes = next_horizon(node_receipts, now_us, settled_us);
         self.forgotten.join(Horizons { of_nodes, of_clients });
 
-        // The row's `settled_us` only ever moves to the time of a receipt. If it followed the argument, every write
-        // would change it, and replicas would differ for no reason.
+        // Advance the row's `settled_us` only as far as the last retried receipt that is settled. If it simply followed
+        // the argument, every write would change it, and replicas would differ for no reason.
         if let Some(last) = self.kept.iter().rfind(|receipt| receipt.is_retried && receipt.at_us <= settled_us) {
             self.settled_us = self.settled_us.max(last.at_us);
         }
@@ -269,6 +275,7 @@ impl Receipts {
                 return true;
             }
 
+            // The horizon's time covers the dropped receipt. Its counter must too, for `may_lack_after`.
             horizon.counter = horizon.counter.max(receipt.dot.counter);
             false
         });

@@ -1,11 +1,19 @@
 //! Works out the replication factors (N) that buckets have in force, for repair, the store and the topology.
 //!
-//! A bucket's property `n` is only the requested N. The N in force comes from two sources:
+//! A bucket's property `n` is only the requested N. The catalogue also has the bucket's *first N*, with which it got
+//! its data. A later change of `n` needs a *resize*, in which the topology moves that data. From then on the topology
+//! has a `Replication` for the bucket: its N before and after the resize. For a bucket that goes from 3 to 5:
 //!
-//! - The catalogue has the bucket's *first N*, with which it began. That is a number of its own, or the default N.
-//! - If `n` has changed since the bucket got data, the topology moves that data in a *resize*. From then on the
-//!   topology has an entry for the bucket: a `Replication`, which is the N before and after the resize. The default N
-//!   is resized in the same way, under the empty name.
+//! ```text
+//!                       n   first N   topology   factors()   in_force()
+//! at first              3   3         -          3           3
+//! an operator sets n=5  5   3         -          3           3
+//! the data is copied    5   3         3 to 5     3           3 and 5
+//! the resize is done    5   3         5          5           5
+//! ```
+//!
+//! A first N is the bucket's own, or the default N. The default is resized in the same way. In the maps here it has the
+//! empty name (`Topology::DEFAULTS`), which stands for all buckets that have no entry.
 //!
 //! Most buckets simply have the default N. So the functions here only go through the *unusual* ones
 //! (`Buckets::unusual`): those that began with an N of their own, are fenced, or are marked for a resize.
@@ -45,7 +53,8 @@ impl Buckets {
         self.factors_with(&self.unusual.load())
     }
 
-    /// Like [`factors`](Self::factors), for unusual buckets that need not be in force yet.
+    /// Like [`factors`](Self::factors), but computed from the given map of unusual buckets, which may not be in force
+    /// yet.
     pub(super) fn factors_with(&self, unusual: &BucketMap) -> BTreeMap<String, u8> {
         let topology = self.topology.load();
         let mut factors = BTreeMap::new();

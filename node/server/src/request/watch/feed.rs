@@ -1,17 +1,21 @@
 //! Watches of buckets that have a change feed (docs/decisions/0092-changes-that-are-kept.md).
 //!
-//! In such a bucket, every replica records each change on its disk, under a *stamp* that is close to its wall clock.
-//! Live events still come from the logs of recent writes that members keep in memory. But an event's *id*, the position
-//! from which a client can resume, comes from a [`FeedReader`] of their disks. That reader also finds the changes that
-//! the logs have lost. A client that resumes gets a reader of its own (`feed/catch_up.rs`).
+//! In such a bucket, a write is recorded twice: in each replica's *log* in memory, which is quick but can be lost, and
+//! in its change feed on disk, under a *stamp* that is close to its wall clock. A watch uses both:
 //!
-//! A *period* is one uninterrupted run of a bucket's change feed. It is identified by the time at which it began, and
-//! ids are valid only within their period.
+//! 1. Ann writes a key. The logs report it at once, and watchers get an event.
+//! 2. About a second later, a [`FeedReader`] finds the write on the disks. The logs have brought it, so there is no
+//!    second event. If they had lost it, the event would be sent now.
+//! 3. Only then does the *id*, the position from which a client can resume, move past the write.
 //!
-//! This file serves pages of this node's own feed, and runs the reader that all live watchers of a bucket share.
+//! This file serves pages of this node's own feed (`feed_page`), and runs the reader that all live watchers of a scope
+//! share (`follow_feed`). A client that resumes gets a reader of its own (`feed/catch_up.rs`).
 //!
 //! A *scope* is what a watch covers: a whole bucket, or one partition of it. A `WatchedBucket` holds what the watchers
-//! of one scope share.
+//! of one scope share. Its `progress` channel wakes those that wait for a change of that state.
+//!
+//! A *period* is one uninterrupted run of a bucket's change feed. It is identified by the time at which it began, and
+//! ids are valid only within their period. A *gap* event tells watchers that they may have missed writes.
 
 mod catch_up;
 mod coverage;
@@ -90,8 +94,9 @@ impl ChangeLog {
 
     /// Reads a page such that no entry can appear later among the stamps that it covers (S11).
     ///
-    /// A reader never returns to those stamps, and would miss such an entry. So the store first promises to give new
-    /// writes higher stamps, and the page is read only after the writes in flight have ended.
+    /// Otherwise a write could get stamp 90, and reach the disk only after a page has covered the stamps up to 100. The
+    /// reader never goes back, and would miss it. So the store first *promises* to give new writes higher stamps, and
+    /// the page is read only after the writes in flight have ended.
     async fn read_feed_page(&self, store: Arc<Store>, request: FeedRequest) -> Option<FeedPage> {
         let promise = {
             let store = store.clone();
@@ -150,12 +155,14 @@ impl Watches {
                 continue;
             }
 
+            // The bucket has no feed at present.
             let Some(reader) = &mut reader else {
                 sleep(INTERVAL).await;
                 continue;
             };
 
             match reader.next().await {
+                // The feed may lack writes, and the reader has jumped to the present.
                 Some(FeedRound::Gap) => watched.begin_anew(Some(reader.progress())),
                 // A round is one page from each member. `has_more` means that further pages are ready.
                 Some(FeedRound::Changes { changes, has_more }) => {
@@ -166,6 +173,7 @@ impl Watches {
                     }
                     watched.add_feed_changes(changes, reader.progress());
                 }
+                // The round has failed, and is tried again.
                 None => sleep(INTERVAL).await,
             }
         }
@@ -201,7 +209,8 @@ impl WatchedBucket {
         self.state.lock().feed.map(|feed| feed.began_us)
     }
 
-    /// Goes on with ids that are unrelated to the earlier ones. For the present watchers, this is a gap.
+    /// Switches to ids that are unrelated to the earlier ones: those of `feed`, or with `None` those of the logs. It
+    /// forgets which writes were reported, and sends the present watchers a gap event.
     fn begin_anew(&self, feed: Option<FeedProgress>) {
         let mut state = self.state.lock();
         state.feed = feed;
@@ -215,6 +224,7 @@ impl WatchedBucket {
     /// Sends events for the feed's changes that were not in the logs, and advances the id.
     fn add_feed_changes(&self, changes: Changes, progress: FeedProgress) {
         let mut state = self.state.lock();
+        // The events carry the old id, so that a client that resumes after some of them also gets the rest.
         let id = state.id;
 
         let mut unreported = BTreeMap::<&str, Object>::new();
@@ -229,7 +239,8 @@ impl WatchedBucket {
         }
 
         for (key, object) in unreported {
-            // `is_from_feed` makes the watcher read the key, because one disk's entry may be outdated.
+            // One disk's entry may be outdated, so `is_from_feed` makes each watcher read the key before it passes the
+            // event on.
             self.report(WatchEvent { is_from_feed: true, ..WatchEvent::new(id, key.into(), object) });
         }
         for (_, change) in &changes {

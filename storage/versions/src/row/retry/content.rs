@@ -1,12 +1,20 @@
-//! Compares a request with the version that the row stores under the request's id.
+//! Compares a request with the version that the row stores under the request's id, to tell whether it is a retry.
 //!
-//! An equal id does not prove that a request is a retry. A client may use one `Idempotency-Key` for two different
-//! writes, and the id has only a short hash of the content to tell them apart. So while the row still has the version,
-//! the retry rules also compare the value and the metadata.
+//! The request is a `Change`. If it has an `Idempotency-Key`, its id is:
 //!
-//! The request is a `Change`. An id that comes from an `Idempotency-Key` has its first bit set, followed by 47 bits of
-//! a hash of that key, and 16 of a hash of the content. `Metadata::is_same_request` compares two ids without those last
-//! 16 bits.
+//! ```text
+//! 1 bit   47 bits                     16 bits
+//! set     hash of Idempotency-Key     hash of the content
+//! ```
+//!
+//! A client may wrongly use one key for two different writes, and once in 65,536 times their ids are then equal. So
+//! while the row still has the earlier version, the value and the metadata are compared too. There are three uses:
+//!
+//! - `under_stored_id` finds a first attempt that is stored under an older form of the id.
+//! - `has_only_id_of` is true if the request is certainly not a retry, which is then refused.
+//! - `would_write` is true if it counts as a retry, so that its own first attempt does not fail its condition.
+//!
+//! The last two are not opposites: both are false for a version whose value has expired and is gone.
 
 use std::borrow::Cow;
 
@@ -24,6 +32,7 @@ const CHOSEN_BY_CLIENT: u64 = 1 << 63;
 pub(in crate::row) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> Cow<'a, Change> {
     let own_id = change.metadata.write_id;
     let first_attempt = row.siblings.iter().find(|stored| {
+        // Setting the first bit gives an old id the present form. `is_same_request` ignores the last 16 bits.
         let marked_id = stored.metadata.write_id | CHOSEN_BY_CLIENT;
         Metadata::is_same_request(own_id, marked_id) && has_content_of(change, stored)
     });
@@ -49,7 +58,8 @@ pub(in crate::row) fn has_only_id_of(change: &Change, version: &Sibling) -> bool
         return false;
     }
 
-    // Edits and renewals send no whole value, and an expired version has dropped its own. So there is nothing to compare.
+    // An edit (a patch or an increment) and a renewal send no whole value, and an expired version has dropped its own.
+    // So there is nothing to compare, and the id is trusted.
     let has_dropped_value = version.value.is_none() && !version.is_tombstone();
     if change.edit.is_some() || change.renews() || has_dropped_value {
         return false;
