@@ -5,12 +5,20 @@
 //! differs. A round that fails keeps what it has merged, and the next one continues from there. A round is *complete*
 //! in that it fetches everything that the source had when it began.
 //!
-//! The server calls [`Refill::next`] to learn which round to run, and which partitions to trust again. Near sources
-//! come first, so that far ones have little left to send.
+//! This file only does the scheduling. The server calls [`Refill::next`] to learn which round to run, and which
+//! partitions to trust again. Near sources come first, so that far ones have little left to send.
 //!
-//! A bucket is stored on the first N nodes of a partition's replica list, so a bucket with a small N may have no
-//! replicas in a region that comes later in the list. While such a region is unreachable, the partition is *partly
-//! trusted*: reads count for those buckets, ahead of the others.
+//! A bucket is stored on the first N nodes of a partition's replica list. So a partition can be *partly trusted*, for
+//! the buckets with a small N, while a later region is unreachable. For example, e1 has lost its disk, and a
+//! partition's replicas are e1, e2, e3 in Europe and u1, u2, u3 in America, which is cut off:
+//!
+//! ```text
+//! Round(e2), Round(e3)
+//! TrustPartly(N=3)                  reads count in buckets with N up to 3
+//! Wait ...                          until America is back
+//! Round(u1), Round(u2), Round(u3)
+//! Trust, Finished
+//! ```
 //!
 //! Each source also reports a `PartitionSyncStatus` for its own data. From best to worst, that is `Complete` (it has
 //! lost no write), `Recovered` (it may have, and has read all that is left on its disk) or `Recovering` (it is still
@@ -58,8 +66,8 @@ struct UntrustedPartition {
     done: BTreeMap<NodeId, PartitionSyncStatus>,
     /// The worst that any source reported about its own data.
     sync_status: PartitionSyncStatus,
-    /// Set if the source of the last round has reported `Recovering`. A report covers all partitions of a round, and
-    /// the cause may lie in another one. So the next round covers this partition alone.
+    /// Set if the source of the last round has reported `Recovering`. One report stands for all partitions of a round,
+    /// and may be due to another one of them. So the next round covers this partition alone.
     needs_own_round: bool,
     /// The parts of the replica list for which the partition can be partly trusted.
     prefixes: Vec<ReplicaPrefix>,
@@ -132,7 +140,8 @@ impl UntrustedPartition {
     /// Notes a round that has succeeded.
     fn note_round(&mut self, source: NodeId, reported: PartitionSyncStatus) {
         // A source that lacks writes may have missed a delete, and sent a value whose tombstone was reaped long ago. A
-        // round with a complete source removes such values, so the complete sources are asked again.
+        // later round with a complete source removes such values, because that source has seen the value and no longer
+        // has it. So the complete sources that are done are asked again.
         if reported != PartitionSyncStatus::Complete {
             let complete = self.done.iter().filter(|(_, status)| **status == PartitionSyncStatus::Complete);
             self.sources.extend(complete.map(|(node, _)| *node));
@@ -184,7 +193,8 @@ pub struct Refill {
     running: usize,
     /// The partitions of the running rounds.
     in_rounds: BTreeSet<PartitionId>,
-    /// The sources whose last round failed, and when each may be asked again.
+    /// The sources whose last round failed, and when each may be asked again. A source stays here until a round with it
+    /// succeeds.
     paused: BTreeMap<NodeId, Duration>,
     /// The measured round trip to each member that is far away.
     distances: Distances,
@@ -236,9 +246,11 @@ impl Refill {
         }
     }
 
-    /// Restarts the partitions whose partial trust the store has refused or withdrawn, because they may have lost rows
-    /// since their rounds. They are dropped here, and [`take_up`](Self::take_up) adds them again. `partly` has the
-    /// partitions that the store trusts in part, each with the greatest trusted N.
+    /// Checks that the store has put the partial trust into effect. `partly` has the partitions that the store trusts
+    /// in part, each with the greatest trusted N.
+    ///
+    /// The store refuses or withdraws that trust if a partition may have lost rows since its rounds, which must then be
+    /// repeated. So the partition is dropped here, and [`take_up`](Self::take_up) adds it again from scratch.
     pub fn follow_store(&mut self, partly: &BTreeMap<PartitionId, u8>) {
         self.untrusted.retain(|entry| match entry.n_trusted {
             Some(n) => partly.get(&entry.partition).is_some_and(|&n_in_store| n_in_store >= n.get()),

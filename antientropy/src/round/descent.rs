@@ -1,17 +1,24 @@
 //! The middle of an anti-entropy round: finds the Merkle leaves that differ between the two nodes, and confirms that
 //! they do.
 //!
-//! The descent asks the other node for the digests a few levels below each tree node that differs, until it reaches the
-//! leaves. It asks in *groups*: a `DigestRequest` names some tree nodes at `depth` in one partition's tree, and asks
-//! for the digests `below` levels under them. The *frontier* is the queue of groups that are still to be sent.
+//! The descent asks the other node for the digests six levels below each tree node that differs, until it reaches the
+//! leaves. A `DigestRequest`, or *group*, names some tree nodes at `depth` in one partition's tree, and asks for the
+//! digests `below` levels under them. The *frontier* is the queue of groups that are still to be sent. For example, in
+//! a tree whose `height` is 10:
 //!
-//! A write that has reached only one of the two nodes so far also makes a leaf differ, but needs no repair (A4). So an
-//! ordinary round pauses, and compares the leaves again by their *difference*, the XOR of the two digests. A leaf with
-//! the same difference as before is repaired. A leaf with another difference is *checked* like this again, after a
-//! further pause.
+//! ```text
+//! ask {depth 0, below 6, nodes [0]}   64 digests at depth 6. Node 5 differs.
+//! ask {depth 6, below 4, nodes [5]}   16 leaves. Leaves 81 and 83 differ.
+//! pause, and ask for 81 and 83 again  81 is equal now. 83 differs as before, and is repaired.
+//! ```
 //!
-//! The methods here fill these fields of `RepairRound`:
-//! - `leaves`: the leaves that differ, and await a check. They lie at the depth `height`.
+//! The second look, or *check*, is needed because a write that is still on its way to one node also makes a leaf
+//! differ, but needs no repair (A4). It compares a leaf's *difference*, the XOR of the two digests, which stays the
+//! same as long as both nodes get the same writes. A leaf with the same difference as before is repaired. A leaf with
+//! another difference is checked again, after a further pause.
+//!
+//! The methods belong to the state machine `RepairRound`, and return its next `Action`. They fill these fields:
+//! - `leaves`: the leaves that differ, and await a check.
 //! - `changing`: those whose difference the current check has found changed.
 //! - `persistent`: those whose difference has lasted. `repair_persistent` begins their repair.
 //! - `partial`: the partitions that were not compared down to every leaf.
@@ -91,6 +98,8 @@ impl RepairRound {
 
     /// Returns the tree nodes that differ, for each group that can be compared. The partition of any other group is
     /// noted in `partial`, for example while either node is rebuilding its tree.
+    ///
+    /// `theirs` has the other node's digests for each group, packed into bytes.
     fn compare_digests<'g>(
         &mut self,
         asked: &'g [DigestRequest],
@@ -134,6 +143,7 @@ impl RepairRound {
             return self.repair_persistent(pair);
         }
 
+        // `check_again` groups the leaves by partition, and `on_confirmation` searches them.
         self.leaves.sort_unstable();
         self.state = RoundState::Waiting;
         Action::Wait(self.options.confirm_after())

@@ -1,7 +1,7 @@
 //! Copies a partition from one source, on the node that becomes a replica (the *receiver*).
 //!
-//! An `Exchange` drives this state machine, and calls it again after a pause if a step fails. The receiver asks the
-//! source for the following, in this order:
+//! The receiver asks the source, an old replica, for the following, in this order:
+//!
 //! 1. Its **promises**: the consensus rounds that it has promised to the leaders of registers. The receiver takes the
 //!    source's place in their majorities, so it must keep the same promises.
 //! 2. Its **stable context**: the writes that every replica has seen. With it, the receiver can refuse late copies of
@@ -12,9 +12,20 @@
 //!
 //! Finally, the receiver syncs everything to disk. Only then is the copy from this source complete (A8).
 //!
-//! The server carries out the returned `Action`. `Move` sends a request and merges a page of rows at the same time, and
-//! `Event::Moved` reports both results. `Sync` puts the merged rows on disk. The `ReplicaPair` has this node's store
-//! and view, and the source as its `peer`.
+//! `Copying` is a state machine. The server carries out each `Action` that `step` returns, and passes in the result as
+//! an `Event`. A `Move` sends a request and merges the previous page at the same time, so the end of a copy with two
+//! pages looks like this:
+//!
+//! ```text
+//! Move { request for page 1, no rows }   ->  Moved { page 1 }
+//! Move { request for page 2, page 1 }    ->  Moved { page 2, merged }
+//! Move { no request, page 2 }            ->  Moved { merged }
+//! Sync                                   ->  Synced(true)
+//! Finish
+//! ```
+//!
+//! If `step` returns an obstacle, it is called again with `Continue` after a pause. An unexpected response counts as
+//! `NoAnswer`. The `ReplicaPair` has this node's store and view, and the source as its `peer`.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -31,7 +42,8 @@ use crate::request::{AntiEntropyRequest, AntiEntropyResponse, DigestRequest, Row
 #[derive(Debug)]
 pub(super) struct Copying {
     partition: PartitionId,
-    /// The topology in which the copy began. The source answers only once it has installed it.
+    /// The epoch of the topology in which the copy began. The source responds with `NotInstalled` until that topology
+    /// is in effect there.
     since: Epoch,
     /// Whether this is the last source of the partition.
     is_last: bool,
@@ -114,8 +126,8 @@ impl Copying {
             return Ok(Action::Sync);
         }
 
-        // After the last source, this node has everything that the sources' stable contexts cover. So those contexts
-        // can come into force here.
+        // After the last source, this node has everything that the sources' stable contexts cover. So `accept_copies`
+        // makes the contexts of step 2 this node's own.
         if self.is_last {
             pair.store.stability().accept_copies(&[self.partition]);
         }
@@ -155,8 +167,8 @@ impl Copying {
             });
         }
 
-        // The source must have installed the topology `since` (A8). This request cannot ask for that, but the answer
-        // about the promises has already shown it.
+        // The source must have installed the topology `since` (A8). `Digests` has no field to demand that, but the
+        // source's response in step 1 has already shown it.
         if self.compares_roots {
             return Some(AntiEntropyRequest::Digests(vec![self.root()]));
         }

@@ -1,11 +1,19 @@
 //! Reads with a sloppy quorum, in which fallbacks replace the replicas that fail or stay silent (C18).
 //!
+//! The state machine `Read` turns to fallbacks in two situations:
+//!
+//! - So many replicas have *failed* that the quorum is `Impossible`. `ask_fallbacks` replaces them at once.
+//! - Replicas stay *silent*, so the quorum remains `Undecided`. `pass_over_silent` first asks all other replicas, and
+//!   adds fallbacks only after a timeout.
+//!
 //! A fallback replies from the hints that it keeps for the key's replicas. It knows only the writes that were sent to
-//! it, so its reply says less than a replica's. In particular, fallbacks that have nothing do not show that the key is
-//! absent (C4).
+//! it, so fallbacks that have nothing do not show that the key is absent (C4). For example, with R=2 and all three
+//! replicas down, two fallbacks are asked. If one has a hint, the read returns that value. If neither has, the read
+//! fails as unavailable.
 //!
 //! `self.replicas` has the state of the replicas, and of the fallbacks that were asked. `self.merged` is the merge of
-//! their replies, and `self.plan.quorum` is the tally of votes.
+//! their replies, and `self.plan.quorum` is the tally of votes. `merged.accounts_for` tells whether a node's reply can
+//! count: its copy is in the merge, or it holds nothing.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
@@ -69,6 +77,7 @@ impl Read {
         if self.plan.quorum.decision() == Decision::Impossible {
             return false;
         }
+        // The quorum may also need replicas that were not asked so far.
         self.ask_as_needed(now, actions);
         true
     }
@@ -81,6 +90,9 @@ impl Read {
 
     /// Returns true while fallbacks that have nothing must not vote. They would take the place of replicas that may
     /// still reply with a value.
+    ///
+    /// The wait ends once some node has sent a copy, a real replica has said that it holds nothing, or no replica is
+    /// awaited any more.
     pub(super) fn must_wait_for_replicas(&self) -> bool {
         if !self.merged.is_empty() {
             return false;
@@ -94,8 +106,9 @@ impl Read {
 
     /// Asks further nodes if a sloppy read still lacks votes when its timer (`pass_over_at`) fires.
     ///
-    /// The first call asks all remaining replicas, regardless of the budget that limits extra requests (*hedges*) in
-    /// ordinary reads. Later calls ask fallbacks in place of the replicas that stay silent.
+    /// It first asks all remaining replicas, regardless of the budget that limits extra requests (*hedges*) in ordinary
+    /// reads, and sets the timer again. Once none is left to ask and the read has lasted for `forward_timeout`, each
+    /// call asks one more fallback for each silent replica.
     pub(super) fn pass_over_silent(&mut self, now: Now, actions: &mut Actions) {
         let is_due = self.pass_over_at.is_some_and(|pass_over_at| now >= pass_over_at);
         if !is_due {

@@ -5,16 +5,20 @@
 //! 2. It then writes y through node B, before B has received x.
 //! 3. x and y would be siblings, although the client has written one after the other.
 //!
-//! So each replica's acknowledgement lists the versions that it has kept beside the new one. Every write that was
-//! acknowledged before is among them, because two quorums share a replica. The coordinator *covers* these versions,
-//! which means that it adds them to the object's context, and sends the object again. Only then is the client answered
-//! (C12).
+//! So in the *first round*, in which B sends y to the replicas, each acknowledgement lists the versions that the
+//! replica has kept beside y. One of them lists x, because two quorums share a replica. B then *covers* x: it adds x's
+//! dot to the object's context, which makes a merge drop x. The *second round* sends that object to the replicas. Only
+//! then is the client answered (C12).
 //!
-//! Two concurrent PUTs must not erase each other. The PUT with the later dot simply covers the earlier one. The PUT
-//! with the earlier dot is first written again with a later dot. A DELETE always keeps its dot.
+//! Two PUTs that really race must not cover each other, or no value would be left. So a PUT only covers earlier dots.
+//! If a concurrent version has a later dot, the PUT is first *rewritten*: the store writes its value again under a new
+//! dot. A DELETE always keeps its dot.
 //!
-//! Until then both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
+//! Meanwhile both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
 //! plain overwrites, of which readers get only the latest (docs/decisions/0071-overwrites-and-lifetimes.md).
+//!
+//! The methods belong to the state machine `Write`. A round's `version` is the object that it sends, and its `here` is
+//! the progress of this node's own store with it.
 
 use rondo_storage::versions::{CausalContext, ConcurrentValues, Conflict};
 
@@ -58,8 +62,9 @@ impl Write {
         }
         let Phase::SecondRound(second) = &self.phase else { return false };
 
-        // There is no third round. A version that was written again with a later dot has a context, so it leaves
-        // siblings like any write with a context, unless readers get only the latest version anyway.
+        // There is no third round, so what the replicas report now stays. A rewritten version has a context, so it
+        // leaves siblings like any write with a context. The exception is that readers get only the latest version
+        // anyway: among plain overwrites, or with last writer wins.
         let readers_get_one_version = self.instructions.is_overwrite || self.request.change.conflict == Conflict::Lww;
         second.rewrite.is_some() && !readers_get_one_version
     }
@@ -77,7 +82,8 @@ impl Write {
             return self.succeed(actions);
         }
 
-        // Until this time, the client is still waiting for this node, and no other node carries out the request.
+        // A second round is safe only until `exclusive_until`. Up to then, the client is still waiting for this node
+        // and no other node carries out the request, so the client cannot have written again.
         if now < self.exclusive_until {
             return self.begin_second_round(now, actions);
         }
@@ -112,7 +118,7 @@ impl Write {
         let second = SecondRound { round, rewrite, first_object: object.clone(), is_first_durable };
         self.phase = Phase::SecondRound(Box::new(second));
 
-        // No acknowledgement of the first round counts in the second.
+        // No acknowledgement of the first round counts in the second, including those that have yet to arrive.
         self.steps.outdate(|_| true);
         self.plan.quorum.reset_votes();
 

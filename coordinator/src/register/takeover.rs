@@ -1,11 +1,16 @@
 //! Decides whether this node runs for leader, when it has a request on a linearizable key but does not lead that key.
 //!
 //! The request either asks the driver for an [`Election`](super::Election), or leaves the lead to another replica. All
-//! nodes put a key's replicas in the same order, and prefer the first one as leader. The later replicas hold back, so
-//! that two replicas do not keep deposing each other.
+//! nodes put a key's replicas in the same order (`plan.leaders()`), and prefer the first one as leader. The later
+//! replicas hold back, so that two replicas do not keep deposing each other. For example, with the order A, B, C:
 //!
-//! The methods belong to `Register`, the state machine of one request. Its `pause` waits 10 ms, plus 10 ms for each
-//! unit of its argument, and then looks for the leader again.
+//! 1. A is slow, so B takes over for a request, in round 5.
+//! 2. A wins round 6 for another request. The replicas reject B's request as *outvoted*.
+//! 3. B does not run for round 7 at once. It pauses, and then looks for the leader again, so that A can carry out the
+//!    request.
+//!
+//! The methods belong to `Register`, the state machine of one request. `pause(now, k)` waits 10 ms + k × 10 ms, and
+//! then plans the request anew with the newest view. So a replica with a later rank waits longer.
 
 use std::sync::Arc;
 
@@ -22,11 +27,12 @@ impl Register {
         let rank = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
         let is_later_replica = rank > 0;
 
-        // `outvoted_by` is the highest round (term) that a replica has promised to another leader. A later replica
-        // pauses once for each such round, in the hope that the request then reaches that leader. The first replica
-        // takes over at once.
+        // `outvoted_by` is the highest round for which replicas have rejected the request, and `yielded_to` is the
+        // highest for which it has already paused. So a later replica pauses once for each new rival. The first replica
+        // never does.
         let yields = is_later_replica && self.outvoted_by > self.yielded_to;
-        // `has_moved`: a replica has reported that the partition has other replicas, so the request needs a new plan.
+        // With `has_moved`, a replica has reported that the partition has other replicas, so the request needs a new
+        // plan.
         if self.has_moved || yields {
             self.yielded_to = self.outvoted_by;
             return self.pause(now, rank as u32, actions);
@@ -66,7 +72,8 @@ impl Register {
     /// Handles that wake-up. An election needs this node to store its own vote, so if its disk hangs, another replica
     /// must lead (C21).
     pub(super) fn on_slow_election(&mut self, view: &View, now: Now, actions: &mut RegisterActions) {
-        // This node steps down if its disk is slow or full, and a later replica can lead without its vote.
+        // `steps_down` is true if this node's disk is slow or full, and a later replica can lead without its vote. The
+        // new plan after the pause then prefers that replica.
         if self.plan.steps_down(view) {
             self.pause(now, 0, actions);
         } else {
@@ -74,6 +81,7 @@ impl Register {
         }
     }
 
+    /// Handles the result of the election. After a win, this node carries out the request as the leader.
     pub(super) fn on_elected(
         &mut self,
         result: Result<(), Failure>,
@@ -85,7 +93,8 @@ impl Register {
             Ok(()) => {
                 self.has_taken_over = true;
                 self.plan = majority_plan(&self.request, view);
-                // In the newest view, this node may no longer be a replica that serves reads.
+                // In the newest view, this node may no longer be a replica that serves reads (`owns`). `None` means
+                // that the key has not been read from a majority yet.
                 if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
             }
             Err(Failure::Moved(_)) => {

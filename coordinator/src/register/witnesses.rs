@@ -1,17 +1,17 @@
 //! Determines the *witnesses* of a linearizable key: the replicas whose copies a new leader must read before it serves
 //! the key (L2, L5).
 //!
-//! Normally any majority will do. But while a partition moves, its new replicas (*receivers*) copy it from other nodes
-//! (*sources*), and a majority alone could miss a version:
+//! Normally any majority will do. But in the phase `Filling` of a partition's move, its new replicas (*receivers*) copy
+//! it from other nodes (*sources*). Copying can spread a version that the leader has not seen. Say the replicas change
+//! from n1, n2, n3 to n1, n2, n4, and n4 copies from n1:
 //!
 //! 1. An old leader leaves an unfinished write on n1 only.
-//! 2. A new leader reads the key from a majority without n1, and responds as if that write had never happened.
-//! 3. A receiver copies the version from n1. Now a majority may have it, and a read could return it.
+//! 2. A new leader reads n2 and n3, and responds as if that write had never happened.
+//! 3. n4 copies the version from n1. Now a majority of the new replicas has it, and a read could return it.
 //!
-//! So during the copy the leader also needs a majority of the new replicas, and a receiver counts only once its sources
-//! have replied too.
-//!
-//! The copying takes place in the phase `Filling` of a move.
+//! So during the copy the leader also needs a majority of the new replicas. And a receiver counts only once its sources
+//! have replied too, because it may copy from them after its own reply. In the example, every majority of the new
+//! replicas then involves n1.
 
 use rondo_ring::topology::{IncomingReplica, Placement};
 use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
@@ -23,7 +23,7 @@ use crate::quorum::{Decision, Quorum};
 /// The replicas that the leader asks, and which of them copy from which.
 #[derive(Debug)]
 pub(super) struct Witnesses {
-    /// The replicas to ask. Its `quorum` stays empty, and is cloned to count votes.
+    /// The replicas to ask, and the votes that are needed. Its `quorum` stays empty, and is cloned to count votes.
     pub(super) plan: Plan,
     /// The copies under way, each with one receiver and its sources.
     copies: Vec<IncomingReplica>,
@@ -35,7 +35,8 @@ impl Witnesses {
         let RequestScope { view, token, n, .. } = &request.scope;
         let placement = view.placement(*token, *n);
 
-        // A plan for a write includes the new replicas.
+        // A write during a move needs a majority of both the old and the new replicas. So do the witnesses, which
+        // therefore take the plan of a write, although they are only read.
         let purpose = if placement.phase == Phase::Filling {
             QuorumPurpose::Write(ConsistencyLevel::Quorum)
         } else {
@@ -46,8 +47,10 @@ impl Witnesses {
         Self { plan: request.anew(purpose), copies }
     }
 
-    /// Whether these replies show every version that a majority has, or may get by copying. The caller has already
-    /// asked every witness, so a node that is no longer awaited (`is_asked`) and has not failed has replied.
+    /// Whether the replies so far show every version that a majority has, or may get by copying.
+    ///
+    /// `replies` only serves as a record of each node's state. The caller has already asked every witness, so a node
+    /// that is no longer awaited (`is_asked`) and has not failed has replied.
     pub(super) fn decision(&self, replies: &Quorum) -> Decision {
         let mut votes = self.plan.quorum.clone();
 
@@ -82,11 +85,11 @@ fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'
         return Vec::new();
     }
 
-    // `handovers` lists the partition's copies for buckets of any N. All of them matter, because a source sends the
-    // rows of this bucket too, even if it was chosen for another N.
+    // Buckets with different N have different replicas, and `handovers` lists the partition's copies for all of them.
+    // All matter, because a source sends the rows of this bucket too, even if it was chosen for another N.
     let mut copies = view.topology().handovers(partition);
-    // A replica that already serves this bucket is a receiver only for other buckets, so its copies are left out. The
-    // exception is a move that changes the bucket's number of replicas.
+    // A receiver that already serves this bucket copies only the rows of other buckets, so it is left out. That does
+    // not hold if the move changes the bucket's number of replicas (`may_fill_old_replicas`).
     if !placement.may_fill_old_replicas() {
         copies.retain(|copy| !placement.read_set().contains(&copy.receiver));
     }

@@ -61,16 +61,21 @@ pub struct LeaderRequest {
     pub attempted_after: Option<u64>,
 }
 
-/// What a majority of the replicas holds of a key that the leader touches for the first time in its round. The leader
-/// needs this because an earlier leader may have written a version that it lacks.
+/// What a majority of the replicas holds of a key that the leader touches for the first time in its round.
+///
+/// An earlier leader may have written a version that this one lacks. So `propose` first fails with `FirstTouch`. The
+/// coordinator then reads the key from a majority, and calls `propose` again with this result.
 #[derive(Clone, Debug)]
 pub struct MajorityRead {
     /// The round that they have promised.
     pub round: Round,
     /// The greatest version, as an envelope. `None` if none of them has the key.
     pub greatest: Option<Bytes>,
-    /// `Some` if all of them hold the same copy as the leader did when the read began. The inner value is the digest of
-    /// that copy, from [`StoreError::FirstTouch`], or `None` if the leader had no copy.
+    /// Whether the majority is unanimous:
+    ///
+    /// - `None`: some replica's copy differs from the one that the leader had when the read began.
+    /// - `Some(Some(digest))`: all have the leader's copy, with the digest from [`StoreError::FirstTouch`].
+    /// - `Some(None)`: neither they nor the leader have the key.
     pub agree_with: Option<Option<u64>>,
 }
 
@@ -83,8 +88,8 @@ pub struct LeaderResponse {
     pub object: Option<Bytes>,
     /// Whether a majority has this version already. Otherwise a majority must accept it first.
     pub is_decided: bool,
-    /// The dot of the version, if an earlier request of this round has written it. Then the other replicas most likely
-    /// have it, and need only [confirm](Registers::confirm) that.
+    /// Set if the request has written nothing, and the present version is from this round. It is that version's dot.
+    /// The other replicas most likely have the version, and need only [confirm](Registers::confirm) that.
     pub kept: Option<Dot>,
     /// The leader's round, in which the version is sent to the replicas.
     pub round: Round,
@@ -101,10 +106,11 @@ impl LeaderRequest {
         self.operation.change()
     }
 
-    /// The kind of write for which the disk must have room.
+    /// Which level of free disk space the request needs.
     ///
-    /// `Everything` needs as much free space as a new value, and `Nothing` is allowed even on a full disk. In a
-    /// transaction, `Prepare` stores an intent, and `Resolve` applies or removes one.
+    /// `Everything` means that the disk must still accept all kinds of writes, including new values. `Nothing` means
+    /// that the request runs even on a full disk. In a transaction, `Prepare` stores an intent, and `Resolve` applies
+    /// or removes one.
     fn room(&self) -> AllowedWrites {
         match self.operation {
             // Even the intent of a check or a delete makes the replicas store the present value again.
@@ -142,6 +148,7 @@ impl LocalCopy {
             StoredState::Found { envelope, object, queued_write, .. } => {
                 Ok(Self { envelope: Some(envelope), object, queued_write })
             }
+            // `Head` is a row without its value, which is of no use here.
             StoredState::Unreadable | StoredState::Head(_) => Err(StoreError::Damaged),
         }
     }
@@ -208,6 +215,8 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
+        // This is the store's ordinary merge. For `MergeSender::Leader`, it also checks that this node has promised the
+        // round.
         let from =
             MergeSource { sender: MergeSender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Free };
         self.core.merge(key, object, None, from, durability, planned, mode, |_| claim())?;
@@ -215,7 +224,7 @@ impl Registers<'_> {
     }
 
     /// Like [`accept`](Self::accept), even if the free space is below the *reserve*, which new values normally leave
-    /// free.
+    /// free. A leader asks for this only if the key would otherwise stay unreadable.
     #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
     pub fn accept_into_reserve(
         &self,
@@ -254,6 +263,8 @@ impl Registers<'_> {
         // the lock, and `access.gate` has the bucket's present rule.
         let (access, state) = core.admit(key, Writer::Leader(n), None, planned, mode)?;
 
+        // This node must have promised the version's round, and no later one. A confirmation therefore also shows that
+        // the leader still leads.
         if !mutant("accepts from any leader") {
             core.serving()?.rounds.check_promise(&core.recovery.eligibility, key, n, Round::of(dot))?;
         }
@@ -277,7 +288,7 @@ impl Registers<'_> {
 
 impl StoreCore {
     /// Calls `done` once the local copy is durable, and returns its envelope. If waiting is not enough, the copy is
-    /// written again.
+    /// written again. The key must have a row, or else this fails with `NotLeader`.
     fn make_durable(
         self: &Arc<Self>,
         access: KeyAccess<'_>,

@@ -1,13 +1,16 @@
 //! Keeps *late writes*: values that were written for a bucket's previous mode, and turn up only after the mode has
-//! changed. They arise like this:
+//! changed.
 //!
-//! 1. A node that is cut off acknowledges a write.
-//! 2. The other nodes find the bucket empty and change its mode. That ends the bucket's generation, and begins a new
-//!    one.
-//! 3. The write turns up. It must not change a row of the new generation, but it must not be lost either (S10).
+//! Each change between eventual and linearizable ends the bucket's *generation*, and begins a new one. Every object
+//! records the generation in which it was written. A late write arises like this:
 //!
-//! So the store keeps the value in [`Keyspace::Meta`]. A background task of the node reads it from there, stores it
-//! where an operator finds it, and then lets the store forget it.
+//! 1. A node that is cut off acknowledges a write in generation 1.
+//! 2. The other nodes find the bucket empty and change its mode, which begins generation 2.
+//! 3. The write turns up. It must not change a row of generation 2, but it must not be lost either (S10).
+//!
+//! So whenever the store refuses or removes an object of an ended generation, it calls `keep_late_write`, which saves
+//! the values in [`Keyspace::Meta`], the store's bookkeeping. A background task of the node reads them from there,
+//! writes them to the bucket `rondo.late-writes` for the operator, and then lets the store forget them.
 //!
 //! The mode of a bucket that has data is changed by a *conversion*, which copies its values into the new generation. A
 //! write that the conversion has missed is a late write too.
@@ -22,7 +25,8 @@ use crate::store::write::KeyAccess;
 use crate::store::{Buckets, StoreCore, StoreError, WriteCallback};
 use crate::versions::{ActorId, Object};
 
-/// The prefix of the rows of late writes. The digest of the object follows, then the row key of its key.
+/// The prefix of the rows of late writes. The object's digest follows, so that several late writes of one key do not
+/// replace each other, and then the object's row key.
 const LATE: &[u8] = b"late/";
 /// The first key after those rows.
 const LATE_END: &[u8] = b"late0";
@@ -112,12 +116,15 @@ impl StoreCore {
 
     /// A copy of the object with only the live values that the change of the mode may have missed. That change either
     /// found the bucket empty, or converted its values.
+    ///
+    /// `access` is the lock on the key, and its `gate` has the bucket's present state.
     fn missed_values(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Object {
         let mut object = object.clone();
-        // A time that every member's clock has reached.
+        // The slowest clock among the members, so that no value is dropped that some member still considers live.
         let now_us = self.clock.slowest_us();
 
-        // Drop the versions that every replica had seen (the stable context). The change cannot have missed those.
+        // If the bucket has reached a later generation, drop the versions that every replica had seen (the stable
+        // context). The change cannot have missed those.
         if let Some(serving) = self.serving.get()
             && object.generation < access.gate.generation()
         {
@@ -129,7 +136,8 @@ impl StoreCore {
         // majority, so the change has not missed it.
         object.siblings.retain(|version| version.is_live(now_us) && version.dot.actor != ActorId::REGISTER);
 
-        // Drop the versions from before the end of the last conversion (`converted_us`), which has copied them.
+        // Drop the versions from before the end of the last conversion (`converted_us`, or 0 if there was none), which
+        // has copied them. A version may have been dated by a clock that is ahead, hence the margin.
         let converted_us = access.gate.rule.converted_us;
         if converted_us != 0 {
             object.siblings.retain(|version| version.metadata.modified_us > converted_us + CLOCKS_APART_US);

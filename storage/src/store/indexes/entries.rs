@@ -1,14 +1,24 @@
-//! Computes which index entries a write adds and removes.
+//! Computes which entries of secondary indexes a write adds and removes.
 //!
 //! An *entry* is an engine row whose key consists of the index's prefix, the encoded values of the indexed fields (the
 //! *terms*) and the object's key. An object can have several entries in one index, because of siblings and arrays.
+//! `Versions` holds the terms of all versions of one object in one index.
 //!
-//! A write creates an [`Indexing`], and shows it the object before and after. The difference between their entries goes
-//! into the same batch as the object's row.
+//! A write creates an [`Indexing`], shows it the old row (`builds_on`), and then the new one (`changes`). The
+//! difference between their entries goes into the same batch as the object's row. For example, with an index on `tags`,
+//! the key `k` changes from `[2, 5]` to `[5, 7]`:
 //!
-//! The write also reports the keys that have moved within an index, as *departures*, so that a running query does not
-//! miss them. `Versions` holds the terms of one object in one index. An entry's value can name its *neighbours*, the
-//! previous and the next entry of the same version, so that a query can skip all but the first.
+//! ```text
+//! (2, k)   is removed
+//! (5, k)   is written again, because its neighbours have changed
+//! (7, k)   is added
+//! ```
+//!
+//! An entry's value names its *neighbours*, the previous and the next entry of the same version. A query must return
+//! `k` only once, and can thus skip all entries but the first in its range.
+//!
+//! A key that moves within an index could pass a running query in the opposite direction, and be missed. So the write
+//! also returns the key's old entries as a *departure*, which the store keeps in memory for such queries.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -41,7 +51,8 @@ impl MaintainedIndex {
 /// The index updates for one write of a key whose bucket has indexes.
 pub(in crate::store) struct Indexing {
     indexes: Arc<[MaintainedIndex]>,
-    /// Whether entries store their neighbours. That depends on the cluster version.
+    /// Whether entries store their neighbours, which they do only from a certain cluster version on. Otherwise an
+    /// entry's value is empty.
     is_lean: bool,
     /// The stored envelope that the write replaces.
     before: Cell<Option<Bytes>>,
@@ -60,7 +71,8 @@ impl Indexing {
     /// Returns the changes to the entries when the key's row becomes `envelope`, which is empty if the row is removed.
     /// Also returns the [`Departure`]s, from which running queries learn that the key has moved within an index.
     ///
-    /// `has_old_entries` says whether the stored entries are sure to match the replaced envelope.
+    /// `has_old_entries` says whether the old row is sure to have its entries. An expired document, for example, may
+    /// have lost them. If it is false, unchanged entries are written too.
     pub(in crate::store) fn changes(
         self,
         key: &Key,
@@ -80,8 +92,9 @@ impl Indexing {
             // for its whole duration.
             let has_moved = old != *new && !old.is_empty() && !new.is_empty();
             if has_moved {
-                // The departure has all old entries, even those that stay, because a query finds a key only at its
-                // first entry in the range. If `[5]` becomes `[2, 5]`, a query that has passed 2 would skip 5.
+                // The departure has all old entries, even those that stay, because a query returns a key only at its
+                // first entry in the range. Say `[5]` becomes `[2, 5]` after an ascending query has passed 2. The query
+                // would skip the entry 5, which is no longer the first.
                 let departure = Departure { index: index.prefix.clone(), key: key.key().into(), versions: old };
                 departures.push(Arc::new(departure));
             }
@@ -104,9 +117,11 @@ impl Indexing {
         Versions::of_each(object.unwrap_or(&Object::default()), &fields)
     }
 
+    /// The writes that turn the entries of `old` into those of `new`. Both have one item for each index.
     fn changed_entries(&self, key: &Key, old: &[Versions], new: &[Versions], has_old_entries: bool) -> Batch {
         let mut batch = Batch::new();
         for (index, (old, new)) in self.indexes.iter().zip(old.iter().zip(new)) {
+            // These map the terms of each entry to its neighbours.
             let old = old.entries();
             let new = new.entries();
 

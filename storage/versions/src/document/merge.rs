@@ -2,24 +2,42 @@
 //!
 //! A document is stored as *entries*: small parts of writes, each with a path, a kind and its write's dot. A *field* is
 //! an entry that contributes to the JSON, and a *mark* only records what a write has done. A copy has *seen* an entry
-//! if its context covers the dot. Paths are encoded so that all below a path begins with it. In a sorted list,
-//! `entries::at` finds the entries at a path, and `entries::within` also those below it.
+//! if its context covers the dot.
 //!
-//! The basic rule is that an entry stays if both copies have it, or if the copy that lacks it has not seen it. In two
-//! cases an entry goes although the other copy has not seen it. Such a loss then spreads like any other removal.
+//! The basic rule (`united`) is that an entry stays if both copies have it, or if the copy that lacks it has not seen
+//! it. In two cases an entry goes although the other copy has not seen it. Such a loss then spreads like any other
+//! removal.
 //!
 //! The first case is a request that two replicas have carried out. If one copy has replaced what its attempt wrote, the
 //! entries of the [duplicate](super::duplicates) attempt go too (V11).
 //!
 //! The second case takes most of this file. A PUT with a context is *partial*: it writes only what its client has
-//! changed.
+//! changed, and leaves a `PartialPut` mark. Say Ann changes `count` in `{"count":1,"price":3}`, while Bob deletes the
+//! document at another replica:
 //!
-//! 1. Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that.
-//! 2. Bob deletes the document at another replica. His delete has not seen her entry.
-//! 3. By the basic rule, readers would get `{"count":2}`.
+//! ```text
+//! entry            dot   Ann's copy   Bob's copy          basic rule
+//! / is an object   a1    has it       has removed it      goes
+//! /price = 3       a1    has it       has removed it      goes
+//! /count = 2       a2    has it       has not seen it     stays
+//! / PartialPut     a2    has it       has not seen it     stays
+//! ```
 //!
-//! The JSON object is then *torn*, and Ann's entry is a *fragment*. An object must be whole or gone (D5), so the merge
-//! drops the fragment.
+//! Readers would get `{"count":2}`, which no client has written. The JSON object is *torn*, and Ann's `count` is a
+//! *fragment*. An object must be whole or gone (D5), so the merge drops the fragment. `fragments` finds them:
+//!
+//! 1. It collects the entries of the partial PUTs that the other side has not seen.
+//! 2. A JSON object around such an entry is torn if the other side has removed it, and it loses a field in the merge.
+//! 3. The collected entries within a torn object are fragments.
+//!
+//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and readers get
+//! only the last one. `shown_fragments` takes steps 2 and 3 for that life, and `hidden_fragments` for the earlier,
+//! *ended* ones.
+//!
+//! In this file, the type `Object` is a key's whole row. A variable named `object` is the path of a JSON object, and
+//! `Kind::Object` is the entry which says that one exists. A path is a prefix of all paths below it. In a sorted list,
+//! `entries::at` finds the entries at a path, and `entries::within` also those below it. `path::enclosing` returns the
+//! sorted paths of all JSON objects around some paths.
 
 use std::cell::LazyCell;
 
@@ -57,6 +75,7 @@ impl Object {
 
         let own_entries = own.entries.to_vec();
         let their_entries = theirs.entries.to_vec();
+        // The two exceptions to the basic rule. They need the fields, which a summary lacks.
         if summarized.is_none() {
             let own = MergeSide { entries: &own_entries, context: &self.context };
             let theirs = MergeSide { entries: &their_entries, context: &other.context };
@@ -79,8 +98,12 @@ impl Object {
         self.as_document().replaced(known, other.as_document()).next().is_some()
     }
 
-    /// [`drop_replaced`](Self::drop_replaced) for a document: removes the entries that `held` has replaced, given that
-    /// `held` has seen all that `known` covers. Returns whether there were any.
+    /// [`drop_replaced`](Self::drop_replaced) for a document: removes the entries that `held` has replaced. Returns
+    /// whether there were any.
+    ///
+    /// `self` is a copy that is about to be merged into `held`, a replica's row. That replica has seen all that `known`
+    /// covers, even if the row's context does not say so, as after the row was reaped. So an entry that `known` covers
+    /// and `held` lacks was replaced.
     pub(crate) fn drop_replaced_entries(&mut self, known: &CausalContext, held: &Self) -> bool {
         let own = self.as_document();
         let theirs = held.as_document();
@@ -146,6 +169,8 @@ impl<'a> MergeSide<'a> {
     /// The entries that partial PUTs on this side have written in objects that the other side has removed, sorted.
     /// `merged` has the entries that remain after the basic rule and the removal of duplicates.
     fn fragments(self, other: MergeSide<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
+        // If the other side has seen a PUT, its removal came afterwards, and the basic rule already covers that PUT's
+        // entries.
         let partial = entries_of_partial_puts(self.entries, |mark| !other.has_seen_request(mark.dot, receipts));
         if partial.is_empty() {
             return Vec::new();
@@ -163,17 +188,18 @@ impl<'a> MergeSide<'a> {
             return true;
         }
 
-        // A receipt has the dot of its write's head. `fields_dot` gives the dot of that write's other entries.
+        // `duplicates` yields the receipts of each request that has several attempts. A receipt has the dot of its
+        // write's *head*, the entry that stands for the whole write. `fields_dot` gives the dot of that write's other
+        // entries.
         let is_its_request = |attempts: &&[Receipt]| attempts.iter().any(|attempt| fields_dot(attempt.dot) == dot);
         let mut attempts = receipts.duplicates().filter(is_its_request).flatten();
         attempts.any(|attempt| self.context.contains(attempt.dot))
     }
 
-    /// The fragments among the expired entries.
+    /// The fragments in the ended lives.
     ///
-    /// A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and readers
-    /// get only the last one. But a renewal from another replica may yet make an *ended* life current again, and no
-    /// later merge could tell that it is torn.
+    /// Readers do not get those entries now. But a renewal from another replica may yet make an ended life current
+    /// again, and no later merge could tell that it is torn.
     fn hidden_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let life = Life::of(self.entries.iter().copied());
         let mut fragments = Vec::new();
@@ -198,7 +224,7 @@ impl<'a> MergeSide<'a> {
         fragments
     }
 
-    /// The fragments among the entries of `partial` PUTs, if an object that readers get is torn.
+    /// The fragments in the last life, which readers get. `partial` has the entries of the unseen partial PUTs.
     fn shown_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let is_current = in_last_life(self.entries, merged);
         // An object counts as removed if the other side has removed it explicitly, or has no current field in it.
@@ -212,7 +238,8 @@ impl<'a> MergeSide<'a> {
         }
         reached("dropped fragments");
 
-        // An object can stay whole although it is inside a torn one. Its members are not fragments.
+        // An object can stay whole although it is inside a torn one, if a concurrent write has created it anew. Its
+        // direct members are not fragments.
         let mut whole = path::enclosing(partial.iter().map(|entry| entry.path));
         whole.retain(|object| self.stays_whole(object, partial, merged));
         let is_in_whole_object =
@@ -225,7 +252,8 @@ impl<'a> MergeSide<'a> {
         fragments
     }
 
-    /// Adds the objects whose last members are among the sorted `fragments`, so that they are not left empty.
+    /// Adds the `Kind::Object` entry of each object whose last members are among the sorted `fragments`. Otherwise
+    /// readers would get an empty `{}` in its place.
     fn add_emptied_objects(self, fragments: &mut Vec<Entry<'a>>, torn: &[&[u8]], merged: &[Entry<'_>]) {
         let objects = path::enclosing(fragments.iter().map(|entry| entry.path));
 
@@ -244,9 +272,10 @@ impl<'a> MergeSide<'a> {
         }
     }
 
-    /// Whether the other side has removed an object: either one of the object's own entries does not survive the merge,
-    /// or the other side has a removal mark that this side has not seen. Only entries for which `counts` holds are
-    /// used.
+    /// Whether the other side has removed the JSON object at this path.
+    ///
+    /// There are two signs of that. An entry that has created the object does not survive the merge, among the entries
+    /// for which `counts` holds. Or the other side has a removal mark that this side has not seen.
     fn is_removed(
         self,
         object: &[u8],
@@ -261,8 +290,8 @@ impl<'a> MergeSide<'a> {
         is_marked_removed(other.entries, object, |dot| !self.context.contains(dot))
     }
 
-    /// Whether an object survives whole: another write that the removal has not seen has created it too, and it has
-    /// lost none of its own values.
+    /// Whether a JSON object survives whole. That takes two things: a write other than the partial PUTs has created it
+    /// and survives the merge, and none of the plain values directly in it is lost.
     fn stays_whole(self, object: &[u8], partial: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
         let is_made_by_another =
             |entry: &Entry<'_>| entry.kind == Kind::Object && !contains(partial, entry) && contains(merged, entry);
@@ -312,6 +341,7 @@ pub(super) fn torn_objects<'a>(
 
     let life = LazyCell::new(|| Life::of(before.iter().copied()));
     let is_current = in_last_life(before, after);
+    // A field is lost if readers got it before (`shows`), and its path has no current field afterwards.
     let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path, &is_current);
 
     let mut objects = path::enclosing(partial.iter().map(|entry| entry.path));

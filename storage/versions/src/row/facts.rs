@@ -3,6 +3,9 @@
 //!
 //! The rules in [`row`](super) are pure functions, so the store collects these [`WriteFacts`] and passes them with each
 //! write. This file also creates the write's dot from them.
+//!
+//! Several facts are about *receipts*. A write leaves one in its row, by which a retry is recognised. If a retry finds
+//! none, it may be applied only if the node is sure that no receipt has been lost.
 
 use super::Refusal;
 use crate::{ActorId, CausalContext, Dot, Expiration, Object, StableContext};
@@ -22,11 +25,14 @@ pub struct WriteFacts<'a> {
     /// The storage instance under which the node makes dots.
     pub actor: ActorId,
     /// The row has every write of this storage instance whose counter is higher than this. It is 0 for a replica, which
-    /// keeps all that it wrote. A fallback forgets its writes once it has handed them over.
+    /// keeps all that it wrote. A fallback removes its writes once it has delivered them to the replicas, so there it
+    /// can be higher.
     pub knows_after: u64,
     /// What every replica of the key has seen.
     pub stable: &'a StableContext,
-    /// Set while the node copies the key's partition from another replica: the value of `stable` after the copy.
+    /// Set while the node copies the key's partition from another replica: the value that `stable` will have after the
+    /// copy. A version that it covers may have been deleted and reaped there, so such a version is not accepted from
+    /// elsewhere.
     pub expected: Option<&'a StableContext>,
     /// Whether the cluster has reached version 8 (`EXACT_WRITES`). From then on a write leaves a receipt in its row, by
     /// which a retry is recognised.
@@ -34,7 +40,8 @@ pub struct WriteFacts<'a> {
     /// Whether the cluster has reached version 11. From then on a fallback stores `knows_after` in its receipts, which
     /// shows that it may have forgotten an earlier attempt of the request.
     pub has_fallback_receipts: bool,
-    /// Whether the node has every write of the key that it once acknowledged.
+    /// Whether the node has every write of the key that it once acknowledged. Otherwise it must not evaluate
+    /// conditions.
     pub is_trusted: bool,
     /// The facts that are looked up only on demand.
     pub node: &'a dyn LazyFacts,
@@ -42,7 +49,8 @@ pub struct WriteFacts<'a> {
 
 /// The facts for which the store must take a lock or read a clock. The rules ask for them only if a write needs them.
 pub trait LazyFacts {
-    /// A counter for a new dot: above `above` and all earlier ones, and near `now_us` if that is higher. `None` if none is left.
+    /// Takes a counter for a new dot. It is higher than `above` and than every counter that the node has given to any
+    /// key, and near `now_us` if that is higher still. `None` if no counter is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64>;
 
     /// The time from which the TTL of a write at `now_us` counts. It is later while the members disagree on the time.
@@ -61,7 +69,8 @@ pub trait LazyFacts {
     /// request that began before the returned time may therefore have been applied although the key has no receipt for
     /// it.
     ///
-    /// The caller knows that no receipt from `reapable_us` or later was reaped. The store may know an earlier bound.
+    /// `reapable_us` is the caller's own bound for reaping: no receipt from that time or later can have been reaped.
+    /// The store may know that the last reaped receipt was older, which lets more retries go ahead.
     fn removed_until_us(&self, reapable_us: u64) -> u64;
 
     /// Whether the request with this id is known to have been applied to the key before its bucket changed its mode.
@@ -92,6 +101,8 @@ impl WriteFacts<'_> {
         let highest_of_all = counters.max().unwrap_or(0);
 
         let drift_limit = self.now_us.saturating_add(DRIFT_US_MAX);
+        // The counter must exceed this instance's own. It should also exceed those of other instances, so that the
+        // write is ordered after theirs, but follows them only up to the limit.
         let above = own.max(highest_of_all.min(drift_limit));
         let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
 
@@ -100,14 +111,16 @@ impl WriteFacts<'_> {
         Ok(Dot { actor: self.actor, counter })
     }
 
-    /// Like [`fresh_dot`](Self::fresh_dot), but the `count` counters below the dot are new for this key as well.
+    /// Like [`fresh_dot`](Self::fresh_dot), but the `count` counters below the dot are new for this key as well. A
+    /// write that stores several versions gives those counters to the others.
     pub(super) fn fresh_dot_after(&self, count: usize, row: &Object, seen: &CausalContext) -> Result<Dot, Refusal> {
         let first = self.fresh_dot(row, seen)?;
         if count == 0 {
             return Ok(first);
         }
 
-        // Writes of other keys may take counters in between, but those counters are still new for this key.
+        // For example, with a `count` of 2 and `first` at 10, the result is at least 12, which leaves 10 and 11. Writes
+        // of other keys may take those counters, but a dot need only be unique within its key.
         let above = first.counter.saturating_add(count as u64 - 1);
         let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
         Ok(Dot { counter, ..first })
