@@ -26,10 +26,11 @@
 //! - Sources and replicas keep no state.
 //! - An interrupted removal leaves some rows. They are found, compared and removed like any others.
 //!
-//! # Skipped sources A bucket is stored on the first N nodes of a partition's replica list. A copy may *skip*
-//! unreachable sources in a region that comes later in that list, so that buckets with a small N, which have no
-//! replicas there, need not wait. The receiver then *distrusts* the partition: its reads do not count until a refill
-//! has fetched the rest.
+//! # Skipped sources
+//! A bucket is stored on the first N nodes of a partition's replica list. If that list has three nodes in Europe and
+//! then two in Asia, buckets with N=3 have no replicas in Asia. So that they need not wait while Asia is unreachable, a
+//! copy may *skip* the sources there. The receiver then *distrusts* the partition: its reads of the buckets with a
+//! larger N do not count until a refill has fetched the rest.
 
 mod copies;
 mod copying;
@@ -78,6 +79,7 @@ pub enum TransferAction {
 #[derive(Debug)]
 pub struct Transfers {
     this: NodeId,
+    /// The topology that was last passed to `update`.
     installed: Epoch,
     /// The last topology for which leftovers were removed. This node may have acknowledged writes under it even if it
     /// is not installed yet.
@@ -93,7 +95,8 @@ pub struct Transfers {
     /// Whether `leaving` lists all such partitions. It does not, for example, while Merkle trees are still being built
     /// after a start.
     leftovers_are_known: bool,
-    /// Whether the work on `leaving` should wait, because it would slow down other nodes' copies from this one.
+    /// Whether this node serves other nodes' copies first, and postpones the work on `leaving`, which would slow those
+    /// copies down.
     serves_first: bool,
     /// When `leaving` stops waiting for those copies.
     postponed_until: Option<Duration>,
@@ -106,8 +109,8 @@ pub struct Transfers {
     shedding: Shedding,
     /// The measured round trip to each member that is far away.
     distances: Distances,
-    /// The smallest N of the buckets that were never resized, as of the last topology that was prepared. A resize is a
-    /// change of a bucket's N.
+    /// The smallest N of the buckets whose N was never changed, as of the last topology that was prepared. The topology
+    /// has the N of all other buckets. Together they tell whether this node has buckets to shed.
     n_min: Option<ReplicationFactor>,
 }
 
@@ -143,6 +146,7 @@ impl Transfers {
         self.installed = topology.epoch();
         self.distances.clone_from(view.distances());
 
+        // Forget the preparation once its topology is installed.
         if self.preparation.epoch.is_none_or(|epoch| epoch <= self.installed) {
             self.preparation = Preparation::default();
         }
@@ -157,6 +161,7 @@ impl Transfers {
 
         self.shedding.follow(store, topology, self.this, self.n_min.unwrap_or(n_max));
 
+        // Bring `leaving` up to date with the rows that the store has.
         self.find_leftovers(store, view, n_max);
         self.serves_first = self.should_postpone_leaving(store, topology);
         if self.leaving.is_empty() {

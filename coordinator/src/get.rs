@@ -5,9 +5,12 @@
 //! or asks more replicas (`asking.rs`).
 //!
 //! The nearest replica returns the object, and as many others as R needs return digests (Dynamo, section 4.5; digests
-//! are from Cassandra). A digest counts as a vote only once the object that it stands for has been merged, so the read
-//! fetches that object if the digests differ. After the answer, stale replicas are repaired, including those whose
-//! replies arrive later (`repair.rs`).
+//! are from Cassandra). With R=2, for example, n1 sends its object, which is one vote. If n2's digest matches, that is
+//! the second vote. If it differs, n2 votes only once its object has been fetched and merged with n1's. After the
+//! answer, stale replicas are repaired, including those whose replies arrive later (`repair.rs`).
+//!
+//! So `replicas` records what each replica `holds`, normally as a digest, and `merged` has the merge of the objects. A
+//! replica that may have lost writes is *untrusted*. It has no vote, and its copy is set aside until the repair.
 //!
 //! A replica is *late* once it takes longer than the 95th percentile of its own reads, or of the reads of a replica
 //! that could replace it. The read then *hedges*: it asks one more replica, if a budget allows that (C9). A replica
@@ -150,7 +153,7 @@ impl Read {
         let timers = Timers::new(options, plan.reach());
 
         let has_fallbacks = !fallbacks.available().is_empty();
-        // The first check asks the remaining replicas. It comes half-way to the time at which fallbacks may be asked.
+        // A sloppy read turns to fallbacks after `forward_timeout`. After half that time, it asks all other replicas.
         let pass_over_at = if has_fallbacks { Some(now + timers.forward_timeout() / 2) } else { None };
 
         Self {
@@ -314,6 +317,7 @@ impl Read {
             ReplicaValue::Missing => HeldCopy::Nothing,
             ReplicaValue::Digest(digest) => HeldCopy::Digest(digest),
             ReplicaValue::Object(envelope) => {
+                // This node's store has already verified its own copy.
                 let checksum = if from == self.plan.this { Checksum::Verified } else { Checksum::Unverified };
                 match self.merged.add(envelope, checksum) {
                     Some(digest) => HeldCopy::Digest(digest),
@@ -330,7 +334,7 @@ impl Read {
         replica.holds = holds;
         replica.pending = PendingRequest::Nothing;
 
-        // An untrusted copy can be used after all if a trusted replica has the same digest.
+        // If a trusted replica has the digest of an untrusted copy, that copy is merged, and need not be fetched.
         for replica in &self.replicas {
             if let HeldCopy::Digest(digest) = replica.holds {
                 self.merged.confirm(digest);
@@ -354,12 +358,12 @@ impl Read {
 
     /// Takes the next step after an event: towards the answer, and after the answer towards the repairs.
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
-        // Two limits end the read with a failure: the memory reserved for siblings, and the size that a frugal read
-        // holds.
+        // The read fails if the siblings exceed the memory that is reserved for them.
         self.check_memory(self.merged.siblings_bytes(), actions);
         if self.lacks_memory {
             return;
         }
+        // A frugal read fails as busy if the object is large.
         if self.holds_too_much() {
             return self.turn_away(actions);
         }
@@ -382,6 +386,7 @@ impl Read {
     /// impossible. Otherwise asks more replicas.
     fn answer_or_ask(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         match self.plan.quorum.decision() {
+            // The votes lack a write that the client has seen (`at_least`), which another replica may have.
             Decision::Satisfied if !self.covers_client_context() => self.ask_all(now, actions),
             // Only fallbacks without a hint have voted, which says nothing about what the replicas hold.
             Decision::Satisfied if self.has_only_empty_fallbacks() => self.answer_unavailable(actions),

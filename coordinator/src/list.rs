@@ -3,14 +3,22 @@
 //! [`List`] is the state machine. The driver in `node/server` carries out its [actions](ListAction), and feeds the
 //! results back as [events](ListEvent).
 //!
-//! Every partition is requested from as many replicas as R needs. The *cover* tracks which replicas those are
-//! (`cover.rs`). It groups partitions with the same replicas into *sections*, each with one quorum.
+//! Keys are hashed onto the ring, so a range of keys is spread over all partitions, and each partition needs R
+//! replicas. The *cover* tracks which replicas are asked (`cover.rs`). It groups partitions with the same replicas into
+//! *sections*, each with one quorum. With four nodes, N=3 and R=2, asking three nodes gives every section two votes:
 //!
-//! Each node that is asked provides a *stream*: the keys that it holds of some partitions, in order, page by page
-//! (`stream.rs`). The streams are merged, and a key is *decided* once R replicas of its partition have reported
-//! everything up to it (`deciding.rs`). Keys beyond the end of the shortest page that is needed wait for the next page
-//! of that stream. If a replica is slow, another replica of its partitions is asked as well, for the keys that are not
-//! decided yet.
+//! ```text
+//! section   replicas    asked
+//! 0         n1 n2 n3    n1 n2
+//! 1         n2 n3 n4    n2 n3
+//! 2         n3 n4 n1    n3 n1
+//! 3         n4 n1 n2    n1 n2
+//! ```
+//!
+//! Each node that is asked provides a *stream*: its keys in those sections, in order, page by page (`stream.rs`). The
+//! streams are merged, and a key is *decided* once R replicas of every section have reported everything up to it
+//! (`deciding.rs`). If the pages of n1, n2 and n3 end at `k`, `p` and `t`, the keys up to `k` are decided, and n1 is
+//! asked for its next page. If a replica is slow, another one is asked as well, for the keys that are not decided yet.
 //!
 //! `advance` is the main step: it opens streams, decides keys, and then answers or requests pages (`asking.rs`).
 //!
@@ -252,6 +260,7 @@ impl List {
 
         let rows = page.rows.len();
         let stream = &mut self.streams[index];
+        // The stream buffers the page, and returns the partitions in which the replica's data does not count.
         let Some(untrusted) = stream.on_page(page, &self.request.bucket, &self.request.selection) else {
             return self.fail_stream(index);
         };
@@ -331,8 +340,9 @@ impl List {
             return;
         }
 
-        // A fallback replaces only a replica that a read could not use either. A replica that has failed because it is
-        // building the index, or no longer remembers the moved keys, still serves reads. It gets no fallback.
+        // In a sloppy listing of a group, fallbacks stand in for the replicas that have failed. They do not if the
+        // reason is that a replica is building the index, or no longer remembers the moved keys. That replica still
+        // serves reads, and a fallback replaces only a replica that a read could not use either.
         if self.index_built_percent.is_none() && !self.is_too_old {
             let fallbacks = self.cover.replace_failed();
             self.open_streams(fallbacks);
@@ -370,6 +380,7 @@ impl List {
 
     fn answer_with_page(&mut self, actions: &mut ListActions) {
         let mut page = std::mem::take(&mut self.found);
+        // This tells the caller that some replica has reported a value, even if a tombstone has kept it off the page.
         page.has_met_values = self.rows_read > 0;
 
         if let Some(ranking) = self.ranking.take() {

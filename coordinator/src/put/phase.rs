@@ -2,7 +2,18 @@
 //!
 //! A write is forwarded or reads a quorum if it has to. Then this node's store makes a *version*, which is the new
 //! value with its dot. In a *round*, the coordinator sends that version to the replicas and waits for W
-//! acknowledgements. A blind write needs a second round if replicas report concurrent versions that it has to replace.
+//! acknowledgements.
+//!
+//! ```text
+//! Unwritten ─┬─> (Reading) ─> Updating ─> FirstRound ─> (SecondRound)
+//!            └─> Forwarding
+//! ```
+//!
+//! A blind write must replace all earlier writes, but its coordinator may lack one. If this node writes y, and n2
+//! reports in the first round that it also holds x, a second round sends y again with a context that covers x.
+//!
+//! Two concurrent PUTs that covered each other would both be lost. So a PUT covers only versions with earlier dots. If
+//! x has the later dot, the store first *rewrites* y under a still later one.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -43,14 +54,14 @@ pub(super) struct ReplicationRound {
     pub(super) missed_replicas: SmallVec<NodeId, 1>,
     /// The number of hints stored so far, except those in the same batch as this node's own write.
     pub(super) hinted: u8,
-    /// The highest number of siblings that any replica has reported and that this node lacks.
+    /// The highest number of siblings that any replica has reported and that this node lacks. The response counts them.
     pub(super) unseen_siblings: u32,
 }
 
 /// The state of a round in this node's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LocalCommit {
-    /// The store has yet to make the version of the second round. Until then, the round holds the first version.
+    /// The store has yet to rewrite the version for the second round. Until then, the round holds the first version.
     Rewriting,
     /// The version is queued, and not durable yet.
     Committing,
@@ -112,8 +123,8 @@ impl Phase {
         }
     }
 
-    /// Enters `Reading` or `Updating`. A second round that makes a new version also reads and updates, but stays in
-    /// `SecondRound`.
+    /// Enters `Reading` or `Updating`, if the write has no version yet. A second round that rewrites the version also
+    /// reads and updates, but its phase stays `SecondRound`.
     pub(super) fn enter_before_version(&mut self, next: Self) {
         match self.round() {
             None => *self = next,

@@ -4,9 +4,13 @@
 //! The lowest key is prepared first, and its intent is the *primary*, which records whether the transaction commits
 //! (N2). The other keys are then prepared concurrently.
 //!
-//! If another transaction holds one of these keys, this transaction *gives way*: it removes its intents from all higher
-//! keys, and only then waits. So transactions cannot deadlock (N7). But a transaction with many keys would give way for
-//! ever. After several conflicts it therefore has *precedence*, and aborts transactions of a lower rank instead (N13).
+//! Suppose that a transaction has locked `a` and `c`, and finds that another one holds `b`. It *gives way*: it removes
+//! its intent from `c`, waits for `b`, and then prepares `c` again. No transaction waits while it holds a higher key,
+//! so there can be no deadlock (N7).
+//!
+//! But a transaction with many keys would always find one of them locked. So from its second conflict on it has
+//! *precedence*: it aborts the transactions of a lower *rank* that are in its way (N13). A transaction ranks higher if
+//! it was aborted before, and otherwise if it locks more keys.
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
 //! methods return a `TransactionStep`, the calls on registers that the driver makes next. Once all intents are laid,
@@ -41,8 +45,10 @@ struct PrepareSetbacks {
 }
 
 impl Transaction {
-    /// Begins to lay the intents of an attempt, on the entries whose `locks` is set. If there are none, it goes
-    /// straight to the validation.
+    /// Begins to lay the intents of an attempt, on the entries whose `locks` is set.
+    ///
+    /// That is every write. A check or a read locks its key only after it has met busy writers, and is otherwise
+    /// validated by reading the key. If no entry locks, this goes straight to that validation.
     pub(super) fn lock_keys(&mut self, moment: ClockReading) -> TransactionStep {
         let Some(lowest) = self.entries.iter().position(|entry| entry.locks) else { return self.validate(moment) };
 
@@ -51,8 +57,9 @@ impl Transaction {
         self.wait_for(lowest)
     }
 
-    /// Encodes the transaction's rank in `attempt`, the number that its intents carry (N13). From the highest bit down,
-    /// it holds whether the transaction was aborted before, the number of locked keys, and random bits that break ties.
+    /// Encodes the transaction's rank in `attempt`, the number that its intents carry, so that a higher number has the
+    /// higher rank (N13). From the highest bit down, it holds whether the transaction was aborted before, the number of
+    /// locked keys, and random bits that break ties.
     fn set_rank(&mut self) {
         let locked_keys = self.entries.iter().filter(|entry| entry.locks).count() as u64;
         self.attempt = (locked_keys << RANDOM_BITS) | (self.attempt & RANDOM_MASK);
@@ -76,8 +83,8 @@ impl Transaction {
         })
     }
 
-    /// A transaction that only reads or checks does not wait for its primary, because it may be able to share the locks
-    /// of the transaction that holds the key (see `reading.rs`).
+    /// Whether this entry is the primary of a *reader*, a transaction that only reads or checks. A reader does not wait
+    /// for that key, because its holder may be another reader, whose locks it can share.
     fn is_readers_primary(&self, entry: usize) -> bool {
         entry == self.primary && self.kind != TransactionKind::Writes
     }
@@ -151,6 +158,7 @@ impl Transaction {
             }
         }
 
+        // Prepare all remaining keys at once: the secondaries after the primary, or those that were given up.
         let unprepared = self.entries_where(|entry| entry.locks && entry.intent.is_none());
         if !unprepared.is_empty() {
             return self.call_each(TransactionPhase::Preparing, unprepared, Self::prepare_call);

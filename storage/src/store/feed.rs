@@ -60,10 +60,13 @@ pub struct FeedStart {
     pub after_us: u64,
 }
 
-/// How far apart the stamps of one acknowledged write may be on the replicas that acknowledged it, in µs. `keep` is the
-/// bucket's `keep_changes`.
+/// How far apart the stamps of one acknowledged write may be on the replicas that acknowledged it, in µs.
+///
+/// Each replica stamps the write when it stores it, so the stamps differ by up to the duration of the request. While a
+/// replica is down, a watch's position stays this far behind, because that replica may have the earlier stamp. `keep`
+/// is the bucket's `keep_changes`, and the span is at most half of it.
 pub fn write_span_us(keep: Ttl) -> u64 {
-    // An expiry time counted from 0 is the length of the retention.
+    // `after(0)` is the retention in µs.
     let keep_us = keep.after(0);
     WRITE_SPAN_US_MAX.min(keep_us / 2)
 }
@@ -72,8 +75,8 @@ pub fn write_span_us(keep: Ttl) -> u64 {
 fn horizon_us(keep: Ttl, now_us: u64) -> u64 {
     let keep_us = keep.after(0);
 
-    // While a replica is down, the positions from which watches resume lag behind the present. The margin keeps their
-    // changes available for the whole retention.
+    // While a replica is down, the positions from which watches resume lag behind the present by `write_span_us`. The
+    // margin keeps their changes available for the whole retention.
     let margin_us = 2 * write_span_us(keep);
     now_us.saturating_sub(keep_us + margin_us)
 }
@@ -117,8 +120,8 @@ impl StoreCore {
     pub(super) fn feed_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
         let entries = BucketEntries::of(key.bucket());
         if envelope.is_empty() {
-            // If the key's row has moved here from another replica, an *arrival row* has its stamp. That goes with the
-            // row.
+            // Removing a row is no change for readers. Only its *arrival row* goes with it, which has the stamp of a
+            // key that has moved here from another replica.
             return vec![entries::delete(entries.arrival_row(key.key().as_bytes()))];
         }
 
@@ -134,8 +137,9 @@ impl StoreCore {
             Cause::Write => as_new_write(object),
             Cause::Copy(_) if mutant("keeps no changes of copies") => Vec::new(),
 
-            // The replica that sent the copy has not said when the key last changed, so the entry gets a new stamp and
-            // a kind of its own. A second row, the *mark*, tells readers that the partition has such copies.
+            // The copy has no origin, so it is unknown when the key last changed. Readers have normally had that change
+            // from the other replicas, so its entry is of the kind `Copy`, which ordinary pages leave out. A second
+            // row, the *mark*, tells readers that the partition has such entries, in case they need them.
             Cause::Copy(None) => vec![
                 entries.put_change(EntryKind::Copy, stamp, key.key(), object, None),
                 entries.put_copy_mark(stamp, partitions.partition_of(key.token())),
@@ -145,7 +149,8 @@ impl StoreCore {
             // differ. Readers may have received the old state, so the change counts as a new write.
             Cause::Copy(Some(_)) if replaced != ReplacedRow::Nothing => as_new_write(object),
 
-            // The row is new here. It keeps its position in the feed if its origin has a usable stamp.
+            // The row has moved here with its partition. It keeps its old stamp, or every move would replay the whole
+            // partition to the readers. It needs a new one if, for example, it has expired during the move.
             Cause::Copy(Some(origin)) => match origin.inherited_stamp(&object, now_us) {
                 Some(inherited) => self.buckets.moved_change(&self.clock, key, object, inherited),
                 None => as_new_write(object),
@@ -158,7 +163,8 @@ impl StoreCore {
         Ok(self.serving()?.trees.partitions())
     }
 
-    /// Whether the stable context allows this row to be reaped, but the feed still needs it.
+    /// Whether this row could be reaped, because every replica has seen its delete or expiry (the *stable context*
+    /// says so), but the feed still needs it.
     pub(super) fn keeps_settled_row(&self, key: &Key, object: &Object) -> bool {
         // A bucket's gate holds the rule in force: the bucket's properties as the store sees them.
         let has_feed = self.buckets.gate(key.bucket()).rule.keep_changes.is_some();

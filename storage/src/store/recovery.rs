@@ -8,7 +8,7 @@
 //!
 //! What can be repaired from this disk alone is repaired in the background ([`rebuild`]).
 //!
-//! Each source of a refill reports its *sync status* for the partition. From best to worst:
+//! The replicas from which a refill copies are its *sources*. Each reports its *sync status*. From best to worst:
 //!
 //! - `Complete`: it has every write that it acknowledged.
 //! - `Recovered`: it may lack some, and has read all that is left on its disk.
@@ -80,9 +80,10 @@ impl Recovery<'_> {
             self.store.change_feed().note_gap_of_unknown_buckets();
         }
 
-        // The closure stores the partitions that remain untrusted. Then the stable contexts, which were suspended while
-        // rows were missing, come into force again.
+        // `add` lets the reads of these partitions count again. Its closure stores the ones that remain untrusted.
         self.core.recovery.eligibility.add(&refilled, |untrusted| self.core.save_untrusted(untrusted))?;
+        // A partition's stable context says which writes every replica has seen. It was suspended here while rows were
+        // missing, and now comes into force again.
         Stability { core: self.core }.accept_copies(&refilled);
         Ok(())
     }
@@ -94,7 +95,7 @@ impl Recovery<'_> {
         }
 
         // Other replicas lack data too, so the last copy of a write may be in a quarantined engine, there or here. All
-        // such engines must have been read.
+        // such engines must have been read: neither a source nor this node may still be `Recovering`.
         let worst = sources.max(self.sync_status(partition));
         worst == PartitionSyncStatus::Recovered
     }

@@ -1,12 +1,15 @@
 //! The input and the results of writes to the store.
 //!
-//! The coordinator describes a client's write as a [`Change`], and the store of the coordinating replica returns an
-//! [`Updated`]. The other replicas merge the envelope in it, and their stores return a [`MergeOutcome`].
+//! A write passes through these types in order:
+//!
+//! 1. The coordinator describes the client's write as a [`Change`]. If it has read other replicas first, the result is
+//!    in the change's `ReadFindings`.
+//! 2. Its own store applies the change, and returns an [`Updated`], which has the key's new envelope.
+//! 3. The other replicas merge that envelope, and their stores return a [`MergeOutcome`].
 //!
 //! One request can have several *attempts*, because a client or a forwarding node that gets no response tries again.
-//! [`Attempt`] has what a replica needs to apply the request only once.
-//!
-//! `ReadFindings` has what the coordinator has learnt by reading other replicas before the write.
+//! An attempt that is applied leaves a *receipt* in the key's row, by which a later one is recognised. A row keeps only
+//! recent receipts. [`Attempt`] has what a replica needs to find the receipt, or to tell that it may have been dropped.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -74,11 +77,13 @@ pub struct Attempt {
     /// Whether the client itself has marked the request as a retry, and not only a node that forwards it.
     pub is_client_retry: bool,
     /// The earliest time at which the first attempt can have begun, in µs since 1970, by the slowest clock among the
-    /// members.
+    /// members. If the row has dropped only receipts from before this time, it cannot have forgotten this request.
     pub since_us: u64,
-    /// The request's place in a series of writes that its client sends one at a time. Only from cluster version 8 on.
+    /// The request's place in a series of writes that its client sends one at a time. It tells the replica that the
+    /// earlier ones will not be retried. Only from cluster version 8 on.
     pub series: Option<Series>,
-    /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
+    /// The [citations](Object::citations) that came with the client's context: receipts of the writes that it has seen,
+    /// so that this write also replaces late retries of those. Only from cluster version 8 on.
     pub citations: Bytes,
     /// Set when a key is rewritten because its bucket's mode or N changes: the key's latest requests with an
     /// `Idempotency-Key`, so that their retries are still recognised afterwards.
@@ -88,9 +93,9 @@ pub struct Attempt {
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
     pub position: Option<LinePosition>,
-    /// Whether the request is a line of a batch that has very many lines in progress at once. If it would have to hold
-    /// a large value, it is refused as busy, and the batch sends it again as an ordinary request. Only from cluster
-    /// version 9 on.
+    /// Whether a batch runs this line beyond its usual concurrency, on the assumption that the value is small. If a
+    /// node would have to hold a large value for it, the line is refused as busy, and the batch sends it again as an
+    /// ordinary request. Only from cluster version 9 on.
     pub is_extra: bool,
     /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high.
     /// Only from cluster version 11 on.
@@ -108,17 +113,19 @@ pub struct Attempt {
 /// nothing.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFindings {
-    /// What other replicas hold, as far as they have told the coordinator.
+    /// The merge of what other replicas hold, as far as they have told the coordinator.
     pub learnt: Option<Arc<Object>>,
-    /// Whether the write goes on without having read a majority of the replicas.
+    /// Whether the write goes on without having read a majority, so that it may miss the receipt of an earlier attempt.
+    /// It is set only for writes that do not need a majority, such as those with W=1. So false does not mean that a
+    /// majority was read; `Change::knows_quorum` tells that.
     pub is_weak: bool,
     /// Whether the replicas that were read are a majority of one site only.
     pub is_local: bool,
     /// Whether the store must decide with what was learnt. Otherwise it can refuse with the error `Behind`, which asks
     /// the coordinator to read more from the other replicas.
     pub is_final: bool,
-    /// The dot of the first write, if this is an overwrite that is written a second time to replace versions that it
-    /// had missed at another replica.
+    /// Set if a blind write is written again under a later dot, to replace versions that another replica has reported.
+    /// It is the dot that the write got the first time.
     pub first_round: Option<Dot>,
 }
 

@@ -9,7 +9,11 @@
 //! other entries.
 //!
 //! A key can expire and be written again. A `Life` is the writes from one creation of the document to its expiry. The
-//! entries of an earlier life stay for a while, because another replica may have renewed its TTL.
+//! entries of an earlier life stay for a while, hidden from readers, because another replica may have renewed its TTL.
+//!
+//! Several rules here keep a JSON object whole (D5). A PUT with a context is *partial*: it stores only the values that
+//! its client has changed. If Ann changes `count` in `{"count":1,"price":3}` while Bob removes that object, only her
+//! `count` would be left. The object would be *torn*.
 
 use std::cell::LazyCell;
 
@@ -38,7 +42,7 @@ struct PreparedWrite {
 }
 
 impl Object {
-    /// Applies a client's edit to a document, or to an empty object, in the form of cluster version 7. Returns the
+    /// Applies a client's edit to a document, or to an empty object, by the rules of cluster version 7. Returns the
     /// context for the response (V6). After an error the object is unchanged.
     pub fn edit(&mut self, edit: &Edit, author: &Author<'_>) -> Result<CausalContext, DocumentError> {
         self.edit_on(edit, author, ReplicaAssumptions::default()).map(|(context, _)| context)
@@ -58,10 +62,12 @@ impl Object {
         assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
         assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
 
-        // `seen_fields` come from the client's context token, and record the values that it has read. A PUT removes
-        // those that it leaves out. The client has not read the fields of an earlier life, so their writes are taken
-        // out of its context. Otherwise the PUT would remove them one by one, and a late renewal of that life could
-        // bring back only a fragment: a member that another PUT has changed (D5).
+        // `seen_fields` come from the client's context token, and record the values that it has read. If its context
+        // also covers an earlier life, they include `last_life`, the part of the context that is in the present life.
+        //
+        // A PUT uses only that part. It removes the fields that its context covers and its body lacks, and so would
+        // remove the hidden fields of the earlier life one by one. A late renewal of that life could then bring back a
+        // torn object.
         let mut seen_fields = SeenFields::read(&edit.seen_fields);
         let is_put = matches!(edit.action, Action::Replace(_));
         let last_life = if is_put { seen_fields.leave_ended_lives() } else { None };
@@ -75,6 +81,7 @@ impl Object {
         let seen_with_write = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
 
         // The object has all the author's writes above the counter `knows_after`, so its context can cover that range.
+        // That counter is 0, except on a fallback, which drops its writes once it has delivered them.
         self.context.insert_range(author.knows_after, author.head);
         debug_assert!(self.context.contains(author.dot), "the context covers the new entries");
 
@@ -87,6 +94,7 @@ impl Object {
         }
         self.set_document(Document { entries, summarized: None });
 
+        // A client without a context counts as having seen all that is here, so it gets a reader's context (`seen()`).
         let response_context = match seen_with_write {
             Some(seen) => self.context_after(seen, author.dot),
             None => self.seen().into_owned(),
@@ -110,13 +118,8 @@ impl Object {
         let mut draft = Draft::new(self, &held, &life, edit, seen_fields, author, footing);
         let mut entries = draft.finish(&self.context)?;
 
-        // A JSON object must be whole or gone (D5). But a *partial* PUT, which stores only the values that its client
-        // has changed, lets a concurrent removal *tear* the object:
-        // 1. Ann's PUT changes only `count` in an object.
-        // 2. Bob removes the object without having seen her PUT.
-        // 3. His write would leave nothing but her `count`.
-        //
-        // Such a write is drafted again, and then *spares* (keeps) the torn objects.
+        // Find the objects that this write removes, and in which a partial PUT that its client has not seen would keep
+        // some members. If there are any, the write is drafted again, and then *spares* (keeps) them whole.
         let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
@@ -124,9 +127,11 @@ impl Object {
             entries = draft.finish(&self.context)?;
         }
 
-        // A draft is behind if this node lacks writes that the client has seen. One of those may have removed a whole
-        // object, which would be why the PUT leaves out its members. Removing them one by one would leave the part that
-        // another PUT has changed. So the PUT is refused, from cluster version 8 on.
+        // A PUT can also tear an object if this node is *behind*, and lacks writes that the client has seen:
+        // 1. Bob removes an object at another replica, and Carol reads the document there.
+        // 2. Her PUT arrives here before his removal. Its body lacks the object, so it removes the members she covers.
+        // 3. Only the member that Ann's concurrent partial PUT has changed would be left.
+        // So the PUT is refused, from cluster version 8 on.
         let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
         if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
             draft.refuse_if_exact()?;
@@ -137,17 +142,21 @@ impl Object {
         let receipt = Receipt {
             amount: draft.addition.map(|addition| addition.amount),
             sum: draft.addition.map(|addition| addition.sum),
+            // How much this attempt has written, in case another replica carries out the same request.
             trace: draft.trace.encode(),
             ..Receipt::new(author.metadata.write_id, author.head, author.now_us)
         };
         Ok(PreparedWrite { entries, receipt, has_spared: draft.has_spared() })
     }
 
-    /// Adds a write to its client's context. If the client has seen the instance's previous write, the new dot extends
-    /// the same range, so a series of writes through one instance does not grow the context.
+    /// Adds a write to its client's context, as a range of the instance's counters.
+    ///
+    /// Suppose that the instance's previous write has the dots 10 (fields) and 11 (head), and that this write's fields
+    /// have 20. The instance has written nothing in between, so the range 12 to 20 is always safe. If the client has
+    /// seen 10, the range is 11 to 20, and joins the one that it has. A series of writes then does not grow the
+    /// context.
     fn with_own_write(&self, mut seen: CausalContext, author: &Author<'_>) -> CausalContext {
-        // Each write takes two consecutive dots, so the instance's highest counter is that of its previous head, and
-        // `fields_dot` gives the dot before it.
+        // `fields_dot` gives the dot before a head.
         let previous_head = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
         let previous_fields = fields_dot(previous_head);
 
@@ -200,6 +209,7 @@ impl Object {
             return self.seen().into_owned();
         }
 
+        // Otherwise it gets what its client had seen, and its own write. The receipt has the dot of that write's head.
         let earlier_dot = fields_dot(earlier.dot);
         let mut seen = seen.cloned().unwrap_or_default();
         seen.insert(earlier_dot);

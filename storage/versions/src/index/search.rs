@@ -1,11 +1,17 @@
 //! Turns an index query into ranges of entries, and decides whether a row is a hit.
 //!
-//! An index entry is one *term* (an encoded value) for each field, followed by the key. Take an index on `/status` and
-//! `/price`, and a query for the status `open` and a price of 10 or more:
+//! An index entry is one *term* (an encoded value) for each field, followed by the key. Terms sort like their values.
+//! Take an index on `/status` and `/price`, and a query for the status `open` and a price of 10 or more:
 //!
-//! - The leading fields that must equal a value make the entry's *stem*, here the term of `open`. A search can have
-//!   several stems, because a value such as `42` in a query may mean a number or a text.
-//! - The rest of the entry is its *position*, here the term of the price and the key. Results are sorted by position.
+//! ```text
+//! entry:   term(open)  term(12)  order-7
+//!          └─ stem ─┘  └── position ───┘
+//! ```
+//!
+//! - The *stem* has the leading fields that must equal a value. A search can have several stems, because a value such
+//!   as `42` in a query may mean a number or a text.
+//! - The *position* is the rest. Results are sorted by it. Many functions here work on a position without its key,
+//!   which they call its *terms*: here only `term(12)`.
 //!
 //! A replica may be stale, so an entry only makes its key a candidate (X2). Each replica sends a
 //! [reduced](Search::reduce) row, and the coordinator merges these and [evaluates](Search::evaluate) whether the key
@@ -16,7 +22,8 @@
 //! Each has a special entry, which begins with `SKIPPED`.
 //!
 //! A `Literal` is a JSON value held as its term. The first byte of a term gives its type, and the last is a zero
-//! (`END`). `Versions` has the entries of each version of a row.
+//! (`END`). `Versions` has the entries of each version of a row, without the key. A version has several entries if an
+//! indexed field is an array.
 
 use std::time::Duration;
 
@@ -34,7 +41,7 @@ pub struct Search {
     pub fields: IndexFields,
     /// The prefixes that the entries must have.
     pub stems: Vec<String>,
-    /// The number of terms in a position.
+    /// The number of terms in a position: one for each field of the index that is not in the stem.
     pub terms: u8,
     /// The matching positions, as ranges that do not overlap. The end of a range is exclusive.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
@@ -69,8 +76,8 @@ pub enum Range {
 
 /// UTF-8 never has this byte, so it is above every position.
 pub(super) const ABOVE_ALL: u8 = 0xff;
-/// In a summary, each value is replaced by its length and a *note*. The note of a version that is a hit is this byte,
-/// followed by the terms of its position.
+/// A reduced row has a short *note* in place of each value. The note of a version that matches is this byte, followed
+/// by the terms of its position. The note of any other version is empty.
 const HIT: u8 = 1;
 /// The most bytes that a term has in addition to its text or digits.
 const TERM_OVERHEAD_BYTES_MAX: usize = 7;
@@ -128,7 +135,7 @@ impl Search {
     }
 
     /// Returns the position (without the key) of each matching version of a row, and the row's total number of index
-    /// entries. Any other entry of the key is outdated, or not the first one of its version.
+    /// entries. A version that matches at several positions counts only with the first.
     pub fn positions_of(&self, object: &Object, order: Order) -> (Vec<String>, usize) {
         let versions = Versions::of(object, &self.fields);
         (self.positions_in(&versions, order), versions.entries)
@@ -143,8 +150,10 @@ impl Search {
         versions.all.iter().filter_map(|entries| self.first_position(entries, order)).map(str::to_owned).collect()
     }
 
-    /// What a replica sends of a row: its summary, in which each version that is a hit has its position instead of its
-    /// value. A document stays whole, because its fields merge one by one.
+    /// What a replica sends of a row: the object without its values, but with the position of each matching version.
+    ///
+    /// A document stays whole. Its fields merge one by one, so only the merge of the replicas' copies shows whether it
+    /// matches.
     pub fn reduce(&self, object: Object, order: Order) -> Object {
         if object.is_document() {
             return object;
@@ -169,6 +178,7 @@ impl Search {
 
         let mut first: Option<Vec<u8>> = None;
         let mut is_hit = false;
+        // Find the first position among the matching versions that a read would have returned when the query began.
         for version in row.shown(self.began_us.unwrap_or(now_us), conflict) {
             let Some(terms) = self.terms_of_version(&row, version, order) else { continue };
 

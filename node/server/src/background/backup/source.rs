@@ -10,9 +10,11 @@
 //!
 //! Three things change what a page contains:
 //!
-//! - An incremental backup lists the rows that it already has, as `known`. The page only names those.
-//! - A request can name a *snapshot* of the linearizable buckets. Their rows are then *rewound*: replaced with their
-//!   versions in the snapshot. This node's own state at that moment is its *part*.
+//! - An incremental backup lists the rows that it already has, as `known`. For those, the page has only the token and
+//!   the digest.
+//! - A request can name a *snapshot* of the linearizable buckets, so that the backup has all of a transaction or
+//!   nothing of it. Each member keeps its store as it was at that moment, which is its *part* of the snapshot. The rows
+//!   of those buckets are scanned like any others, and then *rewound*: replaced with their versions in the snapshot.
 //! - Intents, the provisional changes of transactions, are removed.
 //!
 //! An `interrupted` error says that this replica cannot send now, but the backup may continue later or elsewhere.
@@ -98,7 +100,8 @@ impl Backups {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
         };
 
-        // This stamp is `None` while a bucket is being converted, and differs after each conversion.
+        // This time is `None` while a bucket is being converted. It differs after each conversion, so the check at the
+        // end also notices one that has begun and ended in between.
         let converted_us = self.parts.buckets.last_conversion_us();
         if converted_us.is_none() {
             return Err(interrupted(&view, partition, view.this(), CONVERTING));
@@ -111,7 +114,8 @@ impl Backups {
             snapshot = Some((id, part));
         }
 
-        // A request names a source only if that source has already caught up.
+        // Each page names its source, and the request for the next page repeats that. A request without a source is
+        // thus the first to this node, which has yet to catch up.
         if request.source.is_none() {
             self.check_servable(&view, partition, without)?;
 
@@ -123,8 +127,7 @@ impl Backups {
             }
         }
 
-        // Pause if clients would be slowed down. The argument is the pause that a peer asks for, and there is none
-        // here.
+        // Let the throttle of background work pause, if clients would be slowed down. `ZERO` adds no pause of its own.
         self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
         let page = self.read_page(&view, partition, request, snapshot).await;
 
@@ -292,8 +295,8 @@ fn to_page(
             return Err(StoreError::Damaged);
         };
 
-        // The digests of all pages add up to the partition's Merkle root. So they include the rows of a conversion's
-        // staging bucket, which are not sent.
+        // The XOR of the digests of all pages is the partition's Merkle root. So they include the rows of a
+        // conversion's staging bucket, which are not sent.
         digest ^= Merkle::hash_of_row(&row, Object::digest(&envelope).unwrap_or_default());
         if Conversion::is_staging_bucket(key.bucket()) {
             continue;
@@ -376,6 +379,7 @@ fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>)
     let mut targets = store.hints().targets().ok_or(StoreError::Damaged)?;
     targets.sort_unstable();
 
+    // A page begins after a cursor, so this is the end of the token before the range.
     let range_start = first.0.checked_sub(1).map(|previous| cursor_after(Token(previous)));
 
     for target in targets {

@@ -1,13 +1,19 @@
 //! Maintains the marks of a document at the end of each write, from cluster version 8 on.
 //!
-//! A removed entry simply disappears, so a concurrent write cannot tell what has happened to it. A *mark* is a small
-//! entry that records the facts that such a write needs:
+//! A document is stored as entries, and one that is removed simply disappears. A concurrent write cannot tell what has
+//! happened to it. A *mark* is a small entry that records what such a write needs to know. Suppose that Ann reads a
+//! document, and later sends it back with one change, in a PUT that stores only the changed value:
 //!
-//! - [`Kind::ObjectRemoved`]: a write has removed the whole object at this path.
-//! - [`Kind::FieldRemoved`]: the last write that has removed any field.
-//! - [`Kind::PartialPut`]: a PUT has written only the values that its client had changed. `save.rs` adds it.
-//! - [`Kind::Overruled`]: a PUT has kept the value that its client read, so a concurrent value at that path is not
-//!   reported as a conflict any more. `save.rs` adds this one too.
+//! - [`Kind::ObjectRemoved`] says that a write has removed the whole object at this path. If Ann's change is inside
+//!   that object, her PUT writes its other members too, so that the object is whole again.
+//! - [`Kind::FieldRemoved`] names the last write that has removed any field. If Ann has seen that write, a field in her
+//!   body that is not stored must be one that she has added.
+//! - [`Kind::PartialPut`] says that her PUT has stored only the changed value. A concurrent removal of the object then
+//!   knows that it would leave only a fragment.
+//! - [`Kind::Overruled`] says that her PUT has kept the value that she read, so a concurrent value at that path is not
+//!   reported as a conflict any more.
+//!
+//! This file adds the first two kinds, and `save.rs` the others. This file also drops the marks that are obsolete.
 //!
 //! In a `Draft`, `held` has the entries before the write, and `kept` says which of them stay. A *field* is an entry
 //! that contributes to the JSON. Paths are encoded so that everything inside an object begins with the object's path;
@@ -64,11 +70,11 @@ impl<'a> Draft<'a> {
         for (index, mark) in latest_first.into_iter().enumerate() {
             let is_surplus = newly_removed.len() + index >= REMOVAL_MARKS_MAX;
 
-            // A mark is needed for as long as its object has any member left:
+            // A mark can go once every replica has seen it (`is_stable`), and its object has no member left. While
+            // there is a member, the mark is needed:
             // 1. Bob removes an object, and a concurrent patch keeps one member alive.
             // 2. Ann sends a PUT with an older context.
             // 3. Without the mark, the object would look whole, and only the member that she changed would be written.
-            // A mark is *stable* once every replica has seen it.
             let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
 
             let is_removed_again = newly_removed.iter().any(|object| mark.path.starts_with(object));
@@ -90,6 +96,7 @@ impl<'a> Draft<'a> {
     /// If the write has removed a field without replacing it, moves the [`Kind::FieldRemoved`] mark to this write.
     /// `all` has the sorted entries after the write.
     pub(super) fn mark_removed_field(&self, all: &mut Vec<Entry<'_>>) {
+        // A field is current if this write has added it, or if it has not expired.
         let is_current = |entry: &Entry<'_>| entry.dot == self.author.dot || self.life.has(entry);
         let has_lost_field = self.removed_fields().any(|field| !entries::has_field(all, field.path, is_current));
         if !has_lost_field {

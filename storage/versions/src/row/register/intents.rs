@@ -8,10 +8,19 @@
 //! [`prepare`] and [`resolve`] handle these two kinds of request. An intent leaves a receipt only when it is applied,
 //! so a receipt on any key shows that the transaction has committed.
 //!
-//! Both return a `RegisterVerdict`: the register is kept as it is, or gets a next version, for which the store then chooses a
-//! dot. Even storing or removing an intent writes the present value again under a new dot. Clients do not notice,
-//! because they know a version by its *name*: its first dot, which is stored in its last `past_writes` entry. An intent
-//! is identified by its `IntentSerial`, which has the counter of the version that laid it.
+//! Both return a `RegisterVerdict`: either keep the register as it is, or write a next version. Every version gets a
+//! new dot, even one that only adds or removes an intent. Clients do not notice that, because they know a value by its
+//! *name*, the dot under which it was first written. For example, if a transaction changes `a` to `b`:
+//!
+//! ```text
+//! after      dot   value   name   intent
+//!            5     a       5
+//! prepare    6     a       5      "write b", with the serial 6
+//! apply      7     b       7
+//! ```
+//!
+//! The store chooses the dot only after the verdict. Whatever depends on it, such as a serial, a name or a receipt, is
+//! filled in afterwards by a [`Completion`].
 //!
 //! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. It must not commit
 //! twice, so a prepare first looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The
@@ -43,9 +52,8 @@ pub(super) enum Completion {
     /// The present version gets this intent, and keeps its name. The function builds the response from the intent's
     /// serial, which is not known before the dot.
     Lay(Intent, fn(IntentSerial) -> IntentAnswer),
-    /// The version comes from an intent that is applied, and gets its name only now. A client that has read the old
-    /// value while the intent was there has the intent's counter in its context. If the version were named after that
-    /// counter, the client would seem to have seen it.
+    /// An intent that writes a value is applied, and the value gets its name only now: 7 in the example above, not 6. A
+    /// client that has read `a` under the dot 6 would otherwise seem to have seen `b`.
     Write(Receipt),
     /// The intent of a check or a renewal is applied. The version keeps its name, and the transaction leaves its
     /// receipt.
@@ -75,6 +83,7 @@ impl Completion {
                 return RegisterOutcome::Intent(respond(serial));
             }
             Self::Write(receipt) => {
+                // The last entry of `past_writes` holds the version's name.
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
                 own.counter = dot.counter;
                 Receipt { dot, sum: own.sum, ..receipt }
@@ -203,6 +212,7 @@ fn earlier_attempts(
         }
         Some(_) if ignores_receipt => {}
         Some(receipt) => return Ok(EarlierAttempts::Committed(receipt)),
+        // An id is derived from the `Idempotency-Key` and the content, so other content usually has another id.
         None if history.receipts.has_other_content(id) => return Err(Refusal::IdempotencyKeyReused),
         None => {}
     }
@@ -213,7 +223,7 @@ fn earlier_attempts(
     Ok(if may_have_forgotten { EarlierAttempts::Unknown } else { EarlierAttempts::NoneCommitted })
 }
 
-/// The verdict on a transaction that has committed before.
+/// The verdict on a transaction that has committed before. The response is always `Repeated`.
 fn replay(
     current: &Object,
     change: &Change,
@@ -241,7 +251,8 @@ fn evaluate_line<'a>(
 ) -> RegisterVerdict<'a> {
     assert!(current.intent().is_none(), "invariant: a line is evaluated only on a key without an intent (N1)");
 
-    // The line is evaluated like a single request. A check that holds has the outcome `Read`.
+    // The line is evaluated like a single request, and the verdict becomes the intent's effect. A new value has
+    // `Origin::Write`, and any other next version only has a new TTL. A check that holds has the outcome `Read`.
     let effect = match evaluate_anew(current, &prepare.line, change, None, facts) {
         RegisterVerdict::Write(NextVersion { version, origin: Origin::Write(_), .. }) => IntentEffect::Write(version),
         RegisterVerdict::Write(NextVersion { version, .. }) => IntentEffect::Renewal(version),
@@ -283,6 +294,7 @@ fn evaluate_line<'a>(
     RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: None })
 }
 
+/// The register's version, or an empty one for a key that has none, so that it can carry an intent.
 fn present_version(current: &Object) -> Sibling {
     current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()))
 }
@@ -291,6 +303,7 @@ fn present_version(current: &Object) -> Sibling {
 fn receipt_of(change: &Change, now_us: u64) -> Receipt {
     let Attempt { is_retry: is_repeated, is_client_retry: is_resent, series, fingerprint, asked_us, .. } =
         change.attempt;
+    // The dot is a placeholder. The receipt is never dated before the client's node began the request (`asked_us`).
     let first = Receipt::new(change.metadata.write_id, Round(0).dot(0), asked_us.max(now_us));
     Receipt { is_retried: is_repeated, is_resent, series, fingerprint, ..first }
 }
@@ -368,7 +381,8 @@ fn apply(
         }
     };
 
-    // A committed primary stays without its value (`summary`), so that the secondaries can look up the decision.
+    // A committed primary stays, so that the secondaries can look up the decision. `summary` drops its effect, which is
+    // applied now.
     version.metadata.intent = secondaries.map(|secondaries| {
         let lock = Lock { serial: intent.lock.serial, role: Role::Committed(secondaries.to_vec()) };
         Arc::new(Intent { lock, ..intent.summary() })
@@ -445,8 +459,10 @@ fn commit_without_primary(
         return Ok(answer(IntentAnswer::Gone));
     }
 
-    // The receipt of a commit would have a higher counter than the primary. There are three ways to lose it: the row
-    // has forgotten it, the row was reaped, or the bucket has changed its mode.
+    // There is no receipt. If the commit was never sent to another leader (`was_attempted`), the primary was aborted.
+    // Otherwise it may have committed there, and the receipt may be gone in one of three ways: the row has dropped a
+    // receipt that is later than the primary, the row was reaped since the primary was laid, or the bucket has changed
+    // its mode.
     let may_be_forgotten = receipts.may_lack_after(step.request, step.serial.counter);
     let may_be_reaped = facts.stable.seen.highest(ActorId::REGISTER) > step.serial.counter;
     let has_new_generation = current.generation != step.serial.generation;

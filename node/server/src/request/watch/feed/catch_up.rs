@@ -1,13 +1,19 @@
 //! Gives a client that resumes a watch the events that it has missed, in a bucket with a change feed.
 //!
-//! A [`FeedReader`] reads the members' disks from the client's position on, one round of pages at a time. A [`Backlog`]
-//! turns their changes into events. Each event comes with a *point* ([`ChangePosition`]): the exact place in the order
-//! of changes at which the client would resume.
+//! Each replica records its changes under *stamps*, which are close to its wall clock. A [`FeedReader`] reads them from
+//! all members, from the client's position on. In one *round*, it fetches one page from each member. A [`Backlog`]
+//! merges the replicas' reports of each write into one event. With each event it gives a *point* ([`ChangePosition`]):
+//! the exact place in the order of changes up to which the client then has everything.
 //!
-//! Changes are ordered by their *stamps*, which are close to the wall clock of the disk that recorded them. A client's
-//! position has two parts. Its *id* is a point that is safe whichever members respond later. While a replica is away,
-//! the id stays behind the events that were sent, because that replica may have earlier changes. A *cursor* then
-//! records the exact point, which is valid only while the same members respond.
+//! The client cannot always resume from that point:
+//!
+//! 1. n1 stores a write under the stamp 100, and goes down. n2 stores it under 105, and the write is acknowledged.
+//! 2. The client gets the events up to 102 from n2 and n3, and disconnects.
+//! 3. It resumes after 102 while n1 is back and n2 is down. It never sees the write.
+//!
+//! So the client's position ([`WatchPosition`]) has two parts. The *id* is safe whichever members respond later: while
+//! a replica is down, it stays far enough behind the point. The *cursor* has the exact point, which saves the client
+//! from getting events twice, but is valid only if the same members respond again.
 
 use std::sync::Arc;
 
@@ -34,7 +40,7 @@ impl Watches {
         after: WatchPosition,
         parts: mpsc::Sender<MissedChanges>,
     ) -> Result<(), SendError<MissedChanges>> {
-        // The start of the feed's present run, within which ids are valid. `None` if the bucket has no feed any more.
+        // When the feed was last started. Earlier ids are invalid. `None` if the bucket has no feed any more.
         let Some(began_us) = self.period_of(&scope) else { return Ok(()) };
         let mut reader = FeedReader::new(self.clone(), scope.clone(), began_us).of_prefix(prefix);
 
@@ -52,23 +58,23 @@ impl Watches {
             failures = 0;
 
             // A round that is not `Changes` is a gap: writes may be missing, and the reader has moved on to the
-            // present.
-            //
-            // `LatestState` gives all pending writes of a key one event, because the key is read when its event is
-            // sent.
+            // present. The backlog then starts afresh.
             let FeedRound::Changes { changes, has_more } = round else {
                 backlog = Some(Backlog::new(Reporting::LatestState, reader.start()));
                 parts.send(MissedChanges::Gap(reader.progress().id)).await?;
                 continue;
             };
 
+            // `LatestState` gives all pending writes of a key one event, because the key is read when its event is
+            // sent. The visibility check tells whether so many replicas have reported a write that reads show it.
             let mut pending = backlog.take().unwrap_or_else(|| Backlog::new(Reporting::LatestState, reader.start()));
             pending.add(&changes, &self.visibility_check(&scope));
             drop(changes);
 
-            // The backlog holds an event back until reads show its write, or until `now_us` is well past its stamp. At
-            // the end of the feed, `u64::MAX` releases all events. If reads do not show a write yet, further replicas
-            // will record it later, which causes another event.
+            // The backlog holds an event back until reads show its write, or until `now_us` is seconds past its stamp.
+            // While there are more pages, that time is `read_upto`, the stamp up to which all members have been read.
+            // At the end of the feed, `u64::MAX` releases all events. If reads do not show a write yet, further
+            // replicas will record it later, which causes another event.
             let read_upto = reader.read_upto();
             let now_us = if has_more { read_upto } else { u64::MAX };
             let position_at = self.resume_positions(&reader);
@@ -86,6 +92,7 @@ impl Watches {
             };
             parts.send(part).await?;
 
+            // The live watch takes over. It gets the last events that were sent, so that it does not repeat them.
             if !has_more {
                 return parts.send(MissedChanges::End(position, Box::new(pending.into_sent()))).await;
             }
@@ -109,7 +116,8 @@ impl Watches {
         let lag = reader.lag();
 
         move |point| {
-            // `lag` is 0 unless a replica is away. Each id then stays that many µs behind its point.
+            // The id is the point itself only if no replica is down (`lag` is 0), and ids can be that exact. Otherwise
+            // it is a whole stamp, `lag` µs behind the point.
             let id_point = if has_exact_positions && lag == 0 {
                 point
             } else {
