@@ -1,28 +1,35 @@
-//! Forwards a request to one candidate node after another, and decides how long to wait for each.
+//! Keeps the timers of a forwarded request: which candidate node is asked next, and when.
 //!
 //! Two state machines use a [`Forwarder`]: a write that goes to a replica which coordinates it, and a request on a
 //! register that goes to its leader. They send the messages and interpret the replies themselves.
 //!
-//! Only one node at a time may begin the request. So each node gets a time limit, within which it must begin or refuse,
-//! and the next node is asked only after a reply or after that limit. The time until the next node is asked is a node's
-//! *turn*. Three rules change the length of a turn:
+//! Only one node at a time may begin the request, or a late attempt could overwrite what the client writes next. So
+//! each attempt has two times:
 //!
-//! - A late node keeps its turn for as long as the next node would need its *vote* (its acknowledgement towards the
-//!   quorum) anyway (C22).
-//! - All nodes must choose the same leader for a key, and the same evaluator for its conditions. Such a *common node*
-//!   also keeps its turn for as long as the other replicas are slow enough to explain its delay (see
-//!   [`pace`](crate::pace)). If its time to begin was too short, it is asked again.
-//! - The first attempt is *brief*: its node has only the short failover delay to begin. If that node has stalled, the
-//!   next one can therefore be asked early (C20). A node that is merely late refuses the brief attempt, and is asked
-//!   again with the full time.
+//! - The *time to begin* is sent with the request. After it, the node must refuse to begin.
+//! - The *turn* is how long this node waits for a reply before it asks the next one. It covers the time to begin.
 //!
-//! A node has *stalled* if it does not respond while other nodes do. The *failover delay* is how long a request waits
-//! for a stalled node, and comes from measured response times. A node's *pace* is the time that it currently takes to
-//! respond or to sync its disk.
+//! Normally both are the forwarding timeout, by default 400 ms. Say that A is asked at 0 ms and does not reply, B is
+//! the next candidate, and the failover delay (a short time, derived from measured response times) is 50 ms:
+//!
+//! | case | A must begin by | B is asked at |
+//! |---|---|---|
+//! | normal | 400 ms | 400 ms |
+//! | *extended*: B would be no quicker | 400 ms | later, see `extended_length` |
+//! | *brief*, and A has stalled: it is silent while other nodes respond (C20) | 50 ms | from 50 ms on |
+//! | brief, and A is merely late: it refuses, and is asked again with the full time | 50 ms | as in the normal case |
+//!
+//! Only the first attempt can be brief. A turn is extended for one of two reasons:
+//!
+//! - B would need A's *vote*, its acknowledgement towards the quorum, anyway (C22).
+//! - A is a *common node* and the other replicas are slow too. A common node is the key's leader, or the evaluator of
+//!   its conditions. All nodes must choose the same one, so they should not leave it merely because of a general
+//!   overload. The measure is the replicas' [`pace`](crate::pace), the time that they currently take to respond or to
+//!   sync.
 //!
 //! The state machine calls `begin` with the candidates, `ask` for each request that it sends, and `take_reply` for each
-//! reply. At a wake-up, `compare` may extend the turn, `pass_over_stalled` may end it early, and `advance` tells
-//! whether it is over.
+//! reply. After a failure, `ask_again` may put the same node first again. At a wake-up, `compare` may extend the turn,
+//! `pass_over_stalled` may end it early, and `advance` tells whether it is over.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
@@ -49,11 +56,11 @@ pub(crate) struct Forwarder {
     pub(crate) asked: SmallVec<NodeId, 2>,
     /// The nodes that were asked and have not replied.
     pub(crate) waiting: SmallVec<NodeId, 3>,
-    /// When the next node is asked.
+    /// The end of the current turn, when the next node is asked: `due_at`, or later if the turn is extended.
     pub(crate) next_ask_at: Now,
     /// The node that may still begin the request, until `next_ask_at`.
     may_begin: Option<NodeId>,
-    /// When the next node would be asked if the current turn were not extended.
+    /// The end of the current turn without any extension. `next_ask_at` falls back to it once the extension is moot.
     due_at: Now,
     /// Whether the candidate is a common node: a leader or an evaluator, which all nodes must choose alike.
     pub(crate) seeks_common_node: bool,
@@ -61,7 +68,7 @@ pub(crate) struct Forwarder {
     pub(crate) votes: VotesToLead,
     /// The turn of the node that was asked last.
     turn: Option<CandidateTurn>,
-    /// Whether the next attempt may be brief.
+    /// Whether the next attempt may be brief. The state machine sets it at the start, and the first `ask` clears it.
     pub(crate) may_be_brief: bool,
     /// Set while the last attempt is a brief one.
     brief: Option<BriefAttempt>,
@@ -85,9 +92,9 @@ struct CandidateTurn {
     asks: u8,
     /// How long the turn lasts if the other replicas are quick.
     normal_length: Now,
-    /// How long the turn may last because the next node would be no quicker.
+    /// The last result of `Forwarder::extended_length`, counted from `began`. Zero before the first `compare`.
     extended_length: Now,
-    /// When the node is next compared with the other replicas.
+    /// When `compare` next decides whether to extend the turn.
     compare_at: Now,
     compare_interval: Now,
 }
@@ -139,8 +146,9 @@ impl Forwarder {
         let brief_time = if is_brief { timers.failover_delay(view) } else { None };
         self.brief = brief_time.map(|time| BriefAttempt { node: to, begin_until: now + time, check_at: now + time });
 
-        // `patience` is the node's time to begin. It includes an extension only when the node is asked again in the
-        // same turn. A long limit at first would block all other candidates for that long if the node hangs.
+        // `patience` is the node's time to begin, unless the attempt is brief. A new turn has no extension yet, so that
+        // a hung node blocks the other candidates only for the forwarding timeout. A node that is asked again in an
+        // extended turn gets the length of that turn.
         let turn = self.begin_or_continue_turn(to, &timers, now);
         // `CLIENT_PATIENCE_MIN` (2 s) is the least that a client is assumed to wait, and no write may begin after its
         // client has given up.
@@ -162,8 +170,8 @@ impl Forwarder {
     fn begin_or_continue_turn(&mut self, node: NodeId, timers: &Timers, now: Now) -> CandidateTurn {
         let patience = timers.forward_timeout();
 
-        // Only a common node is compared with the pace of the other replicas. That takes a while to measure, so it
-        // starts half-way through the turn.
+        // For a common node, `compare` has to measure the other replicas. That takes a while, so it starts half-way
+        // through the turn. For any other node it is first needed at the end of the turn.
         let compare_at = if self.seeks_common_node { now + patience / 2 } else { now + patience };
         let compare_interval = if self.seeks_common_node { timers.comparison_interval() } else { timers.retry_pause() };
 
@@ -194,8 +202,9 @@ impl Forwarder {
         true
     }
 
-    /// Ends the wait for the current node. At most its time to begin is left.
+    /// Drops any extension of the turn, because the current node has replied or its request has failed in transit.
     fn end_turn(&mut self, result: &Result<ReplicaReply, ReplicaError>) {
+        // No reply will come, so only the time to begin has to be waited out. That of a brief attempt ends earlier.
         if let Some(brief) = self.brief
             && result.is_err()
         {
@@ -204,13 +213,14 @@ impl Forwarder {
         self.next_ask_at = self.due_at;
 
         match result {
+            // The node has replied or never got the request, so the caller may ask the next one at once.
             Ok(_) | Err(ReplicaError::NotSent) => self.may_begin = None,
             // The request may still arrive, so the node may still begin it.
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => {}
         }
     }
 
-    /// Sets when the next node is asked. A node that may still begin keeps all of its time.
+    /// Sets when the next node is asked. While a node may still begin the request, this can only postpone that time.
     pub(crate) fn wait_until(&mut self, at: Now) {
         if self.may_begin() {
             self.due_at = self.due_at.max(at);
@@ -221,7 +231,7 @@ impl Forwarder {
         }
     }
 
-    /// Whether the node has not replied yet, and was not passed over.
+    /// Whether it is still the turn of this node, and its reply is outstanding.
     fn is_awaited(&self, node: NodeId) -> bool {
         self.may_begin == Some(node) && self.waiting.contains(&node)
     }
@@ -265,8 +275,9 @@ impl Forwarder {
     pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: ReplicaTimings<'_>, now: Now) {
         let Some(turn) = self.awaited_turn() else { return };
 
-        // A probe measures the peers' pace. It costs messages and syncs, so it is skipped in the early wake-ups that
-        // only check whether the node of a brief attempt has stalled.
+        // `probe` sends requests to the peers to measure their pace, for later calls to use. That costs messages and
+        // syncs, so it is skipped in the early wake-ups that only check whether the node of a brief attempt has
+        // stalled.
         let is_early = self.brief.is_some() && now < turn.compare_at.min(self.next_ask_at);
         if !is_early {
             let peers = self.peers_to_compare(turn.node, plan, measure.view);
@@ -276,7 +287,8 @@ impl Forwarder {
         let extended_length = self.extended_length(turn.node, plan, measure);
         self.turn = Some(CandidateTurn { extended_length, ..turn });
 
-        // An extension can also shrink, but that does not move the end of the turn into the past.
+        // The extension shrinks if the peers have become quicker. If the turn should then have ended already, it ends
+        // now. An end that had passed before this call stays as it is.
         let turn_ends_at = self.due_at.max(turn.began + extended_length);
         let earliest = now.min(self.next_ask_at);
         self.next_ask_at = turn_ends_at.max(earliest);
@@ -353,7 +365,8 @@ impl Forwarder {
         true
     }
 
-    /// Advances the timers to `now`. Returns true if the time of the node that was asked last is over.
+    /// Returns true if the current turn is over, and then notes that its node can no longer begin. Also schedules the
+    /// next `compare` and the next check for a stall, if they were due.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         if let Some(turn) = &mut self.turn
             && now >= turn.compare_at

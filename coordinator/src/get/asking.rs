@@ -7,10 +7,20 @@
 //! - A replica is late. The read *hedges*, which means that it asks one more replica, if the driver allows that (C9).
 //! - R replies do not cover the context that the client has seen. The read asks all remaining nodes.
 //!
-//! A replica is late once it exceeds its usual latency. The driver has a budget for hedges.
+//! For example, with R = 2 and replicas A, B and C, the read asks A for the object and B for its digest. If they match,
+//! it is done. If they differ, it fetches B's object. If B exceeds its usual latency, it is *late*, and the read asks C
+//! too, provided that the driver's budget for hedges has room.
 //!
 //! `self.replicas` records what each replica has reported (`holds`) and which request it has yet to answer (`pending`).
-//! `self.merged` is the merge of the objects received so far, and `self.plan.quorum` is the tally of votes.
+//! `self.merged` is the merge of the objects received so far. `self.plan.quorum` is the tally of votes, and answers two
+//! questions about a replica that was not asked yet:
+//!
+//! - `wants`: is its vote needed even if all asked replicas do vote? In the example, that holds for A and B at the
+//!   start.
+//! - `could_use`: would its vote help if the outstanding replies never come? That holds for C until two have voted.
+//!
+//! A *frugal* read is one that a batch runs before a write. A batch has hundreds of them in progress, so they take only
+//! digests from other nodes, and fail as busy rather than fetch an object that may be large.
 
 use std::time::Duration;
 
@@ -36,18 +46,17 @@ impl Read {
     pub(super) fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
         for index in 0..self.replicas.len() {
             let replica = self.replicas[index];
-            // `is_spare`: the read is the first step of a write, and for speed asks this replica beyond R. `wants`: the
-            // replica is unasked, and R needs it even if all that were asked do vote. `is_refused_fallback`: the
-            // fallback has refused because the partition moved, and is asked again.
+            // Besides the replicas that R needs, two kinds of node are asked:
+            // - `is_spare`: the read is the first step of a write, and for speed asks this replica beyond R.
+            // - `is_refused_fallback`: the fallback has refused because the partition moved, and is asked again.
             if self.is_spare(&replica) || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
                 self.ask(index, self.next_want(), now, actions);
             }
         }
     }
 
-    /// What to ask the next replica for. A digest is enough if the read has an object, or has already asked for one.
-    ///
-    /// A *frugal* read, which a batch runs before a write, must not hold a large object. It asks only for digests.
+    /// What to ask the next replica for. A digest is enough if the read has an object, has already asked for one, or is
+    /// frugal.
     fn next_want(&self) -> ReplyContent {
         let is_fetching = self.replicas.iter().any(|replica| replica.pending == PendingRequest::Object);
         if is_fetching || !self.merged.is_empty() || self.is_frugal {
@@ -97,6 +106,7 @@ impl Read {
         let unasked = self.replicas.iter().position(|replica| self.plan.quorum.could_use(replica.node));
         let Some(index) = unasked else { return };
 
+        // Unlike `next_want`, this ignores an outstanding request for the object, because that may be the late one.
         let want = if self.merged.is_empty() && !self.is_frugal { ReplyContent::Object } else { ReplyContent::Digest };
         self.ask(index, want, now, actions);
     }
@@ -143,7 +153,9 @@ impl Read {
     pub(super) fn fetch(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         let may_wait = mode == FetchMode::Wait;
 
-        // The first object is still on its way, and may turn out to match the digests.
+        // An object is on its way from a replica that has not reported anything yet, and may turn out to match the
+        // digests. Once the client has its answer, the read continues only for read repair, and does not wait for that
+        // object.
         let awaits_first_object = self
             .replicas
             .iter()
@@ -184,6 +196,7 @@ impl Read {
 
         let late_at = now + self.patience_for(index);
         let replica = &mut self.replicas[index];
+        // A fallback has no copy of the key, so it is asked for the object in its hints.
         let want = if replica.is_fallback { ReplyContent::Hinted } else { want };
         replica.late_at = late_at;
         replica.pending = match want {
@@ -191,7 +204,8 @@ impl Read {
             ReplyContent::Digest => PendingRequest::Digest,
         };
 
-        // After the client's answer, a request serves only read repair, and gets a timeout of its own.
+        // A replica that is down gets only a short time. After the client's answer, a request serves only read repair,
+        // and gets a timeout of its own.
         let deadline = if replica.liveness == Liveness::Down {
             self.request.deadline.min(now + self.timers.down_patience())
         } else if self.is_answered {

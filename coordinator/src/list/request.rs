@@ -1,11 +1,14 @@
-//! The request for a listing, and its answer.
+//! The request for one page of a listing, and its answer.
 //!
-//! One [`ListRequest`] gets one page of keys, a [`ListAnswer`]. A response to a client, such as a count or a stream,
-//! can span several answers. With a delimiter, the keys that share a prefix up to the delimiter are shown as one
-//! *folder*.
+//! A [`ListRequest`] yields one [`ListAnswer`]. A response to a client, such as a count or a stream, can span several
+//! of them. There are three kinds of listing, and some fields serve only one:
 //!
-//! A *query* is a listing in the order of a secondary index. A key that matches is a *hit*, and its *position* in the
-//! index consists of the indexed values, followed by the key.
+//! - A plain listing returns keys in byte order. With the delimiter `/`, the keys `a/1`, `a/2` and `b` are shown as the
+//!   *folder* `a/` and the item `b`.
+//! - A listing *of a group* stays among the keys with one partition key. They all have the same replicas, so it has one
+//!   quorum, like a read, and can return values too.
+//! - A *query* follows the order of a secondary index. A key that matches is a *hit*. Its *position* in the index
+//!   consists of the indexed values, followed by the key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,11 +40,12 @@ pub struct ListRequest {
     pub progress: Option<Arc<QueryProgress>>,
     /// The maximum number of keys and folders in the answer, at least 1.
     pub limit: usize,
-    /// The N with which the bucket began. If N has changed since, the topology has the current one.
+    /// The N with which the bucket was created. The listing uses it unless the topology records a later change of N.
     pub n: FirstN,
     /// R: how many replicas of each partition must report.
     pub r: ConsistencyLevel,
-    /// The nodes that count towards R. Fallbacks do so only within a [group](Self::group).
+    /// Whether the quorum is strict or sloppy. Even in a sloppy one, fallbacks count only in a listing of a
+    /// [group](Self::group).
     pub quorum: QuorumKind,
     /// How the bucket resolves concurrent writes. Decides which versions are shown.
     pub conflict: Conflict,
@@ -61,13 +65,15 @@ pub struct ListAnswer {
     /// The key after which to continue, or `None` if there are no more.
     pub next: Option<String>,
     /// Whether any replica has reported a value, even one that is not shown because another replica has its tombstone.
+    /// A change of the bucket's properties uses it to check that every replica is empty.
     pub has_met_values: bool,
     /// A key on which a replica has reported a transaction's intent. The transaction may yet give the key a value.
     pub locked: Option<String>,
     /// In a query: whether a replica has reported that the index omits some key, because it exceeds a limit of the
     /// index.
     pub has_skipped: bool,
-    /// In a query: the hits that were already evaluated, but belong to later answers.
+    /// In a query: the hits that were found, but belong to later pages. The caller passes them to the next request in
+    /// `ListRequest::progress`.
     pub waiting: Vec<ListItem>,
     /// In a listing of a group [with values](Selection::with_values): the envelopes on which the replicas agree, by
     /// key. The caller must read the keys that are missing here.
@@ -102,8 +108,12 @@ pub struct ListItem {
     pub modified_us: u64,
     /// In a query: its position in the index. Otherwise empty.
     pub position: String,
-    /// In a query: true for a register whose latest version too few replicas have reported. The caller must read the
-    /// key, [evaluate the result](ListRequest::hit), and [insert that hit](ListAnswer::place) into the answer.
+    /// In a query on a linearizable bucket: true if too few replicas have reported the key's latest version to be sure
+    /// that it is committed.
+    ///
+    /// The item must not be shown as it is. The caller takes it out of the answer, reads the key, checks with
+    /// [`hit`](ListRequest::hit) whether the value still matches, and if so puts the result back with
+    /// [`place`](ListAnswer::place).
     pub is_unsettled: bool,
 }
 
@@ -113,7 +123,7 @@ impl ListRequest {
         self.selection.group_after(&self.bucket, self.after.as_deref())
     }
 
-    /// The position after which the answer begins.
+    /// Where the scan of the keys starts: after the key `after`, or at the first key.
     pub(super) fn beginning(&self) -> Position {
         match &self.after {
             Some(key) => Position::after(key.clone(), self.selection.order),

@@ -6,8 +6,15 @@
 //! If no replica can be reached, a fallback coordinates the write. It creates the dot, based on the hints that it keeps
 //! for the replicas, and counts as the first fallback itself.
 //!
+//! For example, with W = 2, replica A coordinates, B is down and C is cut off. Fallback D is asked for B at once, and
+//! its acknowledgement makes two votes. If D is silent too, `replace_silent_replicas` later asks the next fallbacks for
+//! B and C.
+//!
 //! `fallbacks` records which fallback stands in for which replica, `plan.quorum` counts the votes (acknowledgements),
-//! and `plan.this` is this node.
+//! and `plan.this` is this node. `steps` numbers the open requests, so that replies can be matched to them.
+//!
+//! A *round* is the replication of one version. A blind write can need a second one: if the replicas report versions
+//! that the coordinator lacked, it writes the value again with a later dot, to replace them.
 
 use rondo_ring::NodeId;
 use rondo_simulation::reached;
@@ -51,9 +58,9 @@ impl Write {
         let round = self.phase.round_mut();
         let step = self.steps.open(fallback, ReplicaTask::Hint);
 
-        // `Rewriting`: this node's store is writing the value again with a later dot, for a second round that replaces
-        // concurrent versions. The fallback gets the first version, in case the store refuses. The step is marked as
-        // outdated, so that its acknowledgement is no vote in the second round.
+        // `Rewriting`: the second round has begun, but this node's store has yet to make its version, and may refuse
+        // to. So the fallback gets the first version. Its acknowledgement must not count for the second round, which is
+        // what marking the step as outdated ensures.
         if round.here == LocalCommit::Rewriting {
             self.steps.outdate(|open| open.number == step);
         }
@@ -79,6 +86,7 @@ impl Write {
         let mut silent = self.plan.write_set_nodes();
         silent.retain(|replica| *replica != own_vote && self.plan.quorum.is_pending(*replica));
 
+        // If more fallbacks are asked, check again once they have had time to reply.
         let mut wake_at = self.request.deadline;
         // `pass_over` assigns one more fallback to each silent replica, as far as there are any left.
         for (fallback, replica) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
@@ -109,6 +117,7 @@ impl Write {
         // The replicas whose hints this node keeps itself.
         let mut hint_for = SmallVec::new();
         for (index, replica) in self.plan.write_set_nodes().into_iter().enumerate() {
+            // No replica can be reached, so each is marked as failed. Assigning a fallback opens its vote again.
             self.plan.quorum.fail(replica);
 
             if index == 0 {
@@ -124,6 +133,8 @@ impl Write {
         }
 
         self.wake_at_deadline(actions);
+        // The write has no version yet. `UpdateHints` has this node's store create it and keep it as a hint, provided
+        // that it can begin by `begin_until`. The other fallbacks then get it from `send_to_fallbacks`.
         self.phase.enter_before_version(Phase::Updating);
 
         let key = self.request.key.clone();

@@ -1,9 +1,20 @@
 //! The catalogue: bucket properties and access tokens, as the voters have decided them.
 //!
-//! The catalogue is a map from names to values, with its own chain of [`Decisions`]. That chain is separate from the
-//! topology's, so an edit neither moves partitions nor waits for them. Each decided value is an [`Edition`]. To keep
-//! decisions small, an edition contains only the recent changes, and the other entries are in its *base*, a
-//! [`FullEdition`] that many editions share. A node always has the base of the edition that it knows (G22).
+//! The catalogue is a map from names to values. Its voters decide one version after another, each by a run of Paxos.
+//! [`Decisions`] implements that *chain*, and this file wraps it. The topology has a separate chain, so an edit neither
+//! moves partitions nor waits for them.
+//!
+//! Each version is an [`Edition`], and its number is its *epoch*. To keep decisions small, an edition contains only the
+//! recent changes. The other entries are in its *base*, a [`FullEdition`], which is a snapshot of an earlier edition:
+//!
+//! ```text
+//! edition 8 = snapshot of 5 + changes of 6 to 8
+//! edition 9 = snapshot of 8 + changes of 9          (the changes had grown too large)
+//! ```
+//!
+//! The *known* edition is the latest that this node has learnt, and the node always has its base (G22). A node that
+//! knows edition 8 can learn 9 at once, because it can make the snapshot itself. A node that knows 7 must first
+//! download it.
 //!
 //! - `edits` proposes the edits of this node's clients. Any member can do so.
 //! - `fetch` downloads a base, for a node that has missed many editions.
@@ -15,9 +26,8 @@
 //! [`Catalogue::base`] durable, and puts their entries, the [`Table`], into force. A request to the node itself takes
 //! the same path.
 //!
-//! The *known* edition is the latest that this node has learnt. An edition's *epoch* is its version number. Its
-//! *position* in the chain is the epoch together with the last *recovery*, which continues the chain after a majority
-//! of the voters is lost for good.
+//! An edition's *position* is its epoch together with the last *recovery*, by which an operator continues the chain
+//! after a majority of the voters is lost for good.
 
 mod edition;
 mod edits;
@@ -103,8 +113,9 @@ struct Retry {
 impl Catalogue {
     /// Continues from the persisted `state` and `base`. The node does not vote before [`Catalogue::confirm_disk`].
     ///
-    /// `prevails` is for the upgrade that imports the members' gossiped registries (G24). If they disagree on an entry,
-    /// a version for which it is true wins even over later versions for which it is false.
+    /// `prevails` matters only when an upgraded cluster imports the members' gossiped registries (G24). If they
+    /// disagree on an entry, the latest version normally wins, but one for which `prevails` is true beats all for which
+    /// it is false. The server uses it to keep a linearizable bucket linearizable.
     pub fn new(
         this: NodeId,
         state: AcceptorState<Edition>,
@@ -161,20 +172,21 @@ impl Catalogue {
         self.decisions.distrust_disk();
     }
 
-    /// Whether half of the other members have responded when this process asked for their edition.
+    /// Whether half of the other members have responded when this process asked for their edition. A starting node
+    /// waits for this before it serves. It may not have the editions that they named yet.
     pub fn is_informed(&self, topology: &Topology) -> bool {
         self.informants.len() >= topology.members().len() / 2
     }
 
     /// Whether some other member has responded to a request for its edition, and this node has that edition or a later
-    /// one.
+    /// one. This shows a node that has joined that it has more than its initial, empty catalogue.
     pub fn has_learnt(&self) -> bool {
         let mut others = self.informants.iter().filter(|node| **node != self.this);
         others.any(|node| self.reported_epochs.get(node).is_some_and(|epoch| *epoch <= self.known().epoch()))
     }
 
-    /// Whether this node is at least as far as a majority of the voters, by the editions that they have reported to
-    /// this process.
+    /// Whether a majority of the voters, which may include this node, has reported no later edition than the known one.
+    /// A starting node waits for this before it lets the bucket properties change the layout.
     pub fn has_caught_up(&self, topology: &Topology) -> bool {
         let mut not_ahead = BTreeSet::from([self.this]);
         for (&node, &epoch) in &self.reported_epochs {
@@ -210,7 +222,8 @@ impl Catalogue {
         now: Duration,
     ) -> CatalogueResponse {
         match request {
-            // A node learns an edition only once it has all of its entries (G22).
+            // A node learns an edition only once it has all of its entries (G22). `lacks_base`: this node neither has
+            // the edition's base nor can make it. `Abstained` tells the sender that the edition is not learnt yet.
             CatalogueRequest::Decision(decisions::DecisionRequest::Learn(edition)) if self.lacks_base(&edition) => {
                 self.begin_fetch(from, edition, now);
                 CatalogueResponse::Decision(decisions::DecisionResponse::Abstained)
@@ -219,6 +232,7 @@ impl Catalogue {
                 let response = self.keeping_base_current(|decisions| decisions.handle(request));
                 CatalogueResponse::Decision(response)
             }
+            // The sender is downloading the snapshot of the edition `of`, and wants the entries after the name `after`.
             CatalogueRequest::Base { of, after } if of == self.base.of => {
                 CatalogueResponse::Base(Some(self.base.page(&after)))
             }
@@ -263,6 +277,7 @@ impl Catalogue {
     ) {
         use decisions::DecisionResponse::{Abstained, Known, Learnt};
 
+        // `Known` carries the latest edition that the sender has learnt.
         if let Known(edition) = response {
             self.reported_epochs.insert(from, edition.epoch());
         }
@@ -271,6 +286,7 @@ impl Catalogue {
             (decisions::DecisionRequest::Ask, _) => {
                 self.informants.insert(from);
             }
+            // `confirm` notes for the pending edits that this member has the edition.
             (decisions::DecisionRequest::Learn(edition), Learnt | Known(_)) => {
                 self.edits.confirm(from, edition.epoch())
             }

@@ -1,8 +1,17 @@
 //! The encoding of the rarely used parts of a client's write (a [`Change`]), from cluster version 9 on.
 //!
 //! Most of these parts serve batches, restores from a dump, and conversions of a bucket to another mode. They come last
-//! in a change, after a byte of flags of their own. A change that has none of them omits that byte too, so earlier
-//! releases can read it. A *line* is one write of a batch.
+//! in a change, and `HAS_BATCH_PARTS` among the change's own flags announces them. A change that has none of them omits
+//! all of this, so earlier releases can read it.
+//!
+//! ```text
+//! flags                       1 byte, never 0
+//! batch, index, rank          8 + 2 + 2 bytes     if HAS_POSITION
+//! length, request ids         8 bytes for each    if HAS_INHERITED_REQUESTS
+//! count, that many changes                        if HAS_FURTHER_VERSIONS
+//! ```
+//!
+//! The other flags are plain booleans, and the bit 32 is unused. A *line* is one write of a batch.
 
 use bytes::Bytes;
 use rondo_storage::store::Change;
@@ -18,15 +27,17 @@ use crate::wire::{WireError, put_bytes, put_len, take_bytes, take_count, take_u8
 const HAS_POSITION: u8 = 1;
 /// Further versions follow (`Change::further_versions`), which the write stores as siblings of its own version.
 const HAS_FURTHER_VERSIONS: u8 = 2;
-/// The line is one of very many in progress, so a replica refuses it as busy rather than hold a large old value.
+/// The line's batch has very many lines in progress at once. To save memory, a replica refuses the line as busy rather
+/// than hold a large old value, and the batch then sends it again as an ordinary request.
 const IS_EXTRA: u8 = 4;
-/// The stored version is marked, in its metadata, as written by a conditional restore. (`IS_RESTORE` below affects only
-/// this request.) From cluster version 10 on.
+/// A conditional restore writes the version. Unlike `IS_RESTORE`, this mark is stored in the version's metadata, where
+/// it makes the version yield to concurrent writes. From cluster version 10 on.
 const IS_RESTORED: u8 = 8;
 /// The ids of the key's latest requests follow, so that their retries are still recognised after the bucket is
 /// converted. From cluster version 11 on.
 const HAS_INHERITED_REQUESTS: u8 = 16;
-/// A register refuses the write if its current value has a TTL. From cluster version 11 on.
+/// A register refuses the write if its current value has a TTL, so that an increment does not remove the TTL unnoticed.
+/// From cluster version 11 on.
 const GUARDS_TTL: u8 = 64;
 /// An operator is restoring the key, so a higher limit applies to the size of its siblings. From cluster version 11 on.
 const IS_RESTORE: u8 = 128;
@@ -35,7 +46,8 @@ const ALL_FLAGS: u8 =
 
 /// The limit for the ids of `HAS_INHERITED_REQUESTS`: 8 bytes for each receipt that a key keeps.
 const INHERITED_BYTES_MAX: usize = Receipts::KEPT * size_of::<u64>();
-/// Stands for a [`LinePosition::rank`] of `None`.
+/// Stands for a [`LinePosition::rank`] of `None`. The rank is unknown if the client has replaced some lines with
+/// placeholders, which name no key.
 const NO_RANK: u16 = u16::MAX;
 
 pub(super) fn has_parts(change: &Change) -> bool {

@@ -1,11 +1,13 @@
-//! Moves the data of partitions whose replicas change.
+//! Moves the data of partitions whose replicas change. This file does the I/O, and state machines make the decisions.
 //!
-//! This node *copies* each partition that it gains. For a partition that it loses, it first *offers* a current replica
-//! the rows that the replica lacks, and then removes the rows. A copy or an offer is an [`Exchange`]: a small state
-//! machine for one partition and one peer.
+//! Say partition 7 moves from n1 to n4. Then n4 *copies* its rows, page by page, from the old replicas. Once n1 is no
+//! longer a replica, it *offers* a current replica the rows that this replica lacks, and then removes its own rows.
 //!
-//! A larger state machine, `self.table.machine` (`antientropy/src/transfer.rs`), decides which [`TransferAction`] is
-//! due. [`TransferDriver::run`] starts a task for each.
+//! - `self.table.machine` (`antientropy/src/transfer.rs`) tracks all transfers of this node, and says which
+//!   [`TransferAction`] is due. [`TransferDriver::run`] starts a task for each.
+//! - An [`Exchange`] is the small state machine of one copy or offer, for one partition and one peer.
+//!
+//! `anti_entropy.pace` is the throttle that inserts pauses between pages, so that clients are not slowed down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +60,9 @@ impl TransferDriver {
             let now = self.table.clock.now();
             let published = self.membership.now().clone();
 
-            // A topology is *installed* once all operations that this node accepted under an older one have finished.
-            // The state machine needs the view of the installed topology, and the published view can be ahead of it.
+            // `published.view` has the newest topology that this node knows. A topology is *installed* only later, once
+            // all operations that the node accepted under an older one have finished. Transfers follow the installed
+            // topology, so the update is skipped while the two differ.
             let installed_view = published.view.as_ref().filter(|view| view.topology().epoch() == published.installed);
             let is_update_due = published.installed != updated_for || now >= next_update_at;
 
@@ -98,8 +101,11 @@ impl TransferDriver {
         rondo_host::spawn(self.worker.work(job));
     }
 
-    /// Records on disk that these partitions need a refill, and retries until that succeeds. Their copies have skipped
-    /// sources in another region that did not respond, and the refill fetches the rest later (A8).
+    /// Records on disk that these partitions need a refill, and retries until that succeeds. Each comes with the epoch
+    /// in which its copy began.
+    ///
+    /// A copy does not wait for sources in another region that do not respond, so it may lack their writes. The record
+    /// limits the reads for which this node counts, until a refill has fetched the rest (A8).
     async fn distrust(self, copies: Vec<(PartitionId, Epoch)>) {
         loop {
             if mutant("trusts half a copy") {
@@ -160,7 +166,8 @@ impl TransferDriver {
             match step {
                 Rebuild::Finished => return Ok(()),
                 Rebuild::Waiting => tokio::time::sleep(REMOVAL_PAUSE).await,
-                // The next topology cannot be installed until these rows are gone, so there is no pause.
+                // This node is about to gain the partition again, and cannot install that topology until the leftover
+                // rows are gone (A7). So there is no pause.
                 Rebuild::Advanced if self.table.machine.lock().holds_up_installation(partition) => {}
                 Rebuild::Advanced => {
                     self.anti_entropy.pace.note_transfer();
@@ -191,7 +198,8 @@ impl TransferDriver {
             self.table.step(|machine| machine.on_step(&mut exchange, self.table.clock.now()));
 
             event = match action {
-                // The next page is fetched while the last one is merged.
+                // `rows` is the page that has just arrived, and `request` the next message to the peer. Either can be
+                // absent. The request is sent while the rows are merged.
                 Action::Move { request, rows } => {
                     let asking = self.ask(peer, partition, request, &mut peers_pause);
                     let merging = self.merge(peer, partition, since, rows);
@@ -224,14 +232,16 @@ impl TransferDriver {
 
         // The pause protects the latency of clients. It is no help while the partition lacks a majority of its
         // replicas, because their requests then fail until the copy is done.
+        // `in_force` returns every N that some bucket has.
         let is_urgent = || self.buckets.in_force().into_iter().any(|n| view.topology().lacks_majority(partition, n));
         // A bulk request is one that moves rows.
         if request.is_bulk() && !is_urgent() {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
 
-        // If no clients would notice, ask a nearby peer for a larger page. That can fail, because the peer may have
-        // clients after all, or because the page is too large for a message. The normal request follows then.
+        // If this node has no clients and neither node wants a pause, first ask a nearby peer for a larger page. That
+        // can fail, because the peer may have clients after all, or because the page is too large for a message. The
+        // normal request follows then.
         if let Some(larger_question) = request.enlarged()
             && !view.is_far(peer)
             && self.anti_entropy.pace.is_free(*peers_pause)
@@ -266,7 +276,8 @@ impl TransferDriver {
         // An origin says when a row last changed on the source, so that the row keeps its position in the change feed.
         let origins = origins::fetch(&rows, source, &view, &self.buckets, &self.anti_entropy.peers).await;
 
-        // Partitions take turns, so that the engine gets the rows in key order and need not sort them.
+        // Concurrent copies merge their pages in the order of their partitions, so that the engine gets the rows in key
+        // order and need not sort them. `receives` is false once this copy has been cancelled.
         self.table.until(|machine| machine.has_turn(partition) || !machine.receives(partition, since)).await;
 
         // Drop the page if the copy was cancelled during the wait: its keys may have been deleted since (A7).
@@ -274,6 +285,8 @@ impl TransferDriver {
             return false;
         }
 
+        // `Predecessor` says that the rows come with a moving partition, so they are merged as a copy and not as a
+        // repair.
         let sender = SenderRole::Predecessor(Arc::new(origins));
         let Some(merged) = merge::merge_rows(&self.table.store, rows, sender, Durability::Interval).await else {
             return false;
@@ -290,7 +303,7 @@ impl TransferDriver {
 
     /// Makes the merged rows durable, once a copy is complete. Returns whether it succeeded.
     async fn sync(&self) -> bool {
-        // The copy of another partition can begin meanwhile.
+        // Wake `run`, so that it can start the copy of another partition during the wait below.
         self.table.wake();
 
         // While more rows are coming, wait for the next multiple of `SYNC_INTERVAL`, or until they stop. All copies

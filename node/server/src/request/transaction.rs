@@ -1,15 +1,20 @@
 //! Coordinates transactions, by carrying out the steps of the [`Transaction`] state machine.
 //!
-//! A transaction locks each key that it changes by writing an *intent* into the key's register. One of these intents,
-//! the *primary*, records whether the transaction commits. The state machine works in steps. Each step is a list of
-//! *calls*, which are requests on single registers, and the machine gets all their replies at once.
+//! A transaction locks each key that it changes by writing an *intent*, the pending change, into the key's register.
+//! One of these intents, the *primary*, records whether the transaction commits. Any request can *resolve* an intent
+//! that is in its way: it reads the primary, and then applies or discards the change.
+//!
+//! The state machine works in steps. Each step is a list of *calls*, which are requests on single registers, and the
+//! machine gets all their replies at once. `Driver::call` makes a call, and `call_resolving` also resolves the intents
+//! of other transactions that block it.
 //!
 //! On this node, a transaction passes through three stages:
 //!
-//! 1. It waits for its turn, behind this node's other transactions on the same keys (`transaction/queues.rs`).
-//! 2. It reserves memory for the rows that it touches (`transaction/sizes.rs`).
-//! 3. It runs its steps in a task of its own. `transaction/resolving.rs` deals with the intents of other transactions.
-//!    The client gets its response once the outcome is certain, and the task goes on to remove the intents.
+//! 1. `queue_transaction`: it waits for its *turn*, behind this node's other transactions on the same keys
+//!    (`transaction/queues.rs`).
+//! 2. `transaction`: it reserves memory for the rows that it touches (`transaction/sizes.rs`).
+//! 3. `coordinate`: it runs its steps in a task of its own. The client gets its response once the outcome is certain,
+//!    and the task goes on to remove the intents.
 
 mod queues;
 mod resolving;
@@ -139,7 +144,8 @@ impl Driver {
         cluster_version: ClusterVersion,
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
-        // The time of the request, by the fastest clock of any member.
+        // The request's receipts are dated no earlier than this, so a retry can tell whether a row may have forgotten
+        // them. The fastest clock of any member is used, so that the receipts of earlier writes are older.
         request.attempt.asked_us = self.local.store().clock().fastest_us();
 
         let keys = request.locked_keys(cluster_version);
@@ -224,8 +230,8 @@ impl Driver {
                 break;
             }
 
-            // Reserve memory for the values of unknown size. Waiting for it blocks no other request: sizes are unknown
-            // only in the first round of reads, when the transaction has no intents yet.
+            // A read-only transaction learns the sizes of its values only by reading them, so it reserves memory for
+            // the unknown ones before a step. It has no intents, so waiting for that memory blocks no other request.
             if only_reads && !sizes.are_known() {
                 let bytes = sizes.bytes_to_read(memory.budget());
                 if !self.resize_in_time(&memory, bytes, errand.deadline).await {
@@ -247,15 +253,19 @@ impl Driver {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
 
-            // While the other intents are being applied, `last_key` returns the primary's key. The transaction then
-            // gives up its turn on all other keys. It keeps the primary's key until that intent is removed. Otherwise
-            // this node's transactions could lock a busy key without any pause, and other requests would starve.
+            // `last_key` returns the primary's key in the step that applies the other intents, after the commit. Those
+            // keys are being unlocked, so the next transactions in their queues may start.
+            //
+            // The turn on the primary's key is kept until that intent is removed too. Otherwise this node's
+            // transactions could lock a busy key without any pause, and other requests would starve.
             if let Some(primary) = transaction.last_key() {
                 turns.lock().keep_only(Some(primary));
             }
 
             tracing::trace!(target: "rondo::transaction", "{}", transaction.step());
             let _span = span(errand.trace.as_deref(), transaction.step());
+            // Only the reads of a read-only transaction need to measure their values. The first call shows the step's
+            // kind.
             let replies = match step.calls[0].operation {
                 Operation::Read if only_reads => self.read_and_measure(step.calls, &mut sizes, &memory, &errand).await,
                 _ => self.call_in_chunks(step.calls, &sizes, &errand).await,
@@ -263,6 +273,8 @@ impl Driver {
             has_timed_out |= replies.iter().any(|reply| matches!(reply, Err(Failure::TimedOut { .. })));
 
             let moment = self.moment();
+            // Once the client has disconnected, no commit may be sent, because it could replace what that client writes
+            // next.
             let has_disconnected = client.as_ref().is_some_and(oneshot::Sender::is_closed);
             if has_disconnected {
                 transaction.abandon(moment.now);

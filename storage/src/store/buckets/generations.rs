@@ -1,20 +1,24 @@
 //! Checks every write against its bucket's mode and generation.
 //!
-//! A bucket's *mode* is how it stores values: for example as eventual objects, or as linearizable registers. Each
-//! change of the mode begins a new generation, and each object records the generation in which it was written. Only
-//! objects of the present generation are written and read (S10). The node passes this information to the store as a
-//! [`BucketRule`]. A write calls [`StoreCore::admit`], which locks the key and checks the write against a snapshot of
-//! the rule, the [`Gate`].
+//! A bucket's *mode* is how it stores values: for example as eventual objects, or as linearizable registers. Objects of
+//! different modes cannot be merged. So each change of the mode begins a new generation, each object records its
+//! generation, and only objects of the present one are written and read (S10).
 //!
-//! Before its mode changes, a bucket is *fenced*, and refuses the writes of requests. As with the
-//! [fences](crate::store::partitions::fence) of partitions, a write first counts itself as in flight, and only then
-//! checks the rule. So a write either sees the fence, or is among those that the change waits for.
+//! Say an empty eventual bucket in generation 1 becomes linearizable:
+//!
+//! 1. The bucket is *fenced*: it refuses the writes of requests, while a node checks that it is empty. As with the
+//!    [fences](crate::store::partitions::fence) of partitions, a write first counts itself as in flight, and only then
+//!    checks. So it either sees the fence, or is among those that the change waits for.
+//! 2. Generation 2 begins. Rows of generation 1, such as tombstones, have *ended*. They are removed when a write meets
+//!    them, or by a background *sweep* of the bucket.
+//! 3. A value of generation 1 may still turn up, for example in a hint from a node that was down. It is not merged, but
+//!    kept aside for an operator, as a *late write*.
 //!
 //! A bucket that has data changes its mode by a *conversion*, which copies the values aside and writes them into the
 //! next generation (`ConversionStep`).
 //!
-//! Rows of an *ended* generation are removed when a write meets them, or by a background *sweep* of the bucket. Any of
-//! their values that the change may have missed are kept for an operator, as *late writes*.
+//! The node describes each bucket to the store with a [`BucketRule`]. A write calls [`StoreCore::admit`], which locks
+//! the key and checks the write against a snapshot of that rule, the [`Gate`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +45,7 @@ use crate::versions::{ActorId, Generation, Metadata, Object, Round};
 pub struct BucketRule {
     /// The present generation.
     pub generation: Generation,
-    /// The N of the bucket if it is linearizable.
+    /// The N of the bucket if it is linearizable, or `None` if it is eventual.
     pub registers: Option<ReplicationFactor>,
     /// Whether its values are documents.
     pub holds_documents: bool,
@@ -56,7 +60,7 @@ pub struct BucketRule {
     /// When its last conversion ended, in µs since 1970. 0 if it was never converted.
     pub converted_us: u64,
     /// When a conversion to a higher N closed it for writes, in µs since 1970. The new replicas have never had the
-    /// receipts from before that time.
+    /// receipts from before that time, so they cannot recognise the retry of an earlier request.
     pub widened_us: u64,
     /// The lowest leader round in which its registers may be written. It is above all rounds from before a conversion,
     /// so that ETags do not go back.
@@ -93,8 +97,9 @@ impl BucketRule {
 pub struct BucketRules {
     /// The rules that differ from the default.
     pub by_bucket: HashMap<String, BucketRule>,
-    /// Whether the rules come from a catalogue that the voters have decided. If not, any bucket may be linearizable on
-    /// the other nodes.
+    /// Whether the rules come from a catalogue that the voters have decided. In a cluster without a catalogue, bucket
+    /// properties are only gossiped. This node's rules may then lag, so any bucket may already be linearizable on the
+    /// other nodes.
     pub are_decided: bool,
 }
 
@@ -248,7 +253,8 @@ impl Buckets<'_> {
     pub fn is_open_for(&self, key: &Key, envelope: &[u8]) -> bool {
         let gate = self.core.buckets.gate(key.bucket());
 
-        // A conversion waits for the hints of its bucket, so they must pass its fence, as only background work does.
+        // The bucket is fenced, so a request's write would be refused. But the conversion waits until the bucket's
+        // hints are delivered, so they go as background work, which passes the fence.
         if gate.rule.conversion == Some(ConversionStep::Copying) {
             return false;
         }
@@ -312,8 +318,10 @@ impl StoreCore {
         object: &Object,
     ) -> Result<(), StoreError> {
         // Save any late writes. Also note the time of the row's latest receipt, so that a retry from before then is
-        // refused instead of being applied twice. Both writes are queued before the removal, so if either fails, the
-        // engine fails the removal too (E6).
+        // refused instead of being applied twice.
+        //
+        // Neither write is awaited. Both are queued before the removal, and after a failed write the engine fails all
+        // later ones (E6). So the row never goes without them.
         self.keep_late_write(&access, key, object, Box::new(|_| ()))?;
         self.note_removal(&access, key, object, Removal::Ended)?;
 

@@ -1,16 +1,19 @@
 //! The layout of the change feed's rows in [`Keyspace::Names`]. docs/internals/formats.md has the byte tables.
 //!
-//! Each change has an *entry* under a *stamp*, the time at which this disk stored it, in µs since 1970. A stamp is
-//! big-endian in a row key, so each kind of entry is sorted by time.
+//! The feed lists a bucket's changes in the order in which this disk stored them, so that a watch can resume. Each
+//! change has an *entry* under a *stamp*, the time of storing in µs since 1970. A stamp is big-endian in a row key, so
+//! each kind of entry is sorted by time.
 //!
-//! A key's row can also come from another replica, in one of two ways:
+//! Say a key was written at 09:00 on another replica, and its row reaches this disk at 12:00:
 //!
-//! - An *arrival* comes with the stamp that it had at its former replica, and keeps its position in the feed. It gets
-//!   an ordinary write entry under that stamp.
-//! - A *copy* comes without the time of its last change, so it gets a new stamp and an entry of its own kind. It also
-//!   leaves a *mark*, from which a reader learns which partitions have copies without going through all of them.
+//! - If it moves here with its partition and brings its stamp, it is an *arrival*. It gets an ordinary write entry
+//!   under 09:00, so a watch that has passed that time does not see it again.
+//! - If it comes without a stamp, as in a refill, it is a *copy*. It gets a copy entry under 12:00. A refill makes very
+//!   many of those, so readers ask for them by partition. A *mark* tells them that a partition has got copies at about
+//!   12:00, without a scan of the copy entries.
 //!
-//! `upkeep` is the background job that removes a key's earlier entries.
+//! A write only adds an entry. The background job `upkeep` later removes the key's previous entry, which it finds
+//! through the key's `lw` or `le` row.
 //!
 //! The row keys of one bucket begin with the byte 2, the bucket's name and a zero byte. They continue like this:
 //!

@@ -6,6 +6,16 @@
 //! - [`DotClock`] issues the counters of dots. It is a hybrid logical clock (after Kulkarni et al., "Logical Physical
 //!   Clocks", 2014).
 //!
+//! Members' clocks never agree exactly, so `ClusterClock` offers several readings, each of which errs on a safe side:
+//!
+//! | reading | meaning | used for example to |
+//! |---|---|---|
+//! | `now_us` | this node's best estimate | decide whether a value has expired |
+//! | `latest_us` | `now_us`, or later while no majority agrees on the time | begin a TTL |
+//! | `slowest_us` | a time that every member has reached | be sure that a value has expired everywhere |
+//! | `fastest_us` | a time that no member has passed | date a receipt after those of all earlier writes |
+//! | `agreed_us` | a past time on which the members have agreed | drop expired values from disk |
+//!
 //! A clock is *steady* if it counts from an arbitrary moment and never jumps.
 
 use std::sync::Arc;
@@ -45,8 +55,9 @@ pub enum ClusterTime {
 
 /// Shows the machine's time while that agrees with most members, and otherwise the time of those members.
 ///
-/// The members' time is kept as an *origin*: their time when the steady clock was zero. Adding the steady clock gives
-/// their present time, so a jump of the machine's clock has no effect even before the next gossip message.
+/// The members' time is kept as an *origin*: their time when the steady clock was zero. If gossip says 12:00:00 when
+/// the steady clock shows 30 s, the origin is 11:59:30. Adding the steady clock gives their present time, so a jump of
+/// the machine's clock is noticed at once, without waiting for the next gossip message.
 pub struct ClusterClock {
     machine: Arc<dyn WallClock>,
     /// The time of most members at the zero of the steady clock, in µs since 1970. 0 while it is not known.
@@ -101,6 +112,7 @@ impl ClusterClock {
     /// Sets the present time of the cluster.
     pub fn follow(&self, time: ClusterTime) {
         let (followed_us, latest_us) = match time {
+            // 0 stands for no time, and stays 0 in the subtractions below.
             ClusterTime::Own | ClusterTime::Unknown => (0, 0),
             ClusterTime::Between(earliest_us, latest_us) => (earliest_us, latest_us),
             ClusterTime::Confirmed(time_us) => (time_us, 0),

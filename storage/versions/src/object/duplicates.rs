@@ -12,7 +12,9 @@
 //! other is in `duplicates`. [`Object::update`] and [`Object::merge`] call the functions in this file.
 //!
 //! In the code, `all` has the versions of both lists. An object *holds* a version that it still has, and has *replaced*
-//! one that its context covers but that it does not hold. The latest version has the highest `rank`.
+//! one that its context covers but that it does not hold. The *latest* version has the highest `rank`, which is the
+//! counter of its dot (roughly the time of the write), with the actor to break ties. `Receipts::duplicates` yields the
+//! receipts of each request that has more than one, as a list of *attempts*.
 
 use std::cmp::Ordering;
 
@@ -28,7 +30,8 @@ impl Object {
             return None;
         }
 
-        // Receipts are normally joined. But of two versions of a register, only the later one's receipts are valid:
+        // In an eventual bucket, the result is the union of both objects' receipts. In a linearizable bucket the later
+        // version wins outright, and only its receipts are valid:
         //
         // 1. A leader writes an addition and its receipt on one disk, and fails.
         // 2. Its successor goes on without the addition.
@@ -100,11 +103,12 @@ impl Object {
     }
 
     /// If each of the two objects has replaced all versions of the other, returns the latest version, which the merge
-    /// must keep.
+    /// must keep. Retries make such a cycle possible:
     ///
-    /// If a request is applied twice, one attempt can replace another write while that write replaces the other
-    /// attempt. So writes can replace each other in a cycle. Without a survivor, the key would lose its value although
-    /// no client has deleted it.
+    /// 1. n1 applies Ann's PUT and then Bob's, which replaces it.
+    /// 2. n2 applies retries of the same two requests in the opposite order.
+    /// 3. Each node has replaced the request whose version the other holds. A plain merge could leave nothing, although
+    ///    no client has deleted the key.
     pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
         let is_cycle = other.has_replaced_all_of(self) && self.has_replaced_all_of(other);
         if !is_cycle {
@@ -134,8 +138,11 @@ impl Object {
         version_dots.chain(edit_dots)
     }
 
-    /// Takes a version and its duplicates out of a client's context, so that a write with that context does not replace
-    /// them. For a document, the whole context is cleared.
+    /// Takes a version and its duplicates out of a context that goes to a client, so that the client's next write does
+    /// not replace a version that it has not seen.
+    ///
+    /// The duplicates must go too, because replacing any one attempt replaces them all. For a document, the whole
+    /// context is cleared.
     pub fn withhold(&self, dot: Dot, context: &mut CausalContext) {
         if self.is_document() {
             *context = CausalContext::default();

@@ -21,9 +21,12 @@
 //! - **V13** A later request of a series shows that the client has the responses to the earlier ones. Their receipts can go
 //!   without shortening the row's memory of any other request, and a late attempt of them is refused.
 //!
-//! `Receipts::kept` has a row's receipts, the oldest first. Its `answered_us` is the time up to which the receipts of
-//! answered requests are dropped. It is stored with the row, so a merge drops the same ones at every replica. The
-//! receipt of a request that was retried is not dropped in this way.
+//! `Receipts::kept` has a row's receipts, the oldest first. A dropped receipt must not come back in a merge with a
+//! replica that still has it. So the row stores a time, `answered_us`, and every replica applies one rule: a receipt
+//! goes if its request is answered, it is no later than `answered_us`, and the request was never retried.
+//!
+//! Say the row has Bob's requests 1 to 7, so 1 to 6 are answered. To keep the last four of those, `forget_answered`
+//! raises `answered_us` to the time of request 2. The receipts of 1 and 2 go.
 
 use std::num::NonZeroU32;
 
@@ -73,15 +76,16 @@ impl Receipts {
     /// and the receipt lets the row recognise it.
     pub const ANSWERED_KEPT: usize = 4;
 
-    /// Whether the client has gone on to a later request.
+    /// Whether the row has a receipt of a later request of this series.
     pub(crate) fn has_passed(&self, series: Series) -> bool {
         self.iter().filter_map(|receipt| receipt.series).any(|stored| stored.follows(series))
     }
 
-    /// Drops the receipts of the earlier requests of this series, if they are no later than `answered_us`, the time up
-    /// to which the row has already dropped the answered ones.
+    /// Applies the rule for dropping receipts after the receipt of the request `series` was added.
     ///
-    /// The other replicas drop them when they merge the row. If the coordinator kept them, its digest would differ from theirs.
+    /// The new request makes the earlier ones of its series answered, and one of them can already be no later than
+    /// `answered_us`. The other replicas drop that receipt when they merge the row. If the coordinator kept it, its
+    /// digest would differ from theirs.
     pub(super) fn drop_passed(&mut self, series: Series) {
         self.kept.retain(|receipt| {
             if receipt.at_us > self.answered_us || receipt.is_retried {
@@ -106,6 +110,7 @@ impl Receipts {
         let has_risen = until_us > self.answered_us;
 
         self.answered_us = self.answered_us.max(until_us);
+        // This applies the rule with the new `answered_us`.
         self.drop_forgotten(&answered);
         has_risen
     }

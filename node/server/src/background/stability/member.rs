@@ -1,12 +1,15 @@
 //! Serves the requests with which replicas agree on the tombstones that can be reaped.
 //!
-//! Before tombstones are removed, a partition's first replica (the *leader*) makes sure that every replica has seen
-//! them. It sends three kinds of requests, which `anti_entropy/answers.rs` passes to the methods here:
+//! A tombstone may go only once every replica has seen it, or a replica that missed it would bring the value back. A
+//! partition's first replica, the *leader*, establishes that in three steps. `anti_entropy/answers.rs` passes its
+//! requests to the methods here:
 //!
-//! 1. [`member_report`](AntiEntropy::member_report): what is this member's latest write counter, and does it keep
-//!    hints?
-//! 2. [`complete_round`](AntiEntropy::complete_round): fetch everything that another replica has.
-//! 3. [`join_stable`](AntiEntropy::join_stable): record that all replicas have seen the writes up to those counters.
+//! 1. [`member_report`](AntiEntropy::member_report): every member reports the highest dot counter that it has used, say
+//!    500 on n2, and whether it keeps hints, which could still deliver old writes.
+//! 2. [`complete_round`](AntiEntropy::complete_round): each replica fetches everything that each other replica has.
+//!    Such a full anti-entropy repair is a *complete round*. Afterwards all replicas have n2's writes up to 500.
+//! 3. [`join_stable`](AntiEntropy::join_stable): the replicas record that in the partition's *stable context*. They may
+//!    then reap n2's tombstones up to 500.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +34,8 @@ impl AntiEntropy {
         from: NodeId,
         partitions: Vec<PartitionId>,
     ) -> MemberReport {
-        // The counters are read first, so that every write that they cover is among the earlier writes.
+        // A write gets its counter before it is stored. So read the counters first, and then wait for the writes in
+        // flight. In that order, every write up to the reported counter has finished.
         let counters = self.store().stability().counters_used();
         let earlier_writes = self.store().earlier_writes();
         while !self.store().are_done(earlier_writes) {
@@ -39,8 +43,8 @@ impl AntiEntropy {
         }
 
         let now_us = SystemClock.now_us();
-        // The peers with which a page of a repair has been in flight for a long time. That delays reaping, because a
-        // complete round with such a peer would only send the same rows again.
+        // `slow_repairs` are the peers with which a page of a repair has been in flight for a long time. The leader
+        // postpones reaping for them, because a complete round would only send the same rows again.
         let slow_repairs = self.slow_repairs();
         // This runs on a blocking thread. `pair` has the store, and knows the keys that are shared with `from`.
         self.on_disk(view, from, move |pair| {
@@ -49,8 +53,8 @@ impl AntiEntropy {
         .await
     }
 
-    /// Runs a complete round with the replica `peer`, at the request of `from`. Returns whether this node now has
-    /// everything that the peer had, and the peer's own data is complete.
+    /// Fetches all that the replica `peer` has of these partitions, at the request of the leader `from`. Returns true
+    /// if that has succeeded, and the peer's own data was complete.
     pub(crate) async fn complete_round(
         self: &Arc<Self>,
         from: NodeId,
@@ -76,8 +80,9 @@ impl AntiEntropy {
     /// `replication` is the leader's value of [`replication`](Self::replication), a hash of the N of all buckets. The
     /// contexts are valid only for that value, because a bucket with a different N has different replicas.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
-        // `moment` counts how often the store has reset a stable context. It is read before the check, so that `join`
-        // fails if a reset follows the check.
+        // The N of a bucket could change just after the check below. The store resets a stable context when it loses or
+        // gives up rows, and `moment` counts those resets. It is read before the check, so that `join` fails if a reset
+        // comes after it.
         let before_check = self.store().stability().moment();
         if self.replication() != replication {
             return false;

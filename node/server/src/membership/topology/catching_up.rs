@@ -1,13 +1,18 @@
-//! How a starting node catches up with the decisions that were made while it was away.
+//! Decides how long a starting node waits to learn what was decided while it was away.
 //!
 //! The node may have missed many decisions, and may even have been removed. So it asks other members for the latest
-//! topology, and waits for their responses before it serves requests or acts on what it knows. The waits are short,
-//! because the other members may be down. Each counts from the moment at which the node has checked that its disk is
-//! not an old copy.
+//! topology and catalogue before it acts on what it knows. They may be down, so most waits have a time limit:
 //!
-//! The methods use these fields of `TopologyChain`: `in_force` is the topology that this node uses,
-//! `able_to_serve_since` is when it checked its disk, and `informants` are the nodes that have responded about the
-//! topology.
+//! | the node waits before it | until | or at most | method |
+//! |---|---|---|---|
+//! | serves, or acts on its role | half of the asked members have responded | 1 s | `is_informed` |
+//! | serves | it has the latest catalogue | 5 s | `has_waited_for_catalogue` |
+//! | receives partitions | all live members have connected to it | 10 s | `has_waited_to_be_reached` |
+//! | changes the N of a bucket | it has the latest bucket properties | | `knows_buckets` |
+//!
+//! The limits count from `able_to_serve_since`, the moment at which the node has checked that its disk is not an old
+//! copy. Two more fields of `TopologyChain` appear here: `in_force` is the topology that this node uses, and
+//! `informants` are the nodes that have responded about the topology.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,8 +31,8 @@ const ASKED_MAX: usize = 16;
 const RESPONSES_WAIT: Duration = Duration::from_secs(1);
 /// How long the node waits for a later catalogue, if the other members have one.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(5);
-/// How long the node waits for all members that are up to connect to it, before it reports to the voter that moves
-/// partitions. It receives no partition before it reports, because writes need to reach it from then on.
+/// How long the node waits for all live members to connect to it before it may receive partitions. Their writes have to
+/// reach it as soon as it does.
 const REACHED_WAIT: Duration = Duration::from_secs(10);
 /// In a cluster without a catalogue, how long the node waits for gossip to bring the latest bucket properties. Until
 /// then it changes no bucket's replication factor.
@@ -62,15 +67,15 @@ impl TopologyChain {
         self.has_waited(RESPONSES_WAIT, now)
     }
 
-    /// Whether the members have had enough time to connect to this node.
+    /// Whether the members have had enough time to connect to this node. The caller checks whether they all have.
     pub(in crate::membership) fn has_waited_to_be_reached(&self, now: Duration) -> bool {
         self.has_waited(REACHED_WAIT, now)
     }
 
     /// Whether this node has done what it can to learn the latest catalogue.
     pub(in crate::membership) fn has_waited_for_catalogue(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
-        // `is_informed`: half of the other members have named their catalogue's version. `is_up_to_date`: the latest
-        // version that this node has heard of is in force here.
+        // The catalogue has an `is_informed` of its own: half of the other members have named their catalogue's
+        // version. `is_up_to_date`: the latest version that this node has heard of is in force here.
         let has_asked = catalogue.machine.is_informed(&self.in_force) || self.has_waited_for_responses(now);
         let has_latest = has_asked && catalogue.is_up_to_date();
         has_latest || self.has_waited(CATALOGUE_WAIT, now)
@@ -79,8 +84,9 @@ impl TopologyChain {
     /// Whether this node has the bucket properties that were decided before its start.
     pub(in crate::membership) fn knows_buckets(&self, catalogue: Option<&CatalogueChain>, now: Duration) -> bool {
         match catalogue {
-            // A *complete* catalogue has replaced the registry. `has_caught_up` says that a majority of the voters has
-            // reported no later version than this node's.
+            // Early releases gossip the bucket properties in a *registry*. A catalogue is *complete* once it has
+            // replaced that. `has_caught_up` says that a majority of the voters has reported no later version than this
+            // node's.
             Some(catalogue) if catalogue.is_complete() => {
                 catalogue.machine.has_caught_up(&self.in_force) && catalogue.is_up_to_date()
             }

@@ -9,6 +9,10 @@
 //!
 //! The same messages also carry requests that another node forwards to this one as the leader (`Propose`), and the
 //! requests with which peers deal with a slow node (`Sync`, `StepDown`).
+//!
+//! Every message comes with `planned`, the epoch of the topology in which its sender looked up the replicas. If the
+//! partition has moved since, the store refuses, and the reply names the present replicas. `driver.local` runs
+//! operations on this node's store, and calls back with the result. The reply `Merged` is the plain acknowledgement.
 
 use std::sync::Arc;
 
@@ -76,14 +80,16 @@ pub(crate) fn serve(
         RegisterMessage::Accept { key, n, round, object, durability } => {
             accept(driver, NewVersion { key, n, round, object, durability }, planned, reply);
         }
-        // Like `Accept`, but may use the disk's reserve of free space.
+        // Like `Accept`, but may use the disk's reserve of free space. The leader sends it after an `Accept` was
+        // refused for lack of space, if the key would otherwise stay unreadable.
         RegisterMessage::AcceptIntoReserve { key, n, round, object } => {
             let token = key.token();
             driver.local.clone().accept_into_reserve(key, n, round, object, planned, move |accepted| {
                 reply(Ok(driver.reply_about_write(accepted, token, planned)));
             });
         }
-        // Like `Accept`, but only names a version that was sent before. `Missing` means that it is not here.
+        // Like `Accept`, but only names a version that was sent before, by its dot. The reply is `Missing` if this
+        // replica lacks the version (`Behind`), or has not promised its round.
         RegisterMessage::Confirm { key, n, dot, durability } => {
             let token = key.token();
             driver.local.clone().confirm(key, n, dot, durability, planned, move |confirmed| {
@@ -93,8 +99,7 @@ pub(crate) fn serve(
                 reply(Ok(driver.reply_about_write(confirmed, token, planned)));
             });
         }
-        // This node keeps stalling, and is asked to let other replicas lead for a while. Here and elsewhere, `Merged`
-        // is the plain acknowledgement.
+        // This node keeps stalling, and is asked to let other replicas lead for a while.
         RegisterMessage::StepDown => {
             driver.replicas.step_down();
             reply(Ok(ReplicaReply::Merged));
@@ -103,7 +108,7 @@ pub(crate) fn serve(
         RegisterMessage::Sync => {
             rondo_host::spawn(async move { reply(Ok(ReplicaReply::to_merge(driver.sync().await))) });
         }
-        // A majority has already accepted this version.
+        // A majority has already accepted this version, so it is stored without a promise.
         RegisterMessage::Learn { key, object } => {
             let token = key.token();
             driver.local.clone().learn(key, object, planned, move |learnt| {
@@ -140,8 +145,11 @@ fn accept(driver: Arc<Driver>, version: NewVersion, planned: Epoch, reply: Reply
 
     driver.local.clone().accept(key, n, round, object, durability, planned, move |accepted| {
         if lacks_promise(&accepted) {
-            // `spawn` needs a runtime. This error comes from a worker or a disk thread, which have one. The engine's
-            // writer has none, but it calls back only for writes that were queued, and so never with this error.
+            // This replica has missed the election, so it promises the round first.
+            //
+            // `spawn` is safe here although this callback can also run on the engine's writer thread, which has no
+            // runtime. That thread reports only on writes that were queued, and a write without a promise is refused
+            // before that.
             rondo_host::spawn(promise_and_accept(driver, version, planned, reply));
             return;
         }
@@ -220,7 +228,7 @@ impl Driver {
         token: Token,
         planned: Epoch,
     ) -> ReplicaReply {
-        // The token is enough here, because the N of a linearizable bucket never changes within a generation.
+        // `view_if_moved` returns the newest view if the store has refused because the partition has moved.
         if let Some(view) = self.view_if_moved(&result) {
             return ReplicaReply::Moved(Box::new(MovedReplicas::new(&view, token, planned)));
         }
@@ -246,6 +254,7 @@ impl Driver {
         planned: Epoch,
     ) -> Result<(), StoreError> {
         let group = self.local.store().registers().group(token, n).ok_or(StoreError::NotBegun)?;
+        // `Elected` tells the store that the sender is already the leader, and not a candidate in an election.
         self.promise(group, round, Candidacy::Elected, planned).await
     }
 
