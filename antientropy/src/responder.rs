@@ -1,8 +1,12 @@
 //! Serves the [`AntiEntropyRequest`]s that another node sends, for one of three purposes:
-//! - A *round* compares the two nodes' Merkle trees, and repairs the rows that differ. It is also called an *exchange*.
-//! - A *transfer* copies a partition to a new replica, or lets a former replica offer its rows before it removes them.
-//! - The *agreement* before reaping extends the stable contexts. Each member reports its write counters (its
-//!   *standing*), the replicas repair each other, and then they *join* the result to the contexts that they have.
+//!
+//! - A *round*, or *exchange*, repairs two replicas. The asking node descends the Merkle trees (`Compare`, `Digests`),
+//!   lists the rows under the leaves that differ (`Versions`), fetches those that it lacks (`Values`), and sends its
+//!   own (`Merge`).
+//! - A *transfer* copies a partition to a new replica (`Leaves`, `Rows`). Before a former replica removes its rows, it
+//!   asks which of them this node lacks (`Offer`), and sends those (`Keep`).
+//! - The *agreement* before reaping extends the stable contexts. Each member reports its write counters (`Standing`),
+//!   the replicas repair each other (`CompleteRound`), and they add the result to their contexts (`JoinStable`).
 //!
 //! The server calls [`reply_installed`] for each request. Most are answered directly from the store. If the work
 //! involves waiting, such as for a durable write, the returned [`Reply`] tells the server what to do. No state is kept
@@ -11,8 +15,14 @@
 //! A node must never appear to lack a row that it has merely lost or cannot read, because the other node could conclude
 //! that the row was deleted (A10). So it refuses after a read error, and reports when a partition may be incomplete.
 //!
-//! A `ReplicaPair` is this node's store and view, together with the asking node (`peer`). The two *share* a partition or a row
-//! if both are replicas of it. A `LeafSpan` is a run of adjacent Merkle leaves, and a *page* is the rows in one message.
+//! A `ReplicaPair` is this node's store and view, together with the asking node (`peer`). Its checks are:
+//!
+//! - `shares`, `shares_row`: both nodes take the writes of the partition or row.
+//! - `owns`, `takes_row`: this node serves the reads of the partition or row. From a node that the cluster has
+//!   forgotten, `takes_row` also accepts a row of which this node only takes writes.
+//! - `is_in_table`: the layout lists a node as a replica, before or after a move.
+//!
+//! A `LeafSpan` is a run of adjacent Merkle leaves, and a *page* is the rows in one message.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -33,8 +43,8 @@ pub enum Reply {
     /// Send this answer.
     Answer(AntiEntropyResponse),
     /// Merge these rows (row key and envelope) durably, then answer with [`AntiEntropyResponse::Merged`], or with
-    /// [`AntiEntropyResponse::Refused`] if that fails. In a round, [`AntiEntropyResponse::Changed`] can replace `Merged`, to say how many of the
-    /// rows were new.
+    /// [`AntiEntropyResponse::Refused`] if that fails. In a round, [`AntiEntropyResponse::Changed`] can replace
+    /// `Merged`, to say how many of the rows were new.
     Merge(Vec<(Bytes, Bytes)>),
     /// Start an exchange with the asking node soon, and answer with [`AntiEntropyResponse::Starting`].
     StartExchange,
@@ -45,9 +55,12 @@ pub enum Reply {
     /// and the other node's data is complete, or else with [`AntiEntropyResponse::Refused`]. Such a round fetches
     /// everything that the given node has in the given partitions.
     CompleteRound(NodeId, Vec<PartitionId>),
-    /// Join these stable contexts, then answer with [`AntiEntropyResponse::Merged`], or with [`AntiEntropyResponse::Refused`] if that fails.
-    /// Before joining, read the store's [`moment`](rondo_storage::store::Stability::moment), and then check that
-    /// [`ReplicaPair::replication`] still equals the given number. That number changes whenever the N of any bucket does.
+    /// Add these stable contexts to the store's, then answer with [`AntiEntropyResponse::Merged`], or with
+    /// [`AntiEntropyResponse::Refused`] if that fails.
+    ///
+    /// The contexts hold only while no bucket's N changes, and the given number is a hash of every N. So first take the
+    /// store's [`moment`](rondo_storage::store::Stability::moment), and then check that [`ReplicaPair::replication`]
+    /// still equals the number. The store refuses the contexts if it has lost or given up rows since that moment.
     JoinStable(Vec<(PartitionId, StableContext)>, u64),
 }
 
@@ -215,7 +228,8 @@ fn merge_shared_rows(pair: &ReplicaPair<'_>, mut rows: Vec<(Bytes, Bytes)>) -> R
     Reply::Merge(rows)
 }
 
-/// The consensus rounds that this node has promised for the registers of a partition.
+/// The rounds (term numbers of leaders, unrelated to rounds of anti-entropy) that this node has promised for the
+/// registers of a partition. A new replica takes these promises over.
 fn promised_rounds(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntropyResponse {
     if !is_complete(pair, partition) {
         return AntiEntropyResponse::Recovering;
@@ -266,8 +280,8 @@ fn lacking(pair: &ReplicaPair<'_>, offered: &[ValueRequest]) -> AntiEntropyRespo
     }
 
     // A former replica offers its rows to one node, and then removes them. If one of them did not belong here, it could
-    // be lost, so the whole offer is refused. The exception is a node that the cluster has forgotten, which offers its
-    // rows to every replica.
+    // be lost, so the whole offer is refused. The exception is a node that the cluster has forgotten, because the
+    // decision that admitted it was lost. It offers its rows to every replica, so each can take just its own.
     let belongs_here = |offer: &ValueRequest| pair.takes_row(&offer.row);
     if !pair.is_peer_forgotten() && !offered.iter().all(belongs_here) {
         return AntiEntropyResponse::Refused;
@@ -317,9 +331,10 @@ fn seal_registers(pair: &ReplicaPair<'_>, counters: Vec<(PartitionId, u64)>) -> 
 fn stable_contexts(pair: &ReplicaPair<'_>, partitions: &[PartitionId], their_replication: u64) -> AntiEntropyResponse {
     let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
 
-    // To use a context, the other node must know which buckets this node stores, so both must agree on every bucket's
-    // N. If they disagree, it gets an error. With empty contexts it would continue, and keep versions that were
-    // replaced here.
+    // The other node drops a version that the context covers and this node lacks, because it must have been replaced or
+    // reaped. That is right only if this node stores the version's bucket, so both must agree on every bucket's N
+    // (`replication` is a hash of them). If they disagree, it gets an error. With empty contexts instead, it would
+    // continue, and keep versions that were replaced here.
     if their_replication != pair.replication && contexts.iter().any(|context| !context.seen.is_empty()) {
         return AntiEntropyResponse::NotInstalled;
     }

@@ -1,20 +1,29 @@
 //! Finds out which writes every replica of a partition has seen, so that deleted and expired objects can be reaped.
 //!
-//! The result is the partition's [`StableContext`] (S7). The method follows "causal stability" (Wuu and Bernstein, PODC
-//! 1984; DottedDB, SRDS 2017). Here, the first replica of a partition is its *leader*. The server regularly creates a
-//! [`Stability`], which makes one *attempt* for all partitions that this node leads:
+//! The result is the partition's [`StableContext`] (S7): a counter for each storage instance. `{A: 70}` says that every
+//! replica has seen all writes of instance A up to counter 70, and that none is still on its way. A tombstone with the
+//! dot A:65 can then be removed, and the value that it has replaced cannot come back. The method follows "causal
+//! stability" (Wuu and Bernstein, PODC 1984; DottedDB, SRDS 2017).
 //!
-//! 1. The leader asks **every member** for its *standing*, a [`MemberReport`]: the storage instances that it writes
-//!    under, the highest dot counter that it has used, its clock, and the partitions in which it keeps a hint. Replicas
-//!    add the counters that they have seen. A member responds once all the writes that it had begun are done. If the
-//!    replicas have seen deleted registers, they then [seal](rondo_storage::store::Registers::seal) the highest counter
-//!    of those registers, so that no new version gets a counter that the stable context covers.
+//! The first replica of a partition is its *leader*. The server regularly creates a [`Stability`], which makes one
+//! *attempt* for all partitions that this node leads:
+//!
+//! 1. The leader asks for each member's *standing*, a [`MemberReport`]. It asks **every member**, because any of them
+//!    may write as a fallback or keep a hint. A member responds once all the writes that it had begun are done, with:
+//!    - the storage instances that it writes under, and the highest counter that it has used, say A and 70;
+//!    - its clock, and the partitions in which it keeps a hint;
+//!    - if it is a replica, the highest counter that it has seen of each instance.
 //! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is still
 //!    under way. The leader asks again, and continues if no member has begun a new instance or keeps a hint.
 //! 3. Every two replicas run a *complete round* over the partition, once in each direction: an anti-entropy repair in
 //!    which one replica fetches all that the other has. Each replica has then seen what any of them had seen.
-//! 4. The replicas add (*join*) to their stable contexts what was seen **in step 1**. For an instance that still
-//!    writes, they add at most the counter that it had used by then.
+//! 4. The replicas add (*join*) to their stable contexts what was seen **in step 1**. If a replica had seen A:72, only
+//!    A:70 is added, because A:71 may have begun after A's report.
+//!
+//! Registers need one more step. Their counters come from their leaders, and not from a storage instance that could
+//! report them, so a new version might get a counter that the stable context covers. After step 1, the replicas
+//! therefore [seal](rondo_storage::store::Registers::seal) the highest counter of the deleted registers: they promise
+//! to use only higher ones.
 //!
 //! A member that does not respond, a hint, a slow repair or a move ends the attempt for the affected partitions. That
 //! does no harm, because the rows simply stay until the next attempt.
@@ -82,6 +91,7 @@ struct MemberResponse {
 }
 
 impl MemberResponse {
+    /// Whether the member has done what it was asked. `Merged` is the response for success to all such requests.
     fn is_acknowledged(&self) -> bool {
         self.answer == Some(AntiEntropyResponse::Merged)
     }
@@ -396,7 +406,8 @@ impl Stability {
                 // Cover all of the actor's counters up to this one.
                 stable.seen.insert_range(0, Dot { actor, counter });
 
-                // No member writes under a retired instance. It is listed as `gone`, so that objects can forget it.
+                // An instance that no member writes under any more is listed as `gone`. Objects can then drop its entry
+                // from their vector clocks.
                 let is_retired = actor != ActorId::REGISTER && !writing.contains_key(&actor);
                 if is_retired && !stable.gone.contains(&actor) {
                     stable.gone.push(actor);

@@ -135,10 +135,12 @@ pub struct BucketState {
     /// Whether it keeps its `strict` when the default changes.
     #[serde(skip)]
     pub has_own_strict: bool,
-    /// If the bucket began with the default N: the N with which the cluster was bootstrapped.
+    /// Set if the bucket takes part in the resizes of the default N. The value is the N from which those start: the
+    /// default with which the cluster was bootstrapped. See `Bucket::first_n`.
     #[serde(skip)]
     pub first_default: Option<ReplicationFactor>,
-    /// The first N of the bucket, once `n` has changed while it held data. From then on, only a resize changes its replicas.
+    /// The N with which the bucket began. It is saved here when `n` first changes while the bucket has data. From then
+    /// on, only a resize changes its replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<ReplicationFactor>,
     /// The current generation, which rises with each change of mode.
@@ -317,8 +319,12 @@ impl Bucket {
         }
     }
 
-    /// The N with which the bucket began. The topology records the resizes since then, so requests carry this N, and
-    /// [`Topology::replication`](rondo_ring::Topology::replication) derives the current N from it.
+    /// The N with which the bucket began. Requests carry this N instead of `n`, which is only what the operator has
+    /// asked for.
+    ///
+    /// Say a bucket was created with N=3, has data, and is changed to `n=5`. Its first N stays 3. The topology records
+    /// the resize and its progress, and [`Topology::replication`](rondo_ring::Topology::replication) derives the
+    /// current N from both.
     pub fn first_n(&self) -> FirstN {
         match self.state.first_default {
             Some(n) => FirstN::Default(n),
@@ -346,7 +352,8 @@ impl Bucket {
     ///
     /// This is a majority of all replicas, or a majority in the client's site if the bucket's requests need no other site.
     pub fn follower_quorum(&self) -> ConsistencyLevel {
-        // `at_least_quorum` raises R to at least a majority, for a read that must see the writes made with this W.
+        // `at_least_quorum` returns `LocalQuorum` if W is `local-quorum` or `each-quorum`, and R does not already ask
+        // for a majority of all replicas.
         match self.r.at_least_quorum(self.n, self.w) {
             ConsistencyLevel::LocalQuorum if !self.is_linearizable() => ConsistencyLevel::LocalQuorum,
             _ => ConsistencyLevel::Quorum,

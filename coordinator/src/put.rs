@@ -5,6 +5,9 @@
 //! result to the other replicas while its own fsync runs (Dynamo, section 4.5). It answers the client at W durable
 //! acknowledgements. The other replies arrive later. A *round* is one such sending of the version to the replicas.
 //!
+//! A plain PUT at a replica takes the short path: `start`, `begin`, `coordinate` and `update` return the action for the
+//! store, whose result reaches `on_result` and begins the round. Everything else here serves the less common cases.
+//!
 //! # Kinds
 //!
 //! A write decides at its start what kind it is (`kind.rs`). Here, a *concurrent version* is a version that another
@@ -102,21 +105,24 @@ pub struct Write {
     phase: Phase,
     /// The actions whose results are outstanding, each with its node and its `ReplicaTask`.
     steps: OpenSteps,
-    /// The replicas and their votes.
+    /// The key's replicas, and their votes in `plan.quorum`. `plan.this` is this node. While the partition moves, the
+    /// *write set* has the old and the new replicas, and the *read set* has those that reads ask.
     plan: Plan,
     /// Fallbacks for replicas that miss the write. Empty in a strict quorum.
     fallbacks: Fallbacks,
     timers: Timers,
     /// When the write reached this node.
     began: Now,
-    /// Until this time the client waits for this node, and no other node carries out the same request. Zero if the
-    /// client has gone, or if the write was forwarded and another replica may have begun it.
+    /// Until this time the client waits for this node, and no other node carries out the same request. Only until then
+    /// may the write replace versions that it learns of, because a later one could be the client's next write. Zero if
+    /// the client has gone, or if the write was forwarded and another replica may have begun it.
     exclusive_until: Now,
     /// `Unknown` if this node has forwarded the write before coordinating it, and another node may have stored it.
     earlier_outcome: Outcome,
-    /// Set once this node has taken over from the nodes to which it forwarded the write.
+    /// Set if this node coordinates the write itself, after forwarding it has brought no result.
     earlier_attempts: Option<EarlierAttempts>,
-    /// Set once a conditional write has learnt that other nodes evaluate conditions on its key.
+    /// Set once a conditional write has learnt that other nodes evaluate conditions on its key. That happens while the
+    /// role of evaluator moves. The write then waits for their permission, so that two conditions cannot both succeed.
     other_evaluators: Option<Box<OtherEvaluators>>,
     /// Whether this node's disk has stalled, and whether the write was already offered to other replicas for that
     /// reason.
@@ -135,7 +141,9 @@ impl Write {
     #[inline]
     pub fn start(request: WriteRequest, view: &Arc<View>, options: &CoordinatorOptions, now: Now) -> (Self, Actions) {
         let token = request.key.token();
+        // `request.n` is the N with which the bucket began, and the view knows how it has changed since.
         let n = view.replication(request.key.bucket(), request.n);
+        // This is the node that the client has contacted. A local quorum is one of that node's site.
         let entry_node = request.locality.entry_node(view);
         let plan = Plan::for_client_of(entry_node, view, token, n, QuorumPurpose::Write(request.w));
 
@@ -175,6 +183,7 @@ impl Write {
         };
 
         // The read for a condition may need more distant replicas than W does, so the timeouts must allow for them.
+        // `anew` makes a second plan, for the quorum of that read. `distances` is empty if all members are near.
         if kind.is_conditional() && !view.distances().is_empty() {
             let read_distance = write.plan.anew(write.votes_to_read()).reach();
             write.timers = write.timers.reaching(read_distance);
@@ -185,7 +194,8 @@ impl Write {
         (write, actions)
     }
 
-    /// Decides the kind again, after the write has come back from forwarding or its partition has moved.
+    /// Decides the kind again. It depends on the identity and the plan, which can change when the write is forwarded or
+    /// its partition moves.
     fn decide_kind(&mut self) {
         self.kind = WriteKind::of(&self.request, &self.identity, &self.plan);
     }
@@ -193,10 +203,11 @@ impl Write {
     /// Coordinates the write, or forwards it to a node that may.
     fn begin(&mut self, now: Now, actions: &mut Actions) {
         if self.avoids_own_disk(&self.plan.scope.view) {
-            // This node's disk is full or slow, so the other replicas are asked first.
+            // This node's disk is full or slow, so it forwards the write to the other replicas first.
             self.hand_over(now, actions);
         } else if self.plan.owns() && !self.is_evaluated_elsewhere() {
-            // This node is a replica that serves reads, and the write need not go to another node as the evaluator.
+            // This node is in the read set, and is the evaluator if the write needs one. If it is shutting down, it
+            // still forwards a conditional write to the next replica.
             self.coordinate_unless_stopping(now, actions);
         } else if self.is_sent_to_fallback() {
             // The sender has reached no replica, and has chosen this node as a fallback.
@@ -228,8 +239,8 @@ impl Write {
             FirstRead::None => self.update(actions),
             FirstRead::Quorum => self.read_replicas(None, now, actions),
             FirstRead::ForCondition => {
-                // A write that comes back from forwarding must ask the other evaluators again. Their permissions were
-                // for its old place in the order of conditional writes, and it gets a new place.
+                // If this write was forwarded and has come back, the permissions of other evaluators are outdated: they
+                // were for its old place in the order of conditional writes. So it must ask them again.
                 self.other_evaluators = None;
                 self.read_for_condition(now, actions);
             }
@@ -242,6 +253,7 @@ impl Write {
         self.phase.enter_before_version(Phase::Updating);
         self.plan.quorum.ask(self.plan.this);
 
+        // If a fallback stands in for a replica that is down, that replica's vote does not count as failed.
         let hint_for = self
             .plan
             .write_set()
@@ -293,6 +305,8 @@ impl Write {
             // This node's store is syncing what the write has read for its condition, and may have stalled.
             self.check_own_sync(now, actions);
         } else {
+            // In a round: ask fallbacks for the replicas that are late, and repeat the requests that were refused as
+            // busy.
             self.replace_silent_replicas(now, actions);
             self.retry(now, actions);
         }
@@ -319,8 +333,8 @@ impl Write {
                 self.on_evaluator_reply(from, &result, now, actions)
             }
 
-            // Results from this node's store. An outdated step is no longer a vote, for example because the second
-            // round has begun.
+            // Results from this node's store. The step is outdated if, for example, the first round becomes durable
+            // after the second has begun. That is no vote, but it decides whether hints can be stored.
             (ReplicaTask::Update | ReplicaTask::Merge, event) if step.is_outdated => {
                 self.on_first_round_here(&event, actions)
             }
@@ -334,6 +348,7 @@ impl Write {
                 self.read_replicas(Some(missing), now, actions);
             }
             (ReplicaTask::Update, Event::Updated(Err(refused))) => self.on_store_error(refused, now, actions),
+            // The bucket has got another N since the write was planned, so the write begins again.
             (ReplicaTask::Update, Event::OtherN(n)) => self.on_other_n(n, now, actions),
             (ReplicaTask::Update, Event::Durable(Ok(()))) | (ReplicaTask::Merge, Event::MergedHere(Ok(()))) => {
                 self.on_durable_here(now, actions);
@@ -342,6 +357,7 @@ impl Write {
                 self.on_commit_failed(now, actions);
             }
             (ReplicaTask::HintHere, Event::Hinted(result)) => self.on_hinted(&result, now, actions),
+            // The store has refused, because the partition has moved to other replicas.
             (ReplicaTask::Update | ReplicaTask::Merge | ReplicaTask::MergeRead, Event::Moved(replicas)) => {
                 self.on_moved_here(step, &replicas, now, actions);
             }
@@ -362,8 +378,8 @@ impl Write {
         self.exclusive_until = Now::ZERO;
     }
 
-    /// Records that this node is drained, so that the write succeeds only once another node has it too (C30). The
-    /// driver calls this before each event for as long as the node is drained.
+    /// Records that this node is drained: it is about to stop, so the write succeeds only once another node has it too
+    /// (C30). The driver calls this before each event for as long as the node is drained.
     pub fn notice_drain(&mut self) {
         self.is_drained = true;
     }

@@ -1,13 +1,18 @@
 //! Tracks a *leftover*: a partition that this node no longer owns, but of which it still has rows.
 //!
-//! The rows may be removed only after a replica has everything in them (A9). [`Leftover`] chooses the replica for the
-//! next exchange, and notes when enough replicas have the rows. `Transfers` then has them removed. An *exchange* offers
-//! the rows to one replica, and sends those that it lacks.
+//! The rows may be removed only after a replica has everything in them (A9). An *exchange* offers the rows to one
+//! replica, and sends those that it lacks. [`Leftover`] chooses the replica for the next exchange, and notes when
+//! enough replicas have the rows. `Transfers` then has them removed.
 //!
-//! Usually one replica is enough, because the replicas have copied the partition. The exception is a node that the
-//! cluster has *forgotten*, because the decision that admitted it was later discarded (G26). No replica has copied from
-//! such a node. If it gave its rows to only one replica, a register among them would be on no majority, and would count
-//! as never decided. So all replicas must get its rows.
+//! Usually one replica is enough, because the replicas have copied the partition when it moved. The exception is a node
+//! that the cluster has *forgotten* (G26):
+//!
+//! 1. n4 joins, becomes a replica, and stores writes.
+//! 2. The voters are restored from old disks, and continue with a topology in which n4 never joined.
+//! 3. No replica has copied from n4. If it gave its rows to only one replica, a register among them would be on no
+//!    majority, and would count as never decided.
+//!
+//! So all replicas must get the rows of a forgotten node.
 
 use std::time::Duration;
 
@@ -65,7 +70,8 @@ impl Leftover {
         let topology = view.topology();
         let is_down = |replica: &NodeId| view.liveness(*replica) == Liveness::Down;
 
-        // A stranger is neither a member nor a recent former member. The read set is the replicas that reads ask.
+        // A node is forgotten if the topology lists it neither as a member nor as a recent former member
+        // (`is_stranger`). The read set is the replicas that reads ask.
         self.needs_all = topology.is_stranger(view.this());
         self.replicas = placement.read_set().to_vec();
 
@@ -80,8 +86,10 @@ impl Leftover {
         }
     }
 
-    /// The replica for the next exchange: one that must still be served, or else the first. So even if the last
-    /// unserved replicas have left the cluster, there is one more exchange, whose success lets the rows be removed.
+    /// The replica for the next exchange: one that must still get the rows, or else the first.
+    ///
+    /// Only a successful exchange ends the leftover. So if the last unserved replica has left the cluster, there is one
+    /// more exchange with the first replica, even though that has the rows.
     pub(super) fn replica(&self) -> Option<NodeId> {
         self.unserved().or(self.replicas.first().copied())
     }

@@ -1,17 +1,24 @@
 //! One replica's part in a listing: the keys that it holds of some partitions, in order, page by page.
 //!
-//! The listing *decides* a key once R replicas have *voted* on it, by reporting what they hold up to that key. A
+//! A listing merges the streams of several replicas. A replica *votes* on a key by reporting what it holds up to that
+//! key, even if it does not have the key itself. A key is *decided* once R replicas have voted on it. A
 //! [`ReplicaStream`] checks each page, buffers its rows until their keys are decided, and tracks how far the replica
-//! votes. Two things keep a replica from voting up to the end of its last page:
+//! votes.
 //!
-//! - A *hole*. A listing with a delimiter shows all keys with the same prefix as one folder, so the replica sends only
-//!   the first key of each folder. If that key turns out to be deleted, the stream must go back for the rest.
-//! - *Unclear* keys. Pages leave out deleted keys, so a replica is asked by name for keys that only others have
-//!   reported.
+//! A `Position` is a point between two keys, in the listing's order, and it `covers` the keys before it. Normally a
+//! replica votes up to `reported`, the end of its last page. Two things hold it back:
+//!
+//! - *Unclear* keys. n1 sends `a, b, c` and n2 sends `a, c`. Pages leave out deleted keys, so n2 has either missed `b`
+//!   or has a tombstone for it. n2 is asked for `b` by name, which *clarifies* the key.
+//! - A *hole*. With the delimiter `/`, the keys `x/1`, `x/2` and `x/3` are shown as one folder `x/`. So a replica sends
+//!   only `x/1`, and the rest of the folder is a hole. If another replica shows that `x/1` is deleted, the folder
+//!   exists only if it has another key, so the stream goes back for the hole.
+//!
+//! # Queries
 //!
 //! In a *query* of an index, the "keys" of a stream are *positions* in that index: the indexed values, followed by the
-//! key. So a write can move a key to a page that was already sent. A page therefore also names the *departed*
-//! positions, which keys have recently left.
+//! key. A write can move a key from `(30, ann)` to `(10, ann)`, in a page that was already sent, and the query would
+//! miss the key. So a page also names the *departed* positions, such as `(30, ann)`, which keys have recently left.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -61,8 +68,8 @@ impl PendingPage {
         let Some(since) = self.must_know_since else { return false };
         let Some(departed) = &page.departed else { return false };
 
-        // The page names the moves of the last `looked_back` before the replica read it. That read was before `now`, so
-        // the page covers at least the time from `now - looked_back` on. Moves may be missing if `since` is earlier.
+        // `looked_back` is for how long before its read the replica remembers departures. That read was before `now`,
+        // so the page covers at least the time from `now - looked_back` on. Moves may be missing if `since` is earlier.
         departed.looked_back.saturating_add(since) < now
     }
 }
@@ -71,10 +78,11 @@ impl PendingPage {
 #[derive(Debug)]
 pub(super) struct ReplicaStream {
     pub(super) node: NodeId,
-    /// A fallback is asked for its hints.
+    /// Whether the node is a fallback, whose pages list its hints.
     pub(super) is_fallback: bool,
     /// The *sections* on which the replica votes. A section is a set of partitions with the same replicas.
     pub(super) sections: Vec<SectionId>,
+    /// The partitions whose keys the stream lists.
     pub(super) partitions: PartitionSet,
     /// The replica has reported every key with a value up to here, except in `holes`. What it holds beyond is unknown.
     pub(super) reported: Position,
@@ -191,8 +199,8 @@ impl ReplicaStream {
         self.rows.iter().filter(move |(_, row)| is_live(&row.summary)).map(|(key, _)| key.as_str())
     }
 
-    /// In a query: the positions that the replica has reported and that are not decided yet, in no order. Each
-    /// *nominates* its key as a possible hit.
+    /// In a query: the positions that the replica has reported and that are not decided yet, in no order. The key in
+    /// each of them may match the query.
     pub(super) fn nominations(&self) -> impl Iterator<Item = &str> {
         self.rows.iter().map(|(position, _)| position).chain(&self.departed).map(String::as_str)
     }
@@ -284,7 +292,8 @@ impl ReplicaStream {
         mut asked: Vec<String>,
         token_of: impl Fn(&str) -> Token,
     ) -> Option<PartitionSet> {
-        // The page may end before the last key that was asked for.
+        // The page may end before the last key that was asked for. The rest are not clarified, so the listing will find
+        // them unclear again.
         if let Some(through) = &page.through {
             let last_answered = asked.iter().position(|key| key == through)?;
             asked.truncate(last_answered + 1);
@@ -348,7 +357,8 @@ impl ReplicaStream {
         Some(row)
     }
 
-    /// Drops the rows and holes up to a position that is decided.
+    /// Drops the rows and holes up to a position that is decided. If that position is in a hole, this also rewinds the
+    /// stream to the hole's beginning.
     pub(super) fn skip(&mut self, through: &Position) {
         while self.rows.front().is_some_and(|(key, _)| through.covers(key)) {
             self.rows.pop_front();

@@ -1,15 +1,14 @@
-//! What the coordinator adds to a client's write: the identity by which replicas recognise a retry, the result of the
-//! read before the write, and the overwrite mark.
+//! What the coordinator adds to a client's write before its store, or another replica, gets it. The client's request is
+//! never modified: the additions are kept beside it, and are applied to a copy.
 //!
-//! The client's request is never modified. The additions are kept beside it, and are applied to the copy that this
-//! node's store or another replica gets.
-//!
-//! The *overwrite mark* says that a version is a plain overwrite. Of two concurrent versions with the mark, readers see
-//! only one, so racing PUTs leave no siblings. With a local quorum, the mark is limited to the client's site.
-//!
-//! A blind write is sent to the replicas again, in a *second round*, if their acknowledgements reveal *concurrent
-//! versions* that the coordinator lacked. That round replaces them, if necessary by writing the value again with a
-//! later dot.
+//! - The request's *identity*, by which replicas recognise a retry ([`RequestIdentity`]).
+//! - The result of the read before the write, if there was one.
+//! - The *overwrite mark*, which says that a version is a plain overwrite. If Ann and Bob PUT a key at the same time
+//!   without a context, both versions have the mark, and readers see only the one with the later dot. So racing PUTs
+//!   leave no siblings. With a local quorum, the mark applies only among the writes of the client's site.
+//! - The context for a *second round* ([`Rewrite`]). A blind write must replace all versions, but the replicas'
+//!   acknowledgements may reveal *concurrent versions* that the coordinator lacked. It then sends the write again to
+//!   replace them, if necessary with a later dot.
 
 use std::num::NonZeroU32;
 
@@ -43,11 +42,14 @@ impl RequestIdentity {
     /// A later request of a series lets a replica forget the receipts of the earlier ones (V13). That is unsafe if the
     /// later request reaches only a minority:
     ///
-    /// 1. A node forwards request 1 to two replicas, without the client's knowledge.
-    /// 2. Request 2 removes the receipt of request 1, but never reaches the replica with the second attempt.
-    /// 3. The second attempt later surfaces as a write of its own.
+    /// 1. A node forwards request 1 to n1, gets no response, and forwards it to n2. Both store it, under different
+    ///    dots. The client knows nothing of that.
+    /// 2. Request 2 replaces the value at n1, and removes the receipt of request 1. It never reaches n2.
+    /// 3. n1 and n2 merge. Without the receipt, n2's version is not recognised as a duplicate, and surfaces as a write
+    ///    of its own.
     ///
-    /// So such writes form a separate series, and have no series at all if they were forwarded.
+    /// So a write that a client has sent to this node goes into a separate series, where it cannot remove the receipts
+    /// of majority writes. A write that another node has forwarded gets no series at all.
     pub(super) fn leave_series(&mut self, origin: Origin) {
         self.series = match origin {
             // Inverting the bits of the name gives the name of the separate series.
@@ -79,7 +81,8 @@ pub(super) struct StoreInstructions {
 impl StoreInstructions {
     /// The instructions of a write that has read nothing yet.
     pub(super) fn new(kind: &WriteKind, plan: &Plan) -> Self {
-        // A weak write goes ahead without having read a majority of the replicas.
+        // A weak write goes ahead without having read a majority of the replicas. If the key has only one replica, that
+        // replica is a majority by itself.
         let is_weak = !kind.needs_majority && plan.read_set.len() > 1;
         Self { findings: ReadFindings { is_weak, ..ReadFindings::default() }, ..Self::default() }
     }
@@ -98,9 +101,12 @@ pub(super) struct Rewrite {
 impl Write {
     /// Decides whether the version is marked as a plain overwrite. Called when this node begins to coordinate.
     pub(super) fn decide_overwrite_mark(&mut self, now: Now) {
-        // After `exclusive_until`, the client may have given up and written again. A second round could replace that
-        // later write, so there is none (C12). This write could then keep an earlier dot than a concurrent version that
-        // is already acknowledged. If both had the mark, readers would see only that version.
+        // A write that needs a second round but cannot have one gets no mark:
+        //
+        // 1. After `exclusive_until`, the client may have given up and written again. A second round could replace that
+        //    later write, so there is none (C12).
+        // 2. Without a second round, this write may keep an earlier dot than an older version that it has missed.
+        // 3. If both had the mark, readers would see only the older version. Without it, they see both as siblings.
         let relies_on_second_round = self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
         let is_too_late = relies_on_second_round && now >= self.exclusive_until;
         let mark = if is_too_late { OverwriteMark::None } else { self.kind.mark };

@@ -1,17 +1,27 @@
-//! Finds the peers in this data centre that do not keep up with the others, so that requests can avoid them long before
-//! gossip suspects them. The health monitor runs these rules at every check.
+//! Finds the *near* peers, those in this data centre, that do not keep up with the others. Requests can then avoid them
+//! long before gossip suspects them.
 //!
-//! - A peer has *stalled* if it has answered nothing for the *failover delay*, a few times the usual response time.
-//!   There must also be a *witness*: another peer that has answered meanwhile, which shows that this node is not at
-//!   fault.
+//! The health monitor calls [`Peers::check`] at every check, with a `Sample` of this node's current measurements of
+//! each peer. There are three verdicts:
+//!
+//! - A peer has *stalled* if it has answered nothing for the *failover delay*, which is three times the usual response
+//!   time, within limits. There must also be a *witness*: another peer that has answered meanwhile, which shows that
+//!   this node is not at fault.
 //! - For some seconds after a stall, the peer is *recovering*, and requests try it last.
 //! - A peer is *sluggish* if it does answer, but its writes keep taking far longer than those of the others.
 //!
-//! A peer that is sluggish, or that stalls again while it is recovering, is asked to *step down*: to let other replicas
-//! coordinate writes and lead keys. A node's *pace* is the time that it takes for some work at present.
+//! Finding a stall takes several checks. With a failover delay of 100 ms:
 //!
-//! A *probe* is a small request that measures a peer. `Probes::measure` queues one, and returns its time at a later
-//! check, once the answer is there.
+//! 1. n2 has been silent for 50 ms, so it gets a *probe*, a small request that needs no work.
+//! 2. At the next check that probe is unanswered, so the witness n3 gets one too.
+//! 3. At 100 ms, n3 has answered and n2 has not. n2 has stalled.
+//!
+//! A peer that is sluggish, or that stalls again while it is recovering, is asked to *step down*: to let other replicas
+//! coordinate writes and lead keys. Until that ends, it is reported as stalled.
+//!
+//! `probes.measure(node, work, since)` has a side effect: it queues a probe unless one is under way or was sent after
+//! `since`. It returns the probe's duration once the answer is there. The *pace* of nodes is the time that they
+//! currently take for a kind of work: to `Answer`, or to `Sync` their disks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +39,7 @@ use super::{Action, PeerSample, Sample, Traffic, WorkKind};
 /// After a tenth of the failover delay in silence, a peer may be about to stall, and the checks become more frequent.
 const DOUBT_DIVISOR: u32 = 10;
 
-/// What this node remembers of its *near* peers, those in its own data centre.
+/// What this node remembers of its near peers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     /// When each peer that has not recovered yet was last found silent.
@@ -67,7 +77,8 @@ impl Peers {
                 lagging.insert(node, responsiveness);
             }
 
-            // Requests already avoid a peer that is failing, so none of them waits for the verdict on it.
+            // A verdict that may change soon makes the checks more frequent. That is needless for a peer whose requests
+            // fail, because requests already avoid it.
             let may_change = is_lagging || silence(peer, sample.now) >= delay / DOUBT_DIVISOR;
             if may_change && !peer.is_failing {
                 self.is_in_doubt = true;
@@ -130,7 +141,8 @@ impl Peers {
             return true;
         }
 
-        // The peer may be busy with a long operation, so it first gets a probe that takes no time.
+        // The peer may only be busy with a long operation, so it first gets a probe, which it could answer at once. The
+        // probe is sent only if the wait is unusually long for the kind of request.
         let Some(probed_at) = probes.unanswered_since(node, WorkKind::Answer) else {
             if has_late_batch(sample, peer) {
                 probes.send(node, WorkKind::Answer);
@@ -138,8 +150,8 @@ impl Peers {
             return false;
         };
 
-        // Only witnesses that were probed after the peer count. If the silence were due to a pause of this process, the
-        // peer's answer would be read before theirs, and would end the silence first.
+        // Only witnesses that were probed after the peer count. This rules out a pause of this process: the peer's
+        // answer would then be waiting in its socket, and would be read before a witness could answer a later probe.
         let since = probed_at.max(peer.answered_at);
         let mut has_witness = false;
         for witness in sample.witnesses(node) {

@@ -2,12 +2,20 @@
 //!
 //! An edition contains only the recent changes, so that a decision costs the same with few entries and with many. The
 //! other entries are in its *base*: a [`FullEdition`], which is a snapshot of an earlier edition that many editions
-//! share. When the recent changes have grown too large, the next edition takes its predecessor as a new base.
+//! share. When the recent changes have grown too large, the next edition takes its predecessor as a new base:
+//!
+//! ```text
+//! edition   base         recent changes   entries
+//! 7         4: a=1 b=2   b=3              a=1 b=3
+//! 8         4: a=1 b=2   b=3, c=4         a=1 b=3 c=4
+//! 9         8            a removed        b=3 c=4
+//! ```
 //!
 //! A [`Table`] reads an edition together with its base, and a [`DraftEdition`] builds the next edition.
 //!
-//! An edition's *epoch* is its version number. Its `Position` in the chain of decisions is the epoch together with the
-//! last *recovery*, which continues that chain after a majority of the voters is lost for good.
+//! A *recovery* lets the decisions continue after a majority of the voters is lost for good. An edition's *epoch*
+//! consists of the number of recoveries so far and a version number. Its `Position` is the epoch together with the
+//! random id of the last recovery, which tells competing recoveries apart.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -134,10 +142,11 @@ impl Edition {
         Table { edition: self, base }
     }
 
-    /// Whether this edition is `earlier` itself, or is known to descend from it.
+    /// Whether this edition is `earlier` itself, or is known to descend from it. It is not known if `earlier` is
+    /// `PROPOSALS_KEPT` or more decisions back.
     ///
     /// Positions cannot show this, because voters that were restored from old disks can decide the same position a
-    /// second time (G25).
+    /// second time (G25). The random id of the proposal differs in that case.
     pub fn follows(&self, earlier: &Self) -> bool {
         match earlier.proposals.first() {
             Some(its_proposal) => self.proposals.contains(its_proposal),
@@ -266,8 +275,9 @@ impl Entries for Table<'_> {
     }
 }
 
-/// A table, overlaid with *amendments*: changes that are in force on this node although they are not decided. A node
-/// uses them to keep what voters with old disks have forgotten (G25). `None` removes an entry.
+/// A table, overlaid with *amendments*: changes that are in force on this node although they are not in the decided
+/// edition. If voters were restored from old disks, their editions lack changes that this node has already seen, and it
+/// keeps those as amendments (G25). `None` removes an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct AmendedTable<'a>(pub Table<'a>, pub &'a BTreeMap<String, Option<String>>);
 
@@ -341,6 +351,7 @@ impl<'a> DraftEdition<'a> {
     pub(super) fn write(&mut self, name: String, value: Option<String>) {
         self.bytes += size_of_write(&name, value.as_deref());
 
+        // Count the new value, and stop counting the one that it replaces.
         if value.is_some() {
             self.count += 1;
         }

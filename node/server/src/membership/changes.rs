@@ -1,22 +1,20 @@
 //! Accepts membership changes, such as joins and removals, passes them to the voters, and records what was decided.
 //!
-//! An operator or a new node can request a change at any member. One voter, the *driver*, proposes the topologies that
-//! carry it out. The driver knows only what the members tell it, so any other voter can replace it (G17):
+//! An operator or a new node can request a change at any member. One voter, here called the *driver*, proposes the
+//! topologies that carry it out. The driver knows only what the members tell it, so any other voter can replace it
+//! (G17). Say an operator asks n3 to remove n5, and n1 is the driver:
 //!
-//! 1. The member checks the request and keeps it ([`Member::request_change`], [`Member::answer_join`]).
-//! 2. Each member sends the driver a *report*, with its pending requests and its progress in moving partitions.
-//! 3. The driver summarises the reports as [`TopologyFacts`], and proposes the next topology if they call for one.
-//! 4. Once a topology is in force, each member records in its event history what has changed
+//! 1. n3 checks the request and keeps it ([`Member::request_change`]; for a join, [`Member::answer_join`]).
+//! 2. Each member sends n1 a *report*, with its pending requests, the topology that it has installed, and the
+//!    partitions that it has copied. n3's report has the removal.
+//! 3. n1 summarises the reports as [`TopologyFacts`], and proposes the next topology. Steps 2 and 3 repeat until n5's
+//!    partitions have moved ([`Member::tick_changes`]).
+//! 4. Whenever a topology comes into force, each member records in its event history what has changed
 //!    ([`Member::note_changes`]).
-//!
-//! [`Member::tick_changes`] takes steps 2 and 3.
 //!
 //! These are methods of `Member`, the membership task's state. Its field `chain` is this node's part in the decisions
 //! on the topology. `chain.reports` keeps both the requests made at this node and, on the driver, the members' reports.
 //! `chain.decisions.known()` is the latest decided topology, which can be ahead of `topology()`, the one in force.
-//!
-//! `tick_changes` also does three other periodic jobs. It updates the time that the members agree on, requests a layout
-//! with as many replicas as the buckets need, and checks whether this node's disk can be trusted to have all its votes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -120,6 +118,9 @@ impl Member {
     }
 
     /// Reports to the driver, or proposes the next topology if this node is the driver. Must be called often.
+    ///
+    /// It also does three other periodic jobs: it updates the time that the members agree on, requests a layout with as
+    /// many replicas as the buckets need, and checks whether this node's disk is an old copy.
     pub(super) fn tick_changes(&mut self, now: Duration) {
         if !self.chain.is_step_due(now) {
             return;
@@ -136,13 +137,14 @@ impl Member {
 
         self.chain.next_step = now + STEP_INTERVAL;
         self.chain.note_down(&down, now);
-        // A node receives partitions only after it has reported, and writes must be able to reach it from then on. So
-        // its reports begin once all live members have connected to it, or after a time limit.
+        // The driver gives a node partitions only after it has reported, and writes must be able to reach it from then
+        // on. So its reports begin once all live members have connected to it, or after a time limit.
         if is_reached_by_all || self.chain.has_waited_to_be_reached(now) {
             self.chain.reports_to_driver = true;
         }
 
-        // Just after a start, this node's bucket properties may be outdated, and must not decide the layout.
+        // Request a layout with as many replicas for each partition as the largest N of any bucket. Just after a start,
+        // this node's catalogue may be outdated, so that waits until it has caught up.
         let knows_buckets = self.chain.knows_buckets(self.catalogue.as_ref(), now);
         if knows_buckets || self.catalogue.is_none() {
             self.chain.fit_layout_to(self.task.buckets.n_max(), now);
@@ -161,9 +163,12 @@ impl Member {
             self.send_report_if_due(driver, &topology, report, now);
         }
 
-        // Decides whether the disk is an old copy, by its history of starts and the members that have vouched for it.
+        // A disk is an *old copy* if it was restored from a snapshot, and it may then lack votes. This shows when other
+        // members remember starts of this node that are not in the disk's own history, `starts`.
         let catalogue = self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine);
         self.chain.assess_disk(starts, reported_on_disk, catalogue);
+        // Every node calls this, also with empty facts: a node that is not the driver may have to propose a decision
+        // after which voters with old disks can vote again.
         self.chain.propose_if_due(&facts, now);
     }
 
@@ -213,6 +218,7 @@ impl Member {
         now: Duration,
     ) -> TopologyFacts {
         if self.chain.reports_to_driver {
+            // The driver's own report is stored like those of the other members.
             self.chain.reports.take(self.task.this.id, own_report, now);
         }
 
@@ -223,8 +229,8 @@ impl Member {
         }
         facts.factors_in_force = self.task.buckets.in_force();
 
-        // A leaving member must stay until it is no longer a voter of the catalogue. The driver holds it back by
-        // ignoring which topology it has installed.
+        // A leaving member must stay until it is no longer a voter of the catalogue. It is released only once the facts
+        // say that it has installed the topology, so the driver holds it back by leaving that fact out.
         if let Some(catalogue) = &self.catalogue {
             for voter in catalogue.machine.state().known.voters() {
                 if topology.member(*voter).is_some_and(|member| member.role == Role::Leaving) {
@@ -253,8 +259,8 @@ impl Member {
         // cannot tell which of the changes that operator asked for, so it names none.
         let old_epoch = before.epoch();
         let new_epoch = topology.epoch();
-        // An epoch also counts the cluster's recoveries (`rondo recover`). A higher count is treated like the next
-        // decision.
+        // An epoch also counts the cluster's recoveries (`rondo recover`). If that count has risen, the changes are
+        // attributed to the last requester too.
         let is_next = old_epoch.next_version() == Some(new_epoch) || old_epoch.recovery() < new_epoch.recovery();
         let by = if is_next { topology.requested_by() } else { "" };
 

@@ -1,13 +1,20 @@
 //! Fences make this node reject operations that were planned for the wrong replicas of a partition (S5).
 //!
 //! A coordinator plans a request with one topology, and each of the request's operations carries that topology's epoch.
-//! A partition's [`Fence`] is the range of epochs that this node accepts. While the partition moves, its replicas must
-//! not carry out operations that were planned for other replicas. So a node raises its fences before it reports a
-//! topology as installed.
+//! A partition's [`Fence`] is the range of epochs that this node accepts. Say the partition's replicas last changed in
+//! epoch 8, and this node has installed epoch 10:
 //!
-//! A write is *in flight* from before it reads its row until the engine has stored or failed it, and an installation
-//! waits for such writes. A write is compared with the fence *after* it is counted as in flight, and a read *after* it
-//! has its value. The opposite order would allow this:
+//! - It rejects epochs below 8, whose coordinators ask the wrong replicas.
+//! - If it serves the partition's reads, it accepts every epoch from 8 on.
+//! - Otherwise it accepts only the writes of epochs 8 to 10. A write of epoch 11 means that this node is becoming a
+//!   replica, but does not know yet. It may still be removing its old rows of the partition, and would remove the write
+//!   with them.
+//!
+//! To *install* a topology is to raise the fences, and then to wait for the writes that are *in flight*. A write is in
+//! flight from before it reads its row until the engine has stored or failed it.
+//!
+//! A write is compared with the fence *after* it is counted as in flight, and a read *after* it has its value. The
+//! opposite order would allow this:
 //!
 //! 1. An operation passes the fence, and its thread pauses.
 //! 2. The fence is raised. The partition is copied to its new replica, and removed here.
@@ -184,10 +191,10 @@ impl StoreCore {
         let Some(serving) = self.serving.get() else { return true };
         let fences = &serving.fences;
 
-        // A fence is computed for the greatest N. So it accepts future epochs on the third replica, for example,
-        // although that node is no replica of a bucket with N=2. For such a bucket, the node must first install the
-        // write's topology. It removes the bucket's rows before it installs that topology, and the write would be
-        // removed with them.
+        // A fence is computed for the greatest N, so the third replica, for example, accepts future epochs. But for a
+        // bucket with N=2 that node is no replica, and it may be removing the bucket's rows. A write of that bucket
+        // from a future epoch, in which N is 3, would be removed with them. So it is rejected until the node has raised
+        // its fences for that epoch.
         let has_installed_plan = planned == Epoch::ANY || planned.0 <= fences.raised.load(Ordering::SeqCst);
         // `owns` tells whether this node is a replica of the bucket's keys in the partition.
         if !has_installed_plan && !serving.stable.owns(fences.partitions.partition_of(key.token()), key.bucket()) {

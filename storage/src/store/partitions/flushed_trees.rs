@@ -1,16 +1,25 @@
-//! Saves the Merkle trees with each flush of the memtables. A start after a crash then need not scan all rows. It loads
-//! the trees, and *replays* into them only the writes that are in the commit log.
+//! Saves the Merkle trees with each flush of the memtables, so that a start after a crash need not scan all rows.
 //!
-//! The file is a chain of records in the format of [`digests`]. The first record has whole trees. Each later one has
-//! the leaves that have changed, and the checksum of the record before it.
+//! The engine numbers its batches of writes. Say the last flush ended with batch 900, and the node crashes at batch
+//! 950. The next start loads the trees as of batch 900, and *replays* into them batches 901 to 950 from the commit log.
+//!
+//! The file is a chain of records in the format of [`digests`], one for each flush. The first record has whole trees,
+//! and each later one has the leaves that have changed. A record is *complete* if every tree was ready, that is,
+//! covered all rows of its partition.
 //!
 //! The file and the engine's tables cannot be written atomically. So each flush includes one extra row, with the number
-//! of the flush's last batch and the checksum of its record. The tables themselves thus say which record describes
-//! them, whatever has happened to the file. If that record is missing, the trees are rebuilt by a scan.
+//! of the flush's last batch and the checksum of its record:
+//!
+//! ```text
+//! file:    record A (whole trees) <- record B (changes) <- record C (changes)
+//! tables:  "store/trees" = batch 900, checksum of B
+//! ```
+//!
+//! Here the crash came before the flush of C had finished, so only A and B are loaded. If the named record is missing,
+//! the trees are rebuilt by a scan.
 //!
 //! The engine drives the saving, through [`FlushObserver`]. It calls `closed` on its writer's thread when memtables
-//! stop taking writes, and `flushing` just before their tables come into use. A record is *complete* if every tree was
-//! ready, that is, covered all rows of its partition.
+//! stop taking writes, and `flushing` just before their tables come into use.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -34,8 +43,8 @@ use crate::store::directory::files;
 const LAST_RECORD_ROW: &[u8] = b"store/trees";
 /// A row that never has a value. Removing it gives a flush something to write.
 const UNUSED_ROW: &[u8] = b"store/unused";
-/// The label of a chain's first record: two numbers in its header, which must match when it is decoded. A later record
-/// has the checksum of its predecessor as the second number.
+/// The label of a chain's first record. A *label* is two numbers in a record's header, and decoding fails unless they
+/// are the expected ones. A later record has `[0, checksum of its predecessor]`, which links the chain.
 const FIRST_LABEL: [u64; 2] = [0, 0];
 /// A new chain begins once the later records together are this many bytes larger than the first one.
 const CHANGES_BYTES_SPARE: usize = 64 << 10;
@@ -112,8 +121,9 @@ impl FlushedTrees {
         Some(trees)
     }
 
-    /// Called instead of [`load`](Self::load) after a clean shutdown. The shutdown has saved the trees in another file,
-    /// but [`catch_up`](Self::catch_up) still needs to know whether the record of the last flush has them all.
+    /// Sets `saved_through` if the record of the last flush is complete, for [`catch_up`](Self::catch_up).
+    ///
+    /// Called instead of [`load`](Self::load) after a clean shutdown, which has saved the trees in another file.
     pub(in crate::store) fn check_last_record(&self, partitions: PartitionCount, engine: &dyn Engine) {
         self.read_last_record(partitions, engine);
     }
@@ -130,6 +140,7 @@ impl FlushedTrees {
         // `false` means that the engine may have objects, so each tree is unbuilt until a record fills it.
         let trees = Trees::new(partitions, false);
         let mut rest = &content[..];
+        // Each `decode` consumes one record, applies it to `trees`, and returns its checksum.
         let mut checksum = digests::decode(&mut rest, &trees, FIRST_LABEL)?;
         while checksum != wanted_checksum {
             checksum = digests::decode(&mut rest, &trees, [0, checksum])?;
@@ -141,8 +152,9 @@ impl FlushedTrees {
         Some((last_batch, trees))
     }
 
-    /// Asks for a flush if the last one came before the trees were complete, as at the start or during a scan. On a
-    /// node with few writes the next flush could be far away, and a crash before it would cost another scan.
+    /// Asks for a flush if the trees are complete now, but the record of the last flush is not, because they were still
+    /// being built. On a node with few writes the next flush could be far away, and a crash before it would cost
+    /// another scan.
     pub(in crate::store) fn catch_up(&self, engine: &dyn Engine) {
         let is_behind = self.saved_through.load(Ordering::Relaxed) < engine.status().flushed;
         if !is_behind || !self.trees_to_save().is_some_and(are_complete) {
@@ -180,8 +192,11 @@ impl FlushedTrees {
         true
     }
 
-    /// Durably removes all records. Call it after the trees of damaged partitions are forgotten, and before the engine
-    /// drops their rows. The commit log does not show that loss, so a replay would leave the lost rows in the trees.
+    /// Durably removes all records.
+    ///
+    /// Call it before the engine drops damaged rows. The commit log does not show that loss, so after a crash the saved
+    /// trees would still include those rows. The trees of the damaged partitions must already be forgotten in memory,
+    /// or the next record would save them again.
     pub(in crate::store) fn discard(&self) -> Result<(), DirectoryError> {
         let _writing = self.writing.lock();
         *self.chain.lock() = Chain::default();

@@ -1,14 +1,18 @@
 //! The leader's side of a register: it evaluates a request on its own copy of the key, under the key's lock, and writes
 //! the next version locally. The coordinator then sends that version to the other replicas.
 //!
-//! The leader may rely on its copy only if it wrote that copy in its present round. Otherwise an earlier leader may
-//! have written a later version. So the *first touch* of a key in a round takes two calls (L2):
+//! A leader is elected for a *round*, its term number. The *counter* in a version's dot is the round followed by a
+//! sequence number, written here as 5.1. A version is *decided* once a majority of the replicas has it.
+//!
+//! The leader may rely on its copy only if it wrote that copy in its present round. Say n1 leads round 5, and has
+//! version 4.7 of a key. The leader of round 4 may have written 4.8 to n2 and n3. So the *first touch* of a key in a
+//! round takes two calls (L2):
 //!
 //! 1. [`Registers::propose`] returns [`StoreError::FirstTouch`].
-//! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`MajorityRead`].
+//! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`MajorityRead`]. n1
+//!    finds 4.8 in it, evaluates the request on that version, and writes 5.1.
 //!
-//! A version is *decided* once a majority of the replicas has it. A *counter* is the number in a version's dot: the
-//! round, followed by a sequence number.
+//! Later requests in round 5 find the leader's own version, and take one call.
 
 use std::sync::Arc;
 
@@ -45,14 +49,15 @@ impl FirstTouch<'_> {
 }
 
 impl Registers<'_> {
-    /// Carries out a request as the leader of the key (S8). `consulted` is needed after a [`StoreError::FirstTouch`].
+    /// Carries out a request as the leader of the key (S8). `consulted` is the read from a majority, which is needed
+    /// after a [`StoreError::FirstTouch`].
     ///
     /// `planned` is the epoch with which the request was planned, and `mode` says whether the call may wait for the
     /// disk. `claim` returns the callback for the end of the local write, or `None` if the caller has given up.
     ///
     /// # Errors
     /// [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority, and
-    /// call [`lead`](Self::lead).
+    /// call [`lead`](Self::lead). `Outvoted` names a round that the next leader must reach.
     pub fn propose(
         &self,
         proposal: &LeaderRequest,
@@ -67,7 +72,7 @@ impl Registers<'_> {
         let serving = core.serving()?;
 
         // `admit` locks the key and reads its stored state. `access` holds the lock, and `access.gate` has the bucket's
-        // present rule.
+        // present properties, such as its generation.
         let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
         if let Some(change) = proposal.change() {
             // A client may not write while the bucket is being converted, and a conversion may write only then.
@@ -75,7 +80,8 @@ impl Registers<'_> {
         }
         // `room` is the free disk space that this kind of write needs.
         access.room.set(proposal.room());
-        // A write that would parse much JSON is refused here if it may not wait, and is repeated on a disk thread.
+        // A write that would parse much JSON is refused here if `mode` forbids waiting, and is repeated on a disk
+        // thread.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(proposal.change()), mode)?;
 
         // A node that may have lost writes in this partition cannot lead until it is refilled.
@@ -95,13 +101,14 @@ impl Registers<'_> {
 
         let local = LocalCopy::of(state, access.gate.generation())?;
 
-        // The engine's generation rises with each failed write. If one has failed since the key was locked, it may have
-        // been the latest version of this key.
+        // The engine's generation, unrelated to the bucket's, rises with each failed write. If one has failed since the
+        // key was locked, it may have been the latest version of this key.
         if core.engine.generation() != access.session.generation {
             return Err(StoreError::NotLeader(round));
         }
 
         let skips_majority = mutant("judges alone");
+        // The local copy was written in this round, so no replica has a later version.
         if local.round() == Some(round) || skips_majority {
             return core.decide(access, proposal, round, local, None, claim);
         }
@@ -137,6 +144,7 @@ impl StoreCore {
         let is_time_unknown = self.clock.is_unknown();
         let now_us = self.clock.now_us();
         let mut current = latest_version(&access, proposal, round, &local, first_touch)?;
+        // The time is unknown until this node has compared its clock with those of other members.
         if is_time_unknown && depends_on_time(proposal, &current) {
             return Err(StoreError::UnknownTime);
         }
@@ -162,23 +170,28 @@ impl StoreCore {
 
         let next = match verdict {
             RegisterVerdict::Write(next) => next,
-            // A majority holds exactly the version on which the request was evaluated.
+            // A request that changes nothing may be answered only from a decided version. The four cases follow.
+            //
+            // First touch, and a majority holds exactly the leader's copy. That version is decided.
             RegisterVerdict::Keep(kept) if is_decided => {
                 done(Ok(()));
                 return Ok(LeaderResponse::decided(kept.outcome, local.envelope, round));
             }
-            // The version is of this round, but a majority still has to confirm that it has it.
+            // No first touch, so this leader has written the version, but it may still be on its way. It is made
+            // durable here, and a majority has to confirm it. The response's `kept` is its dot, so that the replicas
+            // need not be sent the version again.
             RegisterVerdict::Keep(UnchangedRegister { outcome, .. }) if first_touch.is_none() => {
                 let kept = local.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
                 let object = self.make_durable(access, &proposal.key, proposal.durability(), local, done)?;
                 return Ok(LeaderResponse { outcome, object: Some(object), is_decided: false, kept, round });
             }
-            // No replica in the majority has a version.
+            // First touch, and no replica in the majority has a version. So none was ever decided.
             RegisterVerdict::Keep(kept) if current.register().is_none() && !has_earlier_attempt => {
                 done(Ok(()));
                 return Ok(LeaderResponse::decided(kept.outcome, None, round));
             }
-            // An earlier leader may not have got the version to a majority, so it is written again in this round.
+            // First touch, and the replicas differ or an earlier attempt may exist. The version is written again in
+            // this round, so that a majority gets it.
             RegisterVerdict::Keep(kept) => kept.write_again(&current),
         };
 
@@ -190,8 +203,9 @@ impl StoreCore {
 
     /// Returns the dot for the version after `current`.
     ///
-    /// It is above the stable context, or replicas would drop the version as reaped. It is also above `current`, even
-    /// if replicas with old disks have given this round to another leader as well (L7).
+    /// Its counter is above the stable context, or replicas would take the version for one that they have reaped, and
+    /// drop it. It is also above `current`. That is not automatic: replicas whose disks were restored from old copies
+    /// forget their promises, and can give the same round to two leaders (L7).
     fn next_dot(&self, proposal: &LeaderRequest, round: Round, current: &Object) -> Result<Dot, StoreError> {
         let key = &proposal.key;
         let serving = self.serving()?;

@@ -11,7 +11,7 @@
 //! # The arguments
 //!
 //! - `change` is the write. `change.attempt` says whether it is a retry, and since when its client has been trying.
-//! - `history` is the row's receipts, decoded. It is `None` if the write leaves no receipt.
+//! - `history` is the row's receipts, decoded. It is `None` if the row has none and the write adds none.
 //! - `facts` is what this node knows, such as the time, its storage instance (`actor`), and what every replica has seen
 //!   (`stable`).
 //!
