@@ -3,13 +3,20 @@
 //! Each read and write makes a [`Plan`] when it starts, from this node's view of the cluster. The plan also holds the
 //! votes that have arrived. If a replica reports that the partition has moved, the plan switches to the new replicas.
 //!
-//! The *read set* is the replicas that serve reads. While a partition moves, it also has *write-only* replicas, which
-//! still lack older writes or are giving up the partition. They never coordinate a write or evaluate a condition. The
-//! *write set* is both kinds together.
+//! The *read set* is the replicas that serve reads. Normally it is all there is. While a partition moves, it also has
+//! *write-only* replicas, which never coordinate a write or evaluate a condition. The *write set* is both kinds
+//! together. For example, a partition moves from A, B, C to A, B, D:
 //!
-//! A move goes through the phases `Old`, `Filling` (the new replicas copy the data), `Filled` (they serve the reads)
-//! and `New`. In the middle two, a write needs a quorum of both sets. A bucket's N can change with a move, so a
-//! `Replication` has an N for before it and one for after it.
+//! ```text
+//! phase     read set   write-only   a write needs W of
+//! Old       A B C      -            A B C
+//! Filling   A B C      D            A B C, and of A B D     D copies the data
+//! Filled    A B D      C            A B D, and of A B C     C is about to drop it
+//! New       A B D      -            A B D
+//! ```
+//!
+//! A bucket's N can change with a move, so a `Replication` has one N for the old replicas and one for the new ones. A
+//! *site* is a region, or a zone if there are no regions.
 
 mod fallbacks;
 mod leaders;
@@ -46,8 +53,9 @@ pub(crate) struct PlannedReplica {
 pub(crate) enum QuorumPurpose {
     /// R votes from the read set.
     Read(ConsistencyLevel),
-    /// A majority of the read set, and also a majority of its replicas in the client's site. The first alone is not
-    /// enough: four of six replicas can miss a write to two of the three in one site.
+    /// A majority of the read set, and also a majority of its replicas in the client's site. The first alone can miss a
+    /// `local-quorum` write: if two of the three replicas in one site have it, the other four of six are a majority
+    /// without it.
     ReadBothMajorities,
     /// W acknowledgements. While the partition moves, W of its old replicas and W of its new ones.
     Write(ConsistencyLevel),
@@ -80,7 +88,8 @@ pub(crate) struct Plan {
     pub(crate) write_only: SmallVec<PlannedReplica, 1>,
     pub(crate) quorum: Quorum,
     pub(crate) scope: RequestScope,
-    /// The replicas that were named in a refusal. They are newer than those of the view, and replace them.
+    /// Set once a replica has refused an operation and reported newer replicas than this node's view has. The plan then
+    /// uses those.
     reported: Option<Box<MovedReplicas>>,
     /// How many moves the request has followed.
     moves: u8,
@@ -93,7 +102,8 @@ struct ReplicaSets<'a> {
     phase: Phase,
     /// The replicas that serve reads.
     read: &'a [NodeId],
-    /// The second set of replicas while the partition moves. It can overlap `read`.
+    /// The other side of a move: the new replicas while `Filling`, the old ones while `Filled`, and otherwise empty. It
+    /// can overlap `read`.
     other: &'a [NodeId],
 }
 
@@ -158,7 +168,8 @@ impl Plan {
     /// Plans a request for the replicas that another replica has reported, which the view may not know yet.
     fn as_reported(scope: RequestScope, moved: &MovedReplicas) -> Self {
         let scope = RequestScope { n: moved.n.unwrap_or(scope.n), ..scope };
-        // A report can list more replicas than this bucket's N.
+        // A report describes the partition for all buckets. A bucket with a smaller N uses the first replicas of each
+        // set.
         let (read_n, other_n) = scope.n.in_phase(moved.phase);
         let read = first_nodes(&moved.read_set, read_n);
         let other = first_nodes(&moved.other_set, other_n);
@@ -255,8 +266,9 @@ impl Plan {
             let mut plan = Self::as_reported(self.scope.clone(), moved);
             plan.quorum.take_over(&self.quorum);
 
-            // A node that receives the partition starts with nothing, so it may have removed a write that it
-            // acknowledged in an earlier move. `reopen` discards its vote, so that it is asked again.
+            // One vote may not be valid. A replica can acknowledge the write, lose the partition in one move, remove
+            // its rows, and receive the partition again in the next move. So `reopen` discards the votes of the
+            // receiving nodes, and they are asked again.
             if moved.phase == Phase::Filling {
                 for receiver in &plan.write_only {
                     plan.quorum.reopen(receiver.node);
@@ -319,13 +331,15 @@ fn quorum_for<'a>(
     site_of: impl Fn(NodeId) -> &'a str + Copy,
     client_site: &str,
 ) -> Quorum {
-    // The site of a node that has just joined or left is unknown. It may be any site, so each must have a majority.
+    // The client's site is unknown (empty) if the node that it asked has just joined or left. It may be any site, so
+    // each site must have a majority.
     let mut level = scope.purpose.level();
     if level == ConsistencyLevel::LocalQuorum && client_site.is_empty() {
         level = ConsistencyLevel::EachQuorum;
     }
 
     let (read_n, other_n) = scope.n.in_phase(sets.phase);
+    // The tally is satisfied only if each of its sets has enough votes.
     let mut quorum = Quorum::new(read_n, level, sets.read, site_of, client_site);
     if !sets.other.is_empty() {
         quorum.add_set(other_n, level, sets.other, site_of, client_site);

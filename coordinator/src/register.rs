@@ -3,8 +3,8 @@
 //! The protocol is Multi-Paxos without a log (Lamport, "The Part-Time Parliament", 1998; Liskov and Cowling,
 //! "Viewstamped Replication Revisited", 2012). A leader holds a numbered *round* (a Paxos ballot): a majority of the
 //! replicas has *promised* to reject versions from lower rounds. A replica that has promised a higher round *outvotes*
-//! the leader. A promise covers a whole partition, while each key has its own versions. The store plays the part of the
-//! Paxos acceptor (S8).
+//! the leader. A promise covers a whole partition, while each key has its own versions, ordered by a *counter*. The
+//! store plays the part of the Paxos acceptor (S8).
 //!
 //! [`Register`] is the state machine of one request. The driver in `node/server` starts it, carries out its
 //! [actions](RegisterAction), and feeds the results back as [events](RegisterEvent).
@@ -16,6 +16,13 @@
 //!    the result (`accepting.rs`). If it does not lead yet, it first asks a majority to promise it a new round
 //!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a *lease*, a
 //!    majority's promise to elect no other leader for a while, it answers reads from its own copy (`lease.rs`).
+//!
+//! This file has what those phases share: dispatching events, pausing, and failing. One reason to pause is that the
+//! partition moves. Suppose that this node plans with epoch 7, and a replica at epoch 8 refuses with `Moved`:
+//!
+//! 1. The request notes that (`has_moved`). If it then misses its majority, it pauses instead of failing (`moved_at`).
+//! 2. After the pause it is planned again. Usually this node has epoch 8 by then, and the request succeeds.
+//! 3. If this node still has epoch 7 after 100 ms, it `is_behind`, and leaves the lead to the other replicas.
 //!
 //! # Invariants
 //!
@@ -100,8 +107,8 @@ pub struct RegisterRequest {
     pub reached: u64,
     /// True if an earlier leader may have carried out the request.
     pub was_attempted: bool,
-    /// True for a read if this node leads the key and can have a lease. The node then makes sure that its version is
-    /// the latest, so that it can answer the next read by itself.
+    /// True for a read if this node leads the key and can have a lease. The read then goes through the leader, which
+    /// establishes that its copy is the latest, so that it can answer the next read by itself.
     pub is_leased: bool,
     /// The time by which the client is answered.
     pub deadline: Now,
@@ -121,6 +128,7 @@ impl ForwardedProposal {
         }
 
         let begin_until = now + time_to_begin;
+        // The sender asks no other node before `begin_until`, so this node has the request to itself until then.
         let origin = Origin::Peer { exclusive_until: begin_until, begin_until };
         let deadline = now + time_to_finish;
         Ok(RegisterRequest { key, n, operation, reached, was_attempted, is_leased: false, deadline, origin })
@@ -145,7 +153,7 @@ pub struct Register {
     outvoted_by: Round,
     /// The highest round in which this node has tried the request.
     tried_in: Round,
-    /// The last round of another leader for which this node has paused instead of taking over.
+    /// The last round of a rival leader for which this node has paused instead of starting an election (L6).
     yielded_to: Round,
     /// Whether this node has won an election for the request.
     has_taken_over: bool,
@@ -161,8 +169,8 @@ pub struct Register {
     full_replicas: NodeList,
     /// How often the request has started again.
     retries: u32,
-    /// Tracks the nodes that were asked to lead. One of them may still begin after the request has entered another
-    /// phase.
+    /// Tracks the nodes that were asked to lead. It outlives the phase `Forwarding`, because one of them may still
+    /// begin after that phase has ended.
     forwarder: Forwarder,
 }
 
@@ -248,6 +256,8 @@ impl Register {
     /// Handles a wake-up. `view` is the newest view of this node.
     pub fn on_wake(&mut self, view: &Arc<View>, now: Now) -> RegisterActions {
         if matches!(self.phase, RegisterPhase::Forwarding(_)) {
+            // Stop waiting for a leader that has stalled and whose time to begin is over, so that the next one is
+            // asked.
             self.forwarder.pass_over_stalled(&self.plan, view, now);
         }
         self.on_event(self.step, RegisterEvent::Wake, view, now)
@@ -295,13 +305,16 @@ impl Register {
         let may_lead = self.plan.owns() && !self.is_behind(now) && !steps_down;
 
         if self.is_from_client() {
+            // `forward` chooses the leader, which may be this node.
             return self.forward(now, actions);
         }
         if may_lead {
             return self.lead(actions);
         }
 
-        // This node declines. If it has already written a version, the sender must learn that the write may count (L4).
+        // This node declines the forwarded request. If it has already written a version, the sender must learn that the
+        // write may count (L4). Otherwise `Busy` sends it to the next replica, and `Moved` tells it which replicas this
+        // node knows.
         let failure = if self.has_proposed {
             self.unavailable(Outcome::Unknown)
         } else if steps_down {
@@ -362,11 +375,12 @@ impl Register {
         self.pause(now, self.retries, actions);
     }
 
-    /// Reports that the key may have discarded the receipt of an earlier attempt. Every other leader would say the
-    /// same, so none is asked.
+    /// Fails a request whose earlier attempt may have been applied, when the key no longer has the receipts that would
+    /// tell. Every other leader would say the same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
-        // `OutcomeForgotten` is meant for a client that retries. Any other client learns only that the outcome is
-        // unknown. `is_marked` is true for a retry, and for an operation with data by which retries are recognised.
+        // `OutcomeForgotten` is meant for a client that retries. If only this node has made several attempts, the
+        // client just learns that the outcome is unknown. `is_marked` is true for a client's retry, for an operation
+        // with data by which retries are recognised, and for a part of a transaction.
         let is_clients_first_attempt = self.is_from_client() && !self.request.operation.is_marked();
         let failure =
             if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };
@@ -455,7 +469,7 @@ fn majority_plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
 /// Only then does a leader give up on its round. A replica that is merely slow is worth waiting for, because each new
 /// round makes the requests of a competitor fail.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
-    // Requests pass over a node that is slow or cannot vote, provided that a majority can do without it.
+    // `passes_over` is true for a node that is slow or cannot vote, provided that a majority can do without it.
     let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, VotesToLead::Majority, view);
     plan.write_set().filter(|replica| votes.is_asked(replica.node)).all(|replica| is_suspect(replica.node))
 }

@@ -7,8 +7,9 @@
 //!    which of them it lacks.
 //! 3. It sends those rows, and continues with the next page once the replica has stored them.
 //!
-//! Each `Action::Move` sends one question, and `Event::Moved` brings its answer. The `ReplicaPair` has this node's
-//! store and view, and the replica as its `peer`.
+//! This file does no I/O on the network. Despite their names, `Action::Move` only sends one request here, and
+//! `Event::Moved` brings its response. The `ReplicaPair` has this node's store and view, and the replica as its `peer`.
+//! A row is a pair of its key and its encoded object.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -31,11 +32,11 @@ enum LeavingStage {
 }
 
 /// Compares the rows here with those of a replica, and sends what the replica lacks. Any failure ends the comparison,
-/// and the next one finds what is left.
+/// and a later comparison finds the rows that are still missing.
 #[derive(Debug)]
 pub(super) struct LeavingComparison {
     partition: PartitionId,
-    /// The topology that the replica must have installed.
+    /// The replica must have installed the topology of this epoch. Otherwise it responds with `NotInstalled`.
     since: Epoch,
     stage: LeavingStage,
     /// The rows that are still to be offered. `None` until the trees are compared.
@@ -49,6 +50,7 @@ impl LeavingComparison {
         Self { partition, since, stage: LeavingStage::Comparing, remaining: None, root: None }
     }
 
+    /// Handles the response to the last request, and returns the next action.
     pub(super) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
         // The only other event is the start of the exchange.
         let Event::Moved { answer, .. } = event else { return self.begin_comparison(pair) };
@@ -56,6 +58,8 @@ impl LeavingComparison {
 
         match (stage, answer) {
             (LeavingStage::Comparing, Some(AntiEntropyResponse::Digests(leaves))) if leaves.len() == 1 => {
+                // The single entry has the digests of all leaves. The scan covers the leaves that differ from this
+                // node's, or the whole partition if the replica has no tree to compare.
                 self.remaining = Some(PartitionScan::new(pair.store, self.partition, leaves[0].as_ref()));
                 self.offer_next_page(pair)
             }
@@ -78,6 +82,7 @@ impl LeavingComparison {
 
     fn ask(&mut self, stage: LeavingStage, request: AntiEntropyRequest) -> Action {
         self.stage = stage;
+        // `rows` would be merged into this node's store, which receives nothing here.
         Action::Move { request: Some(request), rows: Vec::new() }
     }
 
@@ -87,12 +92,13 @@ impl LeavingComparison {
             && !remaining.is_over()
         {
             let (spans, after) = remaining.next_page();
-            // Read one page of ordinary size. `spans` are the ranges of leaves that differ, and `after` is the last row
-            // done.
+            // `spans` are the ranges of leaves that differ, and `after` is the last row that was read. The 1 is the
+            // size of the page, in units of the standard page size. `is_row_of` leaves out rows with an invalid key.
             let read = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
 
             // Damaged rows are skipped. They are of no use to the replica, and nothing repairs them here.
             let Ok((page, _damaged_rows)) = read else { return Err(TransferObstacle::Disk) };
+            // Move the scan past this page. That fails if the read has made no progress.
             if !remaining.advance(&page) {
                 return Err(TransferObstacle::Disk);
             }

@@ -5,10 +5,17 @@
 //! another node may have taken over (L1). But its value need not travel again. The replicas are only asked to *confirm*
 //! that they have the version, and a replica that lacks it is sent the value afterwards.
 //!
-//! `Register` is the state machine of one request. `LeaderResponse` is what the leader's store returns after evaluating
-//! the request: the outcome for the client, the encoded version, and the leader's round. `plan.this` is this node, and
-//! `conclude` answers the client. If too few replicas accept, the leader asks replicas with full disks to use their
-//! reserved space, or starts an election for a higher round.
+//! With the replicas A, B and C, and A as the leader:
+//!
+//! 1. A's store evaluates the request. Its `LeaderResponse` has the outcome for the client, the encoded version, and
+//!    A's round (`on_proposed`).
+//! 2. A sends `Accept` or `Confirm` to B and C, while its own disk may still be storing the version.
+//! 3. A counts the replies (`on_accept_reply`) and its own disk's report (`on_own_vote`). With two votes, `conclude`
+//!    answers the client.
+//! 4. If two votes become impossible, A starts an election for a higher round. But if full disks are the only obstacle,
+//!    it asks those replicas to use their reserved space, or fails the request.
+//!
+//! `Register` is the state machine of one request, and `plan.this` is this node.
 
 use bytes::Bytes;
 use rondo_ring::view::NodeList;
@@ -28,6 +35,7 @@ impl Register {
     pub(super) fn on_proposed(&mut self, proposed: LeaderResponse, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Leading(LeaderPhase::Proposing { durable }) = self.phase else { return };
         self.full_replicas.clear();
+        // If the request needs an election later, the driver is told which rounds it has already tried.
         self.tried_in = self.tried_in.max(proposed.round);
 
         // A majority is already known to have this version.
@@ -36,11 +44,13 @@ impl Register {
             return self.conclude(&proposed, acks, now, actions);
         }
 
+        // Without an object, there is no version that the replicas could accept.
         let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
         self.note_own_attempt(&proposed.outcome);
 
         let mut quorum = self.empty_quorum();
         let confirmation = self.confirm_message(&proposed);
+        // `confirming` lists the replicas that have been sent only a `Confirm`, and may still need the value.
         let confirming = if confirmation.is_some() { self.plan.reachable_in_write_set() } else { NodeList::new() };
 
         for to in self.plan.reachable_in_write_set() {
@@ -65,16 +75,19 @@ impl Register {
         // Full disks keep a reserve for requests that only complete an earlier write, such as a read.
         let may_use_reserve = self.may_use_reserve();
         let accepting = LeaderPhase::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
-        // `Register::enter` would ignore all outstanding events, but this node's disk may have yet to report.
+        // The phase is set directly. `Register::enter` would discard the events that are still outstanding, among them
+        // the report of this node's disk.
         self.phase = RegisterPhase::Leading(accepting);
         self.count_votes(now, actions);
     }
 
     /// If the store has carried out the request, notes that the write may take effect from now on (L4).
     fn note_own_attempt(&mut self, outcome: &RegisterOutcome) {
-        // A version counter that the key had reached before this attempt. A later leader needs it to recognise the
-        // attempt. If a transaction's intent was stored (`Laid`) or removed, the counter known at the start of the
-        // request is used.
+        // If another leader has to repeat the request, it must not apply it twice (L3). It checks whether any version
+        // above `counter_before` came from this request, so that counter must be below this attempt's version.
+        //
+        // The outcome for a transaction's intent, which was stored (`Laid`) or removed, has no dot. `request.reached`,
+        // a counter that the key had when the request began, is low enough too.
         let counter_before = match outcome {
             RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. } => {
                 dot.counter.saturating_sub(1)
@@ -101,7 +114,8 @@ impl Register {
 
     /// The message that asks a replica only to confirm the version, or `None` if the value must be sent.
     fn confirm_message(&self, proposed: &LeaderResponse) -> Option<RegisterMessage> {
-        // `kept` is set if the request has changed nothing, and the replicas most likely have the version.
+        // `kept` is the dot of the current version. It is set if the request has changed nothing and that version is
+        // from this round, so that the replicas most likely have it.
         let dot = proposed.kept?;
         if self.plan.scope.view.cluster_version() < ClusterVersion::CONFIRMATIONS {
             return None;
@@ -162,7 +176,8 @@ impl Register {
                 quorum.fail(from);
                 self.full_replicas.push(from);
                 if *may_use_reserve {
-                    // If the other replicas are late by then, this one is asked to use its reserve.
+                    // Set a timer. If the other replicas have not completed the majority when it fires, this one is
+                    // asked to use its reserve.
                     self.wake_when_late(now, actions);
                 }
             }
@@ -185,8 +200,8 @@ impl Register {
                 self.conclude(&proposed, acks, now, actions);
             }
             Decision::Impossible if self.lacks_only_space() => self.use_reserve_or_fail(now, actions),
-            // Too many replicas have refused or failed. If another node has taken over, this node may take the lead
-            // back.
+            // Too many replicas have refused or failed, perhaps because another node has taken over. `take_over`
+            // usually starts an election for a round above `outvoted_by`, so raising that rules out the failed round.
             Decision::Impossible => {
                 self.outvoted_by = self.outvoted_by.max(proposed.round);
                 self.take_over(now, actions);

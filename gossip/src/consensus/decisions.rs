@@ -1,9 +1,11 @@
 //! Runs Paxos among the voters, to decide a chain of values one after another. A cluster has one chain for its
 //! [`Topology`](rondo_ring::Topology), and one for its catalogue.
 //!
-//! Each decided value names its voters, and a majority of them decides the next value (G12). Each decision is one
-//! instance of single-decree Paxos (Lamport, *Paxos Made Simple*, 2001). The voters of an instance never change, so
-//! there is no reconfiguration protocol (Lamport, Malkhi and Zhou, *Reconfiguring a State Machine*, 2010).
+//! Each decided value names its voters, and a majority of them decides the next value, its *successor* (G12). For
+//! example, value 7 names A, B and C, and two of them decide value 8. If that names A, B and D, two of those decide
+//! value 9. Each decision is one instance of single-decree Paxos (Lamport, *Paxos Made Simple*, 2001). The voters of an
+//! instance never change, so there is no reconfiguration protocol (Lamport, Malkhi and Zhou, *Reconfiguring a State
+//! Machine*, 2010).
 //!
 //! [`Decisions`] combines the two Paxos roles of one node, the `acceptor` and the `proposer`. The modules `topology`,
 //! `reports` and `recover` work out which topology to propose.
@@ -131,7 +133,8 @@ impl<T: Decided> Decisions<T> {
 
     /// Whether this node votes. It abstains as long as its disk may lack votes (G14).
     ///
-    /// A node that abstains for a long time should propose an unchanged successor. Once that is decided, it votes.
+    /// A node that abstains for a long time should propose a successor that changes nothing. The other voters decide
+    /// it, and the node then knows a value that was decided after its start, so it votes again.
     pub fn votes(&self) -> bool {
         self.acceptor.votes()
     }
@@ -204,8 +207,8 @@ impl<T: Decided> Decisions<T> {
         self.requests.extend(others.map(|node| (node, DecisionRequest::Ask)));
     }
 
-    /// Takes the position that another node has reported, and asks that node for its value if the position is later
-    /// than this node's.
+    /// Handles the position that another node has gossiped. If it is later than this node's, asks that node for its
+    /// value.
     pub fn hear(&mut self, from: NodeId, position: Position, now: Duration) -> Result<(), Conflict> {
         let is_later = position.compare(self.known().position())?.is_gt();
         if is_later && now >= self.next_ask {
@@ -275,10 +278,13 @@ impl<T: Decided> Decisions<T> {
         let Some(proposer) = &mut self.proposer else { return Ok(()) };
         let decided = proposer.reply(from, request, vote, now);
 
-        // This lets a node that may have forgotten votes vote again (G14). The votes may show that the known value had
-        // no successor when this proposal began, which was after the node's start. So the successor is decided after
-        // the start, and the forgotten votes cannot be about any later decision. The node may vote once it learns that
-        // successor.
+        // The responses can end this node's abstention (G14):
+        //
+        // 1. The node starts, and may have forgotten votes. It knows value 7, and proposes a successor.
+        // 2. A majority promises the ballot without having accepted any value. So 8 was not decided yet
+        //    (`without_successor`).
+        // 3. Before its start, the node can therefore have voted on 8, but not on 9. Once it learns 8, it may vote
+        //    again.
         if let Some(position) = proposer.without_successor() {
             self.acceptor.note_without_successor(position);
         }

@@ -9,8 +9,9 @@
 //! - The node cannot serve clients, so the client should reconnect to another node ([`dismissal`]).
 //! - The connection has reached its maximum age ([`AgeLimit`]).
 //!
-//! It closes a connection at once if the node is at its connection limit, and a new connection replaces this one. The
-//! `ConnectionPermit` signals that.
+//! It closes a connection at once if the node is at its connection limit, and a new connection replaces this one. Each
+//! connection holds a `ConnectionPermit` for its place under that limit, and `close_requested` signals that the place
+//! is taken away.
 //!
 //! A request's *head* is its request line and headers.
 
@@ -145,7 +146,7 @@ async fn serve_http1(
     let state = http.here().state();
     // The metrics count the connection as open until this is dropped.
     let _connected = state.counters().connected();
-    // Tells the guard whether a handler is working on a request.
+    // Tells the guarded socket whether a handler is working on a request. It is set while `active_request` lives.
     let busy = ActivityFlag::default();
     let guard = guard_stream(stream, http.here(), busy.clone(), permit.clone());
 
@@ -162,10 +163,11 @@ async fn serve_http1(
         async move {
             let mut response = answer.await;
 
-            // A busy worker delays its 429s, to slow down clients that retry at once.
+            // While the worker is busy, `refusals.wait` delays a 429, to slow down clients that retry at once.
             //
-            // A 429 that closes the connection is not delayed. Its client may still be uploading, and the node discards
-            // that upload for only a short time before the connection is reset, which would lose a delayed response.
+            // The exception is a 429 that already has `Connection: close`. Its client may still be uploading a body.
+            // The node discards that body for only a short time and then resets the connection, which would lose a
+            // delayed response.
             if response.status() == StatusCode::TOO_MANY_REQUESTS && !response.headers().contains_key(CONNECTION) {
                 http.here().state().refusals.wait(response.status(), last_refusal).await;
             }
@@ -184,12 +186,14 @@ async fn serve_http1(
     let connection = http1_builder(began_during_drain).serve_connection(TokioIo::new(guard), service);
     tokio::pin!(connection);
 
-    // `not_ready` applies only to connections that began while the node was ready. A client that connects to a node
-    // that is not ready gets one response, even if it is slow to send its request.
+    // A background task fires `not_ready` again and again while this node cannot serve clients. It applies only to
+    // connections that began while the node was ready. A client that connects later gets one response, even if it is
+    // slow to send its request.
     let was_ready = dismissal::is_ready(state.service());
     let not_ready = &state.shared.not_ready;
 
-    // The set holds a single future. It polls that future only when it was woken, not with each step of each request.
+    // `FuturesUnordered` is only an optimisation here. It polls its single future only when a signal has woken it,
+    // whereas the `select!` below would poll all three signals with each step of each request.
     let mut close_signal = FuturesUnordered::from_iter([async {
         tokio::select! {
             biased;

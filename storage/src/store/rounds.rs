@@ -1,24 +1,24 @@
 //! Keeps this node's promises to the leaders of linearizable buckets, and tracks which keys it leads itself (S8).
 //!
 //! Keys of one partition in buckets with the same N have the same replicas, so they share a leader: they are a
-//! [`LeaderGroup`]. A leader's term is a numbered *round*, like a ballot in Paxos. A node becomes the leader when a
-//! majority of the replicas has [promised](Registers::promise) it a round. The *counter* in a version's dot has the
-//! round in its upper 32 bits, and a *sequence* number within that round in the lower 32.
+//! [`LeaderGroup`]. A leader's term is a numbered *round*, like a ballot in Paxos. The *counter* in a version's dot has
+//! the round in its upper 32 bits, and a *sequence* number within that round in the lower 32. Suppose that A leads
+//! round 4, and B wants to lead round 5. B needs a majority of the replicas to do this:
 //!
-//! A replica that has promised a round accepts no more versions from lower rounds. The promise works like a
-//! [fence](super::partitions::fence): the replica first raises its promised round, and then waits for the writes that
-//! were already in flight. Otherwise a version from an earlier leader could reach the disk after the new leader has
-//! read the key.
+//! 1. [`promise`](Registers::promise) raises the promised round to 5 and writes it to disk. From now on, A's versions
+//!    are refused as `Outvoted`.
+//! 2. The caller waits for the writes *in flight*: those that the store has admitted, but not finished. Otherwise one
+//!    of A's versions could reach the disk after B has read the key.
+//! 3. `note_promise` records that the wait is over. Only now does the replica's copy of a key count as a vote for B.
 //!
-//! Promises are stored on disk, in one row for each partition. Everything else here is in memory only.
+//! B then calls `lead` on its own store. Only the promises are stored on disk, in one row for each partition.
 //!
-//! Two further mechanisms use this state. A replica that has granted the leader a *lease*, so that the leader can serve
-//! reads alone, promises no new round until the lease ends. And a *seal* keeps all new versions of a partition above
-//! some counter, so that the stable context can cover that counter and deleted registers can be reaped.
+//! A replica that has granted the leader a *lease*, so that the leader can serve reads alone, promises no new round to
+//! a candidate until the lease ends.
 //!
-//! The engine's *generation* is not a bucket's: it is a number that rises whenever a write to the disk fails. The
-//! errors are `Outvoted` (a higher round exists), `NotPromised` (this round has not been promised yet), `Distrusted`
-//! (this node may have lost writes in the partition) and `Moved` (the partition's replicas have changed).
+//! `planned` is the epoch of the topology from which a request took its replicas; `Moved` means that they have changed.
+//! `generation` is the engine's, and rises whenever a write to the disk fails. `eligibility.covers_bucket` is false
+//! while this node may have lost writes or promises in the partition, which is reported as `Distrusted`.
 
 mod latest;
 mod leases;
@@ -77,7 +77,7 @@ pub enum Candidacy {
 /// What this node knows of a group.
 #[derive(Clone, Copy, Debug, Default)]
 struct GroupRounds {
-    /// The highest round that was promised.
+    /// The highest round that this node has promised.
     promised: Round,
     /// The highest round whose promise is complete: all writes that were accepted from earlier rounds are on disk.
     settled: Round,
@@ -323,8 +323,8 @@ impl Registers<'_> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
 
-        // The promise counts as a write in flight. A move of the partition waits for those, so the new replica gets
-        // this promise when it copies the others.
+        // `enter` counts the promise as a write in flight, and then checks that the partition has not moved. A move
+        // waits for the writes in flight, so the new replica gets this promise when it copies the others.
         let passes_fence = || self.core.accepts_write(token, planned);
         let entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
         if candidacy == Candidacy::New && !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
@@ -354,12 +354,12 @@ impl Registers<'_> {
         Ok(self.core.writes.in_flight.earlier())
     }
 
-    /// Notes that another node acts as the leader of a round. Replicas with old disks can elect two leaders for one
-    /// round, and this node must follow only one of them (L7).
+    /// Notes that another node acts as the leader of a round. Replicas that were restored from old disks have forgotten
+    /// promises, and can elect two leaders for one round. This node must follow only one of them (L7).
     ///
     /// # Errors
-    /// [`StoreError::Outvoted`] if the round has a different leader. It names the next round, so that the node holds an
-    /// election.
+    /// [`StoreError::Outvoted`] if the round has a different leader. It names a higher round, so that the second leader
+    /// holds an election.
     pub fn note_leader(&self, group: LeaderGroup, round: Round, node: NodeId) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         serving.rounds.token(group)?;
@@ -398,11 +398,14 @@ impl Registers<'_> {
         Ok(engine.submit_copy(engine.generation(), promises_row(partition, &groups), Box::new(|_| {}))?)
     }
 
-    /// Ensures that no new version in the partition gets a counter up to this one, so that a stable context may cover
-    /// the counter. A leader of the counter's round continues above it, and leaders of lower rounds are outvoted.
+    /// Ensures that no new version in the partition gets a counter up to this one. A leader of the counter's round
+    /// continues above it, and leaders of lower rounds are outvoted.
+    ///
+    /// This prepares the reaping of deleted registers. Once the stable context (the writes that all replicas have seen)
+    /// covers the counter, a new version below it would be mistaken for one that was deleted long ago.
     ///
     /// The seal is durable once the [earlier writes](crate::store::Store::earlier_writes) are done, if this node still
-    /// has the same storage instance.
+    /// has the same storage instance. A failed write or a crash changes the instance.
     pub fn seal(&self, partition: PartitionId, counter: u64) -> Result<(), StoreError> {
         let mut groups = self.core.serving()?.rounds.lock(partition);
         for group in groups.iter_mut() {
@@ -430,8 +433,8 @@ impl Registers<'_> {
         }
     }
 
-    /// Succeeds if this node has promised exactly this round, so that what it holds is a vote for the round's leader.
-    /// Call it after the value was read.
+    /// Succeeds if this node has completed its promise of exactly this round, so that its copy of a key is a vote for
+    /// the round's leader. Call it after the copy was read.
     pub fn has_promised(&self, group: LeaderGroup, round: Round) -> Result<(), StoreError> {
         self.core.serving()?.rounds.get(group).check_follows(round)
     }

@@ -1,5 +1,7 @@
-//! Proposes the edits that this node's clients make to the catalogue, and reports their results. An edit passes through
-//! three stages:
+//! Proposes the edits that this node's clients make to the catalogue, and reports their results.
+//!
+//! The catalogue is a map of named *entries*, such as buckets and access tokens. The voters decide each version of it,
+//! an *edition*, by Paxos. Editions are numbered by their *epoch*. An edit passes through three stages:
 //!
 //! 1. It *waits* until this node can make a proposal.
 //! 2. It is *proposed*, together with the other waiting edits, as the next edition of the catalogue. If another node's
@@ -7,7 +9,14 @@
 //! 3. Once it is decided, it *spreads*: this node sends the edition to all members before it acknowledges the edit, so
 //!    that the client's next request finds the change on any node.
 //!
-//! An edit is applied at most once, and is acknowledged only after a majority of the voters has it (G21).
+//! An edit is applied at most once, and is acknowledged only after a majority of the voters has it (G21). To that end
+//! each proposal has a random id, and each edition lists the ids of the last few proposals that were decided. Suppose
+//! that this node proposes edition 8, and next learns of edition 10:
+//!
+//! - If edition 10 lists the id, the proposal was chosen, and its edits spread.
+//! - If it does not, although its list reaches back to edition 8, the proposal has lost, and its edits wait again.
+//! - If the list does not reach back that far, or no decision arrives, the proposal's *fate* is unknown. Its edits fail
+//!   as `Unconfirmed`, unless no voter was ever asked to accept them.
 //!
 //! The field `decisions` runs Paxos, and `known()` is the latest edition that this node has learnt. A member has an
 //! edition *in force* once it has stored it and uses its entries.
@@ -83,8 +92,8 @@ pub(super) struct PendingEdits {
     spreading: Vec<DecidedEdits>,
     /// When to send the edition again to the members that have not confirmed it.
     next_spread: Duration,
-    /// The ballot that this node has last promised as a voter. A ballot is a Paxos proposal number: a round and the
-    /// proposing node.
+    /// The Paxos ballot (a round and the proposing node) that this node has last promised as a voter.
+    /// `is_turn_of_others` keeps this copy, to notice when the promise changes.
     promised: Ballot,
     /// When that promise was first noticed.
     promised_at: Duration,
@@ -189,12 +198,13 @@ impl DecidedEdits {
             return false;
         }
 
-        // Members that are suspect or down are not waited for.
+        // The `silent` members, which are suspect or down, are not waited for.
         let mut unconfirmed = members.difference(&self.confirmed);
         if unconfirmed.all(|member| situation.silent.contains(member)) {
             return true;
         }
 
+        // `distance` is the round-trip time to the farthest member.
         let decision_took = self.decided_at - self.edits[0].arrived_at;
         waited >= STRAGGLERS_MAX + 2 * decision_took + STRAGGLERS_TRIPS * situation.distance
     }
@@ -219,6 +229,7 @@ impl Catalogue {
     pub(super) fn advance_edits(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         let timeout = if self.has_live_majority(situation) { DECISION_MAX } else { HOPELESS_MAX };
 
+        // Give up a proposal whose oldest edit has timed out. That produces an outcome, which is handled next.
         if let Some(proposal) = &self.edits.proposal
             && proposal.edits[0].has_waited(timeout, now)
         {
@@ -236,14 +247,19 @@ impl Catalogue {
             finish_all(decided.edits, &result);
         }
 
+        // Fail the waiting edits that have timed out. None of them can still be chosen, so nothing was changed.
         let error = if self.takes_edits(situation) { EditError::NoMajority } else { EditError::AwaitsMembers };
         let timed_out = self.edits.waiting.iter().take_while(|edit| edit.has_waited(timeout, now)).count();
         finish_all(self.edits.waiting.drain(..timed_out), &Err(error));
     }
 
-    /// Whether edits can be proposed. They cannot until the catalogue has imported the members' gossiped registries
-    /// after an upgrade, nor while it needs a recovery. A recovery continues the chain of decisions after a majority of
-    /// the voters is lost for good.
+    /// Whether edits can be proposed. There are two exceptions, in which the catalogue first needs to hear from all
+    /// members:
+    ///
+    /// - After an upgrade from a release that gossiped buckets and tokens, until it has imported every member's copy
+    ///   (`is_complete`).
+    /// - After a majority of the voters, or of their votes, was lost, until all remaining members have agreed on how to
+    ///   continue (a *recovery*).
     fn takes_edits(&self, situation: &ClusterSituation<'_>) -> bool {
         self.known().is_complete() && !self.needs_recovery(situation)
     }
@@ -285,6 +301,7 @@ impl Catalogue {
 
         let id = self.random.bits();
         let known = self.decisions.known();
+        // The draft begins with the current entries (`table`), and each edit sees the writes of the edits before it.
         let mut draft = DraftEdition::new(known.table(&self.base), situation.topology, id);
 
         let mut edits = Vec::new();
@@ -310,7 +327,7 @@ impl Catalogue {
 
         let learn = CatalogueRequest::Decision(decisions::DecisionRequest::Learn(self.known().clone()));
         for member in situation.members().difference(&latest.confirmed) {
-            // Right after a decision, the chain has already queued the same request for the voters.
+            // Right after a decision, `decisions` has already queued the same request for the voters.
             let request = (*member, learn.clone());
             if !self.requests.contains(&request) {
                 self.requests.push(request);

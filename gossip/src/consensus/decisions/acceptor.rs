@@ -9,10 +9,14 @@
 //! - The acceptor learns a value that was decided after the start. The node cannot have voted on that value's successor
 //!   before the start, so any votes that it has forgotten no longer matter.
 //!
+//! For example, the node starts with value 7, and then learns 8. That is not enough: 8 may be old, and the node may
+//! have forgotten a vote on 9. But if its own proposal has first shown that 7 had no successor yet
+//! (`without_successor`), then 8 is new, and the node may vote on 9.
+//!
 //! The acceptor also agrees to *recoveries*, which continue the chain after a majority of the voters is lost. A
-//! recovery needs the agreement of all remaining members, the *survivors* (G16). Recoveries are numbered by a *count*,
-//! and positions are ordered by that count before their epoch. Two different recoveries with one count are a
-//! `Conflict`.
+//! recovery needs the agreement of all remaining members, the *survivors* (G16). Recoveries are numbered by a *count*.
+//! A position is a pair of the latest recovery and the value's epoch, and the higher count wins whatever the epochs
+//! are. Two different recoveries with one count are a `Conflict`.
 
 use std::cmp::Ordering;
 
@@ -34,10 +38,12 @@ pub struct AcceptorState<T> {
     pub accepted: Option<(Ballot, T)>,
     /// The last recovery that this node has agreed to, whether or not it took effect.
     pub recovery: RecoveryId,
-    /// Whether the disk was an old copy, so that votes may be missing (G14).
+    /// Whether the disk was found to be an old copy, so that votes may be missing (G14). It is durable, so that a
+    /// confirmation of the disk after the next restart does not end the abstention.
     pub lacks_votes: bool,
-    /// Set while an upgrade finishes: the cluster version that the successor of `known` may have. Until it knows that
-    /// successor, the node has pledged not to be downgraded to a release that lacks this version (G18).
+    /// Set while an upgrade finishes: the node has told the voters that it supports this cluster version, so the
+    /// successor of `known` may require it. Until it learns that successor, the node must not be downgraded to a
+    /// release that lacks the version (G18).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pledge: Option<ClusterVersion>,
 }
@@ -54,7 +60,8 @@ impl<T: Decided> AcceptorState<T> {
 #[derive(Clone, Debug)]
 pub(super) struct Acceptor<T> {
     state: AcceptorState<T>,
-    /// Whether the disk is known to hold the last vote of this node.
+    /// Whether this process knows that the disk has not been replaced since the node last ran, or that it no longer
+    /// matters. It is false after each start.
     is_confirmed: bool,
     /// The position of a value that still had no successor at some time after this process started. Every later value
     /// was therefore decided after the start.
@@ -127,7 +134,8 @@ impl<T: Decided> Acceptor<T> {
             self.state.recovery = position.recovery;
         }
 
-        // If the value was decided after this process started, no forgotten vote can concern its successor (G14).
+        // A value that follows `without_successor` in the same recovery was decided after this process started. No
+        // forgotten vote can concern its successor, so the node votes again (G14).
         if let Some(earlier) = self.without_successor
             && earlier.recovery == position.recovery
             && earlier.epoch < position.epoch
@@ -198,7 +206,8 @@ impl<T: Decided> Acceptor<T> {
     /// A node agrees even if its disk lacks votes. The recovery's value does not exist yet, so the node cannot have
     /// voted on its successor.
     fn on_recover(&mut self, after: Position, recovery: RecoveryId) -> DecisionResponse<T> {
-        // The recovery must start from the latest value that any survivor knows.
+        // The recovery must start from the latest value that any survivor knows. If this node has a later one than the
+        // proposer, it responds with that value instead of agreeing.
         let known = self.state.known.position();
         if known.compare(after) == Ok(Ordering::Greater) {
             return self.known_response();
@@ -213,7 +222,8 @@ impl<T: Decided> Acceptor<T> {
         }
 
         self.state.recovery = recovery;
-        // The recovery's value is decided only after this agreement, so learning it lets this node vote again.
+        // The recovery's value is decided only after this agreement, so learning it may end this node's abstention.
+        // `learn` recognises that value as one in the new recovery with an epoch above that of `after`.
         self.note_without_successor(Position { recovery, ..after });
         DecisionResponse::Accepted
     }

@@ -5,19 +5,24 @@
 //! the node works in vain.
 //!
 //! So reads, writes, transactions and listings each have a [`Backlog`], which counts the requests that the coordinator
-//! is working on. A handler is admitted to it before calling the coordinator, and reports the result afterwards. From
-//! these reports the backlog measures the node's *pace*: how many bytes it completes in how much time.
+//! is working on. A handler calls `admit` before it calls the coordinator, and `end` afterwards. Each `end` measures
+//! the node's throughput, its *pace*: the bytes that the node has completed while that request was in flight.
 //!
-//! Many requests in flight are not necessarily a queue: a disk with slow syncs commits any number of writes together.
-//! So nothing is refused until a request has actually come close to the timeout. From then on, the node admits what it
-//! can complete in time at its present pace, until it has refused nothing for a while.
+//! For example, the timeout is 3 s, of which a request is allowed two thirds, or 2 s:
 //!
-//! Large writes can fill the queues of disks and peers before any of them is late. A write that finds such a queue full
-//! may already be on another replica, so its outcome is unknown. So it is better to refuse the write here, before it
-//! begins.
+//! 1. As long as no request takes 2 s, none is refused for its timeout. Many requests in flight are not necessarily a
+//!    queue, because a disk with slow syncs commits any number of writes together.
+//! 2. A request takes 3 s, in which the node completes 6 MB. At this pace it completes 4 MB in the allowed 2 s.
+//! 3. So new requests are refused while 4 MB or more are queued. This rule ends about 10 s after the last slow request
+//!    or refusal.
 //!
-//! A request is *overtaken* if it is still in flight when another request completes quickly. Overtaken requests do not
-//! count as queued, because they wait for something of their own, such as a missing replica.
+//! A second rule limits the bytes of large writes, which can fill the queues of disks and peers before any of them is
+//! late. A write that finds such a queue full may already be on another replica, so its outcome is unknown. It is
+//! better to refuse the write here, before it begins.
+//!
+//! Not every request in flight counts as queued. If some request completes quickly, there is evidently no long queue.
+//! The requests that are still in flight are then *overtaken*: they wait for something of their own, such as a missing
+//! replica, and both rules ignore them.
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +51,7 @@ const TIMEOUT_SHARE: f64 = 2.0 / 3.0;
 const CLOSE_SHARE: f64 = 0.9;
 /// A request that is completed within this time has overtaken all that are still in flight.
 const FAST: Duration = Duration::from_millis(250);
-/// How long the node remembers that requests were slow, unless it has to refuse some.
+/// How long the node remembers its slowest request. Refusals extend this time.
 const SLOWEST_LASTS: Duration = Duration::from_secs(10);
 
 /// The requests of one kind that this node coordinates for its clients.
@@ -138,8 +143,8 @@ impl Backlog {
         self.0.lock().is_short()
     }
 
-    /// Admits a request unless it would probably fail. It is always admitted if little is in flight, or if it is the
-    /// only request of its access token.
+    /// Admits a request unless it would probably fail. It is always admitted if little is in flight, or if its access
+    /// token has no other request in flight.
     pub(super) fn admit(self: &Arc<Self>, work: RequestWork, client: &Client) -> Option<Admitted> {
         let mut state = self.0.lock();
 
@@ -189,7 +194,7 @@ impl BacklogState {
             return false;
         }
 
-        // For example, a node that has completed 6 MB in 3 s completes 4 MB in an allowed time of 2 s.
+        // The bytes that the node completes in the allowed time, at its present pace.
         let bytes_in_time = self.pace.bytes as f64 * allowed.div_duration_f64(self.pace.took);
         queued_bytes as f64 >= bytes_in_time
     }
@@ -210,8 +215,8 @@ impl BacklogState {
 
     /// Keeps `slowest` from expiring while the node has to refuse requests.
     fn note_refusal(&mut self, work: RequestWork) {
-        // Ignore the refusal if its timeout is well below `slowest`. Such a client may be refused all day, which does
-        // not show that the node is still too slow for other clients.
+        // A client whose timeout is well below `slowest` may be refused all day. That does not show that the node is
+        // still too slow for other clients, so it extends nothing.
         if !comes_close(work.timeout(), self.slowest) {
             return;
         }

@@ -5,8 +5,10 @@
 //! whether the edit needs the copies of other replicas, and which entries it replaces. It can also apply an edit to
 //! plain JSON text.
 //!
-//! A document is stored as a sorted list of *entries*, each with a path, a `Kind` and a dot. A *field* is an entry that
-//! contributes to the JSON. `Fields` is the body of a request in the same form.
+//! A document is stored as a list of *entries*, sorted by path and then by `Kind`. Each has the dot of the write that
+//! made it. `{"a":{"b":1}}` has an entry of the kind `Object` for `/a`, and a value for `/a/b`. Such entries, which
+//! make up the JSON, are *fields*. The others hold metadata and bookkeeping, such as the *head* that each write leaves,
+//! with the document's TTL and the time when that TTL was set. `Fields` is the body of a request in the same form.
 
 use std::ops::Range;
 
@@ -89,8 +91,9 @@ impl Edit {
 
     /// The time at which the edit counts as happening. That is usually `now_us`.
     ///
-    /// But if a node with a faster clock has told the client that the document has expired, it must have expired here
-    /// too. Otherwise the old fields would live on beside those of a client that has started afresh (D4).
+    /// The exception is a document that expires at 10:00:00, when this node's clock shows 09:59:59, and a node with a
+    /// faster clock has already told the client that it has expired. The edit then counts as happening at 10:00:00.
+    /// Otherwise the client would start afresh, and find the old fields living on beside its new ones (D4).
     pub(crate) fn time(&self, held: &Object, now_us: u64) -> u64 {
         let expires_us = held.siblings.first().map_or(0, |version| version.metadata.expires_us);
         let expires_soon = (now_us..=now_us.saturating_add(CLOCKS_APART_US_MAX)).contains(&expires_us);
@@ -100,8 +103,11 @@ impl Edit {
         now_us
     }
 
-    /// Whether a blind write has missed something in `other` that it would have replaced. `written` is the object as
-    /// that write has left it.
+    /// Whether another replica's copy, `other`, has something that this blind write should have replaced, but has not
+    /// seen. `written` is the object that the write has produced.
+    ///
+    /// For example, a patch sets `/a`, and `other` has a value at `/a` that the coordinator lacked. That value would
+    /// survive the merge as a concurrent one. An unseen value at `/b` does not matter.
     pub fn has_missed(&self, written: &Object, other: &Object) -> bool {
         let entries = other.as_document().entries.to_vec();
         let is_unseen = |entry: &Entry<'_>| !written.context.contains(entry.dot);
@@ -114,8 +120,9 @@ impl Edit {
             return false;
         }
 
-        // A node with a faster clock may have set a TTL before this write began. The TTL that was set last wins, so
-        // that TTL would win against this write's.
+        // This write sets the TTL, and the TTL with the latest timestamp wins. So the write has also missed an unseen
+        // TTL with a later timestamp than its own, which a node with a faster clock may have set before this write
+        // began.
         let own_set_at = written.entries().iter().find_map(|entry| ttl_set_at(&entry));
         entries.iter().any(|entry| ttl_set_at(entry) > own_set_at && is_unseen(entry))
     }
@@ -127,8 +134,8 @@ impl Edit {
             return Ok((patched, None));
         }
 
-        // The text is written into a scratch document, which is then edited and rendered. Each write takes two
-        // counters.
+        // The text is written into a scratch document, which is then edited and rendered as JSON again. An `Author`
+        // supplies the dots of a write. Each write takes two: one for its fields, and one for its head.
         let metadata = Metadata::default();
         let stable = CausalContext::default();
         let author_at = |counter| Author::new(Dot { actor: ActorId(1), counter }, &metadata, &stable);
@@ -166,8 +173,8 @@ impl Edit {
     }
 }
 
-/// When the TTL in a *head* was set. A head is the entry that stands for a whole write. `None` for any other entry, and
-/// for the head of a delete.
+/// When the TTL in a head was set. `None` for any other entry, and for the head of a delete, which has a kind of its
+/// own.
 fn ttl_set_at(entry: &Entry<'_>) -> Option<u64> {
     if entry.kind != Kind::Head {
         return None;

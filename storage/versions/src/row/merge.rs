@@ -1,17 +1,21 @@
 //! Merges an object from another node into this replica's row.
 //!
-//! The store calls [`merge`] for replicated writes, hints, repairs and partition copies. It adds two things to
-//! [`Object::merge`]:
+//! The store calls [`merge`] for replicated writes, hints, repairs and partition copies. Beyond [`Object::merge`], it
+//! reports whether one side already had everything (*dominates* the other), so that the store can skip the write or the
+//! encoding. And it keeps deleted values from coming back:
 //!
-//! - It keeps out versions that were replaced so long ago that the row no longer shows it. For that it uses the
-//!   partition's stable context: the writes that every replica has seen.
-//! - It reports whether one side already had everything, so that the store can skip the write or the encoding.
+//! 1. A value is written with the dot A:5, and a hint for replica B stays behind on some node.
+//! 2. The value is deleted. All replicas see the delete, and reap the row with its tombstone.
+//! 3. The hint arrives at B, which has no row that could show that A:5 was replaced.
 //!
-//! While a node copies a partition, it does not yet have the rows that the stable context refers to. So it refuses an
-//! old object that may have been replaced. If that object is still current, the copy will bring it. The file also has
-//! `learn`, which merges what a coordinator has read into the row before a client's write.
+//! B drops the value all the same, because of the partition's *stable context*: the writes that every replica has seen.
+//! If that covers A:5, B once had the value. Since its row lacks it, it was replaced.
 //!
-//! One object *dominates* another if merging the other into it would change nothing.
+//! This reasoning fails on a new replica that is still copying the partition, where the row may just not have arrived.
+//! Such a node can neither drop nor store the value, so it refuses it (`Refusal::Late`). If the value is still current,
+//! the copy brings it.
+//!
+//! `learn` applies the same rules to what a coordinator has read from other replicas before a client's write.
 
 use rondo_ring::ReplicationFactor;
 use rondo_simulation::mutant;
@@ -45,7 +49,8 @@ pub enum MergeSender {
         /// The round that it leads.
         round: Round,
     },
-    /// A node that knows that a majority has this version of a register (a linearizable key).
+    /// A node that knows that a majority has accepted this version of a register (a linearizable key). It need not be
+    /// the leader, and the key may have later versions.
     Witness,
 }
 
@@ -154,14 +159,11 @@ pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &WriteFacts<'_>) -
     Ok(true)
 }
 
-/// Whether the versions of an object may have been replaced, although this node cannot tell yet.
+/// Whether this node is copying the partition, and cannot tell yet if the incoming versions were replaced.
 ///
-/// 1. A value is deleted, and all replicas reap its row.
-/// 2. A new replica begins to copy the partition, and gets the value from an old hint.
-/// 3. No tombstone will ever arrive, so clients would read the value again.
-///
-/// `expected` is the stable context that will hold after the copy. It is safe to refuse the versions that it covers: if
-/// they were not replaced, the copy brings them.
+/// `expected` is the stable context that will hold after the copy, or `None` without a copy. The doubt arises if it
+/// covers all incoming versions, and the row has not seen them all. Refusing them is safe: every old replica has seen
+/// them, so the copy brings those that were not replaced.
 fn may_be_replaced(incoming: &Object, held: Option<&Object>, expected: Option<&StableContext>) -> bool {
     let Some(expected) = expected else { return false };
     let is_old = incoming.dots().all(|dot| expected.seen.contains(dot));
@@ -176,13 +178,11 @@ struct Trimmed {
     incoming: bool,
 }
 
-/// Removes the incoming versions that were replaced here long ago. Also removes the storage instances that no longer
-/// write from the contexts of both objects.
+/// Trims both objects with the help of the stable context, before they are merged:
 ///
-/// 1. A value is deleted, every replica sees the delete, and the row is reaped.
-/// 2. A hint or an old disk brings the value back.
-/// 3. Only the stable context still shows that this replica has seen the value. Without it, clients would read the
-///    value again.
+/// - `drop_replaced` removes the incoming versions that the stable context covers and the row lacks.
+/// - `forget_actors` shrinks the context of its first argument, by removing storage instances that will never write
+///   again. It removes no version.
 fn drop_settled(row: &mut Row, incoming: &mut Object, sender: MergeSender, stable: &StableContext) -> Trimmed {
     if mutant("takes what was replaced") {
         return Trimmed::default();
@@ -190,10 +190,10 @@ fn drop_settled(row: &mut Row, incoming: &mut Object, sender: MergeSender, stabl
 
     // Whether a version must have been replaced if the stable context covers it and the row lacks it.
     let absent_means_replaced = match (&*row, sender) {
-        // The row lacks the version because it is damaged, or has not been copied yet. Dropping the version could lose
-        // an acknowledged write.
+        // No: the row may lack the version only because it is damaged, or has not been copied yet. Dropping the version
+        // could lose an acknowledged write.
         (Row::Unreadable, _) | (_, MergeSender::Source) => false,
-        // Not if the row already holds a register: `Object::merge` keeps the later of two register versions anyway.
+        // If the row holds a register's version, there is no need to guess: `Object::merge` keeps the later of the two.
         (Row::Found(held), MergeSender::Leader { .. } | MergeSender::Witness) => held.register().is_none(),
         (Row::Found(_), MergeSender::Any) | (Row::Missing, _) => true,
     };

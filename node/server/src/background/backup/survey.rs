@@ -5,7 +5,11 @@
 //! roots. So a backup waits for other nodes a few times instead of once for each partition, and it can skip the
 //! partitions that are empty or unchanged.
 //!
-//! The node that receives the request ([`Backups::survey`]) splits it among the sources ([`Backups::own_survey`]).
+//! For example, a backup asks n1 to survey the partitions 0 to 3:
+//!
+//! 1. n1 chooses a source for each ([`Backups::survey`]): itself for 0 and 1, and n2 for 2 and 3.
+//! 2. Both nodes catch up in their two partitions, and read the roots ([`Backups::own_survey`]).
+//! 3. n1 returns the four results in order. A root of 0 means that the partition is empty.
 //!
 //! Throughout, `without` lists the regions that the backup leaves out, because they are out of reach.
 
@@ -27,9 +31,12 @@ pub(super) fn has_surveys(view: &View) -> bool {
 }
 
 impl Backups {
-    /// Returns the source and the Merkle root (`digest`) of each partition, or `None` where no replica has caught up.
-    /// The backup then requests that partition's pages anyway, which tries all replicas and reports the error.
+    /// Returns the source and the Merkle root (`digest`) of each partition.
+    ///
+    /// A result is `None` if the source has failed to catch up, or the cluster version has no surveys. The backup then
+    /// requests that partition's pages anyway, which tries all replicas and reports any error.
     pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<PartitionSurvey>>, BackupError> {
+        // The survey runs on the control thread, which owns the connections to the other nodes.
         let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(request)));
         // Without a result, this node is stopping.
         survey.await.map_err(|_| BackupError::NotServing)?
@@ -86,10 +93,14 @@ impl Backups {
         } else {
             BackupRequest::SurveyWithout(partitions, without)
         };
+        // A survey has the same time limit as the first page of a partition.
         self.ask(source, &request, FIRST_PAGE_LIMIT).await
     }
 
-    /// Catches up in these ascending partitions, without the members of some regions, and returns a result for each.
+    /// Surveys these ascending partitions with this node as their source.
+    ///
+    /// Returns `None` if the whole survey has failed: this node is busy or too slow, its disk hangs, or a bucket is
+    /// being converted. A single result is `None` if this node cannot be the source of that partition.
     pub(super) async fn own_survey(
         &self,
         partitions: Vec<PartitionId>,
@@ -107,15 +118,16 @@ impl Backups {
         // A survey counts against the limit on pages that are read at the same time.
         let _permit = self.pages.try_acquire().ok()?;
 
-        // Give up during a conversion, because a bucket lacks keys while it is being converted to another mode. This
-        // timestamp is `None` then, and changes with each conversion, so it is compared again below.
+        // Give up while a bucket is being converted to another mode, because it lacks keys then. The timestamp is
+        // `None` during a conversion and differs after it, so comparing it again below reveals one that ran in between.
         let converted_us = self.parts.buckets.last_conversion_us()?;
 
-        // This node can serve a partition if it is a replica for every bucket, and is not waiting for a refill. After
-        // catching up, `synced` has the replicas whose writes it has fetched. A partition with too few is dropped.
+        // This node can serve a partition if it is a replica for every bucket, and is not waiting for a refill.
         let servable = self.servable_partitions(&partitions, without);
         let catching_up = timeout(WORK_MAX, self.catch_up(&view, &servable, without));
         let Ok(Ok(mut synced)) = catching_up.await else { return None };
+        // `synced` has, for each partition, the replicas whose writes this node now has. Keep the partition only if
+        // they are at least half of its replicas, and so have every write that a majority has acknowledged.
         synced.retain(|partition, replicas| self.check_replicas(&view, *partition, replicas, without).is_ok());
 
         let store = self.parts.store.clone();

@@ -1,16 +1,21 @@
 //! Computes the catalogue edits that move a conversion from step to step.
 //!
 //! A conversion gives a bucket with data another *kind* (plain values, documents or registers), or its registers
-//! another N. The bucket is *closed* to clients until the last step. In `Draining`, earlier writes finish. In
-//! `Copying`, the keys go to a temporary *staging bucket*, in batches called *pages*. In `Filling`, they are written
-//! back, and in `Cleaning` the staging bucket is deleted.
-//!
-//! An edit reads the latest entries, and appends to a list of writes. It is computed again if the voters decide on
-//! another edit first, so it does no I/O. The methods of [`BucketEntry`] make these transitions:
+//! another N. It copies the keys out to a temporary *staging bucket*, in batches called *pages*, and writes them back
+//! in their new form. The bucket's entry in the catalogue records the step, and the methods of [`BucketEntry`] begin
+//! the steps:
 //!
 //! ```text
-//! begin ──> Draining ──freeze──> Copying ──switch──> Filling ──open──> Cleaning ──> end
+//! method   step       what happens in the step                 clients
+//! begin    Draining   earlier writes finish                    refused
+//! freeze   Copying    the keys go to the staging bucket        refused
+//! switch   Filling    the old rows go, the keys come back      refused
+//! open     Cleaning   the staging bucket is emptied            served
+//! end      (none)                                              served
 //! ```
+//!
+//! An edit reads the latest entries, and appends to a list of writes. It is computed again if the voters decide on
+//! another edit first, so it does no I/O. `fields` are the bucket properties that the operator wants to change.
 //!
 //! `undo_if_early` and `cancel` jump to `Cleaning`. The node that runs a conversion, its *runner*, can be replaced at
 //! any time. So `freeze`, `switch`, `open` and `end` change nothing and return false unless their caller is still the
@@ -64,12 +69,13 @@ pub(super) fn converted(
 ) -> Result<Bucket, BucketError> {
     let converted = current.converted(fields).map_err(BucketError::Refused)?;
 
-    // Apply `n` again, as an ordinary change of the bucket. That changes no value, but records which properties are the
-    // bucket's own and which follow the defaults.
+    // `converted` already has the new N. Applying `n` again as an ordinary change records whether N is the bucket's
+    // own, or follows the cluster's default.
     let mut only_n = fields.clone();
     only_n.retain(|name, _| name == "n");
     let mut wanted = defaults.change_bucket(&converted, &only_n).map_err(BucketError::Refused)?;
 
+    // Record that a client has set properties of this bucket.
     wanted.state.has_properties = true;
     Ok(wanted)
 }
@@ -138,17 +144,19 @@ impl<'a> BucketEntry<'a> {
         if self.bucket.state.fence.is_some() {
             return Err(BucketError::Contended);
         }
+        // Fails if the bucket has no entry yet, and the catalogue is full.
         check_room(self.name, self.entries)?;
 
         let staging = Value::Object(entry_fields(&staging_properties(wanted.n), self.entries));
         writes.push((Conversion::staging_bucket(conversion.id), Some(staging.to_string())));
 
+        // Forget the keys that an earlier, cancelled conversion has lost.
         self.bucket.state.lost_keys = None;
         self.store(Some(conversion), writes);
         Ok(true)
     }
 
-    /// Begins the step `Copying`, in which the stores treat the bucket as fenced.
+    /// Begins the step `Copying`, in which the replicas themselves refuse writes to the bucket.
     pub(super) fn freeze(mut self, id: u64, runner: NodeId, writes: &mut Writes) -> bool {
         let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Draining) else { return false };
         self.store(Some(Conversion { step: ConversionStep::Copying, ..conversion }), writes);
@@ -167,7 +175,7 @@ impl<'a> BucketEntry<'a> {
         writes: &mut Writes,
     ) -> Result<bool, BucketError> {
         let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Copying) else { return Ok(false) };
-        // A recovery from lost members has given up most replicas of some registers, so the copy may be incomplete.
+        // If an operator has declared most replicas of some registers lost, the copy may be incomplete.
         if self.bucket.is_lost(topology) {
             return Err(BucketError::NotConvertible("the bucket has lost keys in a recovery".into()));
         }
@@ -176,8 +184,9 @@ impl<'a> BucketEntry<'a> {
         bucket.state.generation = next_generation(self.bucket.state.generation, &bucket);
         bucket.state.converted_us = Some(copied.now_us);
 
-        // The new generation has no rows, so its new N becomes its *first N*, from which later resizes start. An
-        // eventual bucket that was marked for a resize is the exception, and keeps its first N.
+        // A bucket's replicas follow from its *first N*, unless the topology records a resize to another N. The new
+        // generation has no rows to move, so its N can become the first N. The exception is an eventual bucket that was
+        // resized before (`resized_from`): only a resize may change its replicas.
         if bucket.state.resized_from.is_none() || bucket.is_linearizable() {
             self.defaults.give_first_n(&mut bucket);
         }
@@ -194,8 +203,9 @@ impl<'a> BucketEntry<'a> {
             bucket.state.widened_us = Some(copied.closed_us);
         }
 
-        // A linearizable bucket refuses requests after a recovery that lost replicas, until the loss is accepted.
-        // Earlier losses do not concern registers that are yet to be written, so they count as accepted.
+        // The topology numbers its *losses*, the recoveries that gave up most replicas of some keys. A linearizable
+        // bucket refuses requests while there is a loss above its `accepted_loss`. The losses so far cannot affect
+        // registers that are yet to be written, so they count as accepted.
         let last_loss = topology.losses().iter().max().copied().unwrap_or(0);
         bucket.state.accepted_loss = if bucket.is_linearizable() { last_loss } else { 0 };
 
@@ -247,7 +257,8 @@ impl<'a> BucketEntry<'a> {
     ) -> Result<Option<ConversionStep>, BucketError> {
         let Some(conversion) = self.bucket.state.conversion.filter(Conversion::closes_bucket) else { return Ok(None) };
 
-        // In this step the old rows are gone, so the keys that have not been written back would be lost.
+        // In this step the old rows are gone, so the keys that have not been written back would be lost. `Harmless`
+        // means that the operator has not agreed to that.
         if conversion.step == ConversionStep::Filling {
             if cancellation == Cancellation::Harmless {
                 return Err(BucketError::NotConvertible(format!(
@@ -266,7 +277,8 @@ impl<'a> BucketEntry<'a> {
         Ok(Some(conversion.step))
     }
 
-    /// Publishes the progress of a step, and shows that its runner is alive.
+    /// Publishes the progress of a step, and shows that its runner is alive. `known` is the conversion as the runner
+    /// last saw it. Nothing is written if the step or the runner has changed since.
     pub(super) fn report(mut self, known: &Conversion, progress: Progress, writes: &mut Writes) {
         let Some(mut conversion) = self.expected_conversion(known.id, known.runner, known.step) else { return };
 
@@ -299,7 +311,8 @@ impl<'a> BucketEntry<'a> {
         if is_as_expected { Some(conversion) } else { None }
     }
 
-    /// Gives the watches from before this time a gap, because every key now has another ETag.
+    /// Restarts the change feed at this time, because every key now has another ETag. A watch from before then gets a
+    /// gap event.
     fn restart_watches(&mut self, now_us: u64) {
         let has_feed = self.bucket.keep_changes.is_some();
         let state = &mut self.bucket.state;

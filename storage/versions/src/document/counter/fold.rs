@@ -1,15 +1,25 @@
-//! Folds old tallies of a counter into one, so that the counter does not grow for ever.
+//! Merges the old per-instance sums of a counter into one, so that the counter does not grow for ever.
 //!
-//! Each storage instance adds its increments to a tally of its own, and the increments in one tally are a *run*. A node
-//! that crashes takes a new instance, so every crash can leave another tally behind. An increment folds these tallies
-//! once there are too many.
+//! A counter is a number in a document. Each storage instance adds its increments to a sum of its own, a *tally*. The
+//! increments in one tally are a *run*. A node that crashes takes a new instance, so every crash can leave a tally
+//! behind that never changes again. Once there are too many, the next increment *folds* them: it keeps the oldest, and
+//! replaces the others with one entry, the *carry*. With four tallies, for brevity:
 //!
-//! Only tallies that all replicas hold in their final state are folded. The oldest one stays, and an entry called a
-//! **carry** adds the sum of the others to it. So a concurrent write that removes the counter also ends the carry.
+//! ```text
+//! before:  A = 5,  B = 2,  C = 3,  D = 1 (still in use)     counter = 11
+//! after:   A = 5 with a carry of 5,  D = 1                  counter = 11
+//! ```
 //!
-//! Two replicas can fold at the same time. Each folds the tallies in its *stable* context: the writes that it knows
-//! every replica to have seen. One of the two contexts includes the other. So the carry with the most runs includes
-//! everything that the other carries have, and only that carry counts.
+//! The carry counts only as a part of A. So if a concurrent write resets the counter, and thereby removes A, the carry
+//! stops counting too.
+//!
+//! Only tallies that all replicas hold in their final state are folded. A replica knows that from its *stable* context:
+//! the writes that it knows every replica to have seen. If two replicas fold at the same time, one of their contexts
+//! includes the other. So the carry with the most runs includes everything that the other has, and only that one
+//! counts.
+//!
+//! A `Counter` is the decoded entries of one counter, and a `Draft` is the document while a write changes it. A *dot
+//! counter* is something else: the number in a write's dot, which tells when the write was made.
 
 use rondo_simulation::reached;
 
@@ -19,8 +29,8 @@ use crate::document::entries::{Entry, Kind};
 use crate::wire::{from_zigzag, zigzag};
 use crate::{ActorId, Dot};
 
-/// How many tallies of ended runs a counter keeps before it folds them. Folds should be rare, because a client whose
-/// context is from before a fold cannot set the counter.
+/// How many final tallies a counter keeps before it folds them. Folds should be rare: folded tallies can only be
+/// removed together, so a client that has seen only some of them cannot reset the counter.
 const ENDED_MAX: usize = 6;
 
 /// A decoded entry of [`Kind::Carry`].
@@ -34,6 +44,7 @@ pub(super) struct Carry<'a> {
     runs: u64,
     /// The highest dot counter in those runs.
     upto: u64,
+    /// The sum that the carry adds to the oldest tally.
     pub(super) total: i64,
 }
 
@@ -45,12 +56,13 @@ impl<'a> Carry<'a> {
 }
 
 impl<'a> Counter<'a> {
-    /// The carry that counts for a run.
+    /// The carry that counts for a run: the one with the most folded runs. `rank` breaks a tie.
     pub(super) fn carry_of(&self, run: RunId) -> Option<&Carry<'a>> {
         self.carries.iter().filter(|carry| carry.run == run).max_by_key(|carry| (carry.runs, carry.entry.rank()))
     }
 
-    /// Whether the increment with this dot counter may have been folded.
+    /// Whether the increment with this dot counter may be part of a carry that still counts. A carry records only a
+    /// range of dot counters, so the result can be true for an increment that was never folded.
     pub(super) fn may_carry(&self, counter: u64) -> bool {
         self.carries.iter().any(|carry| (carry.run.origin..=carry.upto).contains(&counter) && self.has_run(carry.run))
     }
@@ -59,7 +71,8 @@ impl<'a> Counter<'a> {
 impl<'a> Draft<'a> {
     /// The tallies whose runs have ended, the oldest first. Empty unless there are enough of them for a fold.
     pub(super) fn due_for_fold(&self, counter: &Counter<'a>) -> Vec<Tally<'a>> {
-        // `life.has` is false for a tally that has expired with an earlier document of this key.
+        // If the document has expired and was created again, it can still store tallies from before. They do not count,
+        // and `life.has` is false for them.
         let is_foldable = |tally: &Tally<'_>| self.life.has(&tally.entry) && self.is_final(tally, counter);
         let mut ended: Vec<_> = counter.tallies.iter().copied().filter(is_foldable).collect();
         if ended.len() <= ENDED_MAX {
@@ -75,12 +88,13 @@ impl<'a> Draft<'a> {
         if !self.author.is_stable(&tally.entry) {
             return false;
         }
-        // `author` is the instance that is writing, and its `gone` lists the instances that will never write again. Any
-        // other instance must have begun a later run, and all replicas must have seen that.
+        // `author` describes what the writing node knows. `gone` lists the instances that will never write again.
         if self.author.gone.contains(&tally.run.actor) {
             return true;
         }
 
+        // An instance that still writes adds only to its latest run. So the tally is also final if all replicas have
+        // seen the first increment of a later run of the same instance (`follows`).
         let mut later_runs = counter.tallies.iter().map(|other| other.run).filter(|run| run.follows(tally.run));
         later_runs.any(|run| self.author.stable.contains(Dot { actor: run.actor, counter: run.origin }))
     }
@@ -90,8 +104,9 @@ impl<'a> Draft<'a> {
         let ended = self.due_for_fold(counter);
         let Some((oldest, others)) = ended.split_first() else { return };
 
-        // The carry sums what is left of each tally (`left_of`): its total, minus duplicate increments and the part
-        // that resets have removed. `taken` records those resets, so all replicas must have seen it too.
+        // The carry sums what each tally contributes (`left_of`): its total, minus duplicate increments, and minus the
+        // part that resets have removed. The `taken` entries record those resets. All replicas must have seen them, or
+        // they would compute different carries.
         let is_agreed = counter.taken.iter().all(|taken| self.author.is_stable(&taken.entry));
         if !is_agreed {
             return;
