@@ -1,15 +1,27 @@
-//! Opens a regular connection of a channel (the queue of one traffic class to one peer), and decides how long queued
-//! operations wait for it. The channel's task calls [`Channel::connect`] when it has work but no connection.
+//! Opens a connection to a peer, and decides how long queued operations wait for it.
 //!
-//! While the attempt runs, this file watches for two conditions:
-//! - The handshake is *late*: the peer has accepted the TCP connection, but a step has missed its time limit. Queued
-//!   operations stop waiting, but the handshake continues, because a new one would only add to the peer's load (P9).
+//! A *channel* is the queue of one traffic class to one peer. Its task calls [`Channel::connect`] when it has work but
+//! no connection. Operations should survive a quick reconnect, but should fail fast if the peer is gone, so that their
+//! requests turn to other replicas.
+//!
+//! They keep waiting, up to their own deadlines, while nothing has failed or the channel has another connection.
+//! Otherwise, with the default `reconnect_patience` and a near peer:
+//!
+//! | time since the call | the operations |
+//! |---|---|
+//! | up to 100 ms (`refuse_from`) | wait |
+//! | up to 400 ms (`refuse_alive_from`) | wait if the peer has shown life on another connection, or else are refused |
+//! | later | are refused |
+//!
+//! The attempt continues all the same. Two things can happen to it:
+//!
+//! - The handshake is *late*: the peer has accepted the TCP connection, but a step has missed its time limit. That
+//!   counts as a failure, but the handshake continues, because a new one would only add to the peer's load (P9).
 //! - The attempt *seems lost*: it makes no progress, although the peer is active on other connections. It is replaced,
 //!   because the operating system retransmits its packets at growing intervals. Each replacement gets twice the time,
 //!   so one of them succeeds if the peer is merely slow.
 //!
-//! The *regular* connections are the fixed number that each channel has, as opposed to temporary ones for a far or slow
-//! peer. A peer's *distance* is its round trip time if it is far away, and otherwise zero.
+//! A peer's *distance* is its round trip time if it is far away, and otherwise zero. It lengthens all these times.
 
 use tokio::time::{Instant, timeout};
 
@@ -40,18 +52,19 @@ impl Channel {
         // The queue is broken if its last connection, or its last attempt to connect, has failed.
         let mut has_failed = self.queue.is_broken();
 
-        // The peer's statistics count the handshake as a batch that awaits its response, until the handshake is late.
+        // The peer's statistics count the handshake as a batch that awaits its response, so that a silent peer is
+        // noticed. `None` once the handshake is late.
         let mut in_flight = Some(InFlightBatch::new(&self.stats, self.class));
 
         let mut lost_after = patience * SLOW_CONNECT_FACTOR;
 
-        // After a failure, operations are refused from `refuse_from` if the peer is silent, and from
-        // `refuse_alive_from` even if it shows signs of life.
+        // These are the two limits in the table above.
         let mut refuse_from = Instant::now() + patience;
         let refuse_alive_from = refuse_from + lost_after;
         let began = self.stats.now();
 
         loop {
+            // Wait for the attempt, but check the queue at every `TICK`.
             if let Ok(opened) = timeout(TICK, &mut opening.result).await {
                 return opened;
             }
@@ -76,6 +89,7 @@ impl Channel {
             }
 
             if opening.steps.seems_lost(&self.stats, lost_after) {
+                // This drops the old attempt. The operations get `patience` again to wait for the new one.
                 opening = self.open()?;
                 lost_after *= 2;
                 refuse_from = now + patience;

@@ -4,8 +4,11 @@
 //! The server regularly gives it a [`Sample`] from here, and carries out its actions through the [`Sampler`]. Nothing
 //! is decided in this file.
 //!
-//! A *probe* is a small operation that is sent only to measure a peer. A node's *pace* is the time that it currently
-//! takes for one kind of [`WorkKind`]: to respond, or to sync its disk.
+//! Operations travel to a peer in *batches*, and their response times provide most measurements. Where those are not
+//! enough, the monitor asks for a *probe*, a small operation that is sent only to measure a peer. For example, it finds
+//! a peer late in one sample, calls for a probe, and gets the result in the `answers` of a later sample.
+//!
+//! A node's *pace* is the time that it currently takes for a [`WorkKind`]: to respond (`Answer`), or to sync its disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,8 +69,8 @@ impl Sampler {
             this,
             now,
             cluster_version: self.network.identity().cluster_version(),
-            // How long this process has recently been kept from running. It is read last, so that it includes any pause
-            // that has lengthened the other times.
+            // A node's own time to respond is how long its process has recently been kept from running. It is read
+            // last, so that it includes any pause that has lengthened the other times.
             recent_pause: self.network.own_times().pace(WorkKind::Answer),
             disk,
             totals: None,
@@ -81,9 +84,12 @@ impl Sampler {
 
     /// The measurements of one peer.
     ///
-    /// Its *distance* is the round trip to it, or zero if it is near. Its *lateness* is the wait of its oldest
-    /// unanswered batch, minus what the distance accounts for. It is *failing* if a batch is overdue or its last
-    /// contact failed, and *silent* if it is failing for a reason other than a slow disk.
+    /// - `distance`: the round trip to it, or zero if it is near.
+    /// - `waited`: how long its oldest unanswered batch of a class has waited, minus what the distance accounts for.
+    /// - `is_failing`: a batch is overdue, or its last contact has failed.
+    /// - `is_silent`: it is failing for a reason other than a slow disk.
+    /// - `says_it_is_stuck`: its own flag from `announce_stuck`.
+    /// - `sustained_write_time`: how long its writes have kept taking, apart from single outliers.
     fn sample_peer(&self, node: NodeId, stats: &PeerStats) -> PeerSample {
         let traffic = Traffic::ALL
             .map(class_of)
@@ -121,6 +127,7 @@ impl Sampler {
             return now.saturating_sub(since);
         }
 
+        // Those have finished, so watch the writes that are in flight now.
         let writes = store.earlier_writes();
         self.writes = if store.are_done(writes) { None } else { Some((writes, now)) };
         Duration::ZERO
@@ -144,6 +151,7 @@ impl Sampler {
             answers.lock().push(ProbeResult { probe, took, is_full });
         });
 
+        // Only the response time matters, so any key will do.
         let key = Key::new("probe", "probe").expect("invariant: this is a valid key");
         self.peers.send_probe(probe.node, probe.work, &key, reply);
     }

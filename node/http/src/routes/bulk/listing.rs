@@ -12,8 +12,9 @@
 //! pages, and `response` renders them. `watched` handles `watch=true`, and `hits` the extra steps of an index query.
 //! Bulk deletes use a [`ListingRequest`] too, to find their keys.
 //!
-//! With `watch=true`, the response also has a *watch id*, from which a watch reports the writes that the listing may
-//! have missed.
+//! With `watch=true`, the response also has a *watch id*. A client lists the bucket, and then starts a watch from that
+//! id, which reports every write that the listing may have missed. If the node cannot promise that, it gives an id from
+//! which the watch begins with a gap event.
 
 mod count;
 mod hits;
@@ -104,6 +105,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let Call { state, parts, rest, id, timing, permit, .. } = call;
     let bucket = path::bucket(rest)?;
     let client = Client::of(&parts.extensions);
+    // A stream outlives this handler, so it takes over the request's admission permit.
     let admitted = std::mem::take(permit);
 
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
@@ -117,6 +119,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let with_values = query.has("values");
     let accepts_ndjson = accepts_lines(&parts.headers);
     let is_stream = accepts_ndjson || with_values;
+    // The cursor of a watched listing carries its watch id, so later pages are watched too.
     let is_watched = query.has("watch") || listing.scope.watch_id.is_some();
 
     if with_values {
@@ -126,21 +129,24 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
         listing.values = Some(form);
         listing.loads_values = true;
     }
+    // A dump or a watched copy must not miss an acknowledged key.
     if with_values || is_watched {
         listing = listing.with_a_majority(state);
     }
     let subscription = if is_watched { Some(listing.prepare_watch(state, &query, &headers).await?) } else { None };
 
-    // `preferred_r` is an R that the first page tries to reach, before it falls back to the request's own R. Reading
-    // that page clears it.
+    // For a group, `with_a_majority` has only made the majority the `preferred_r`, which the first page tries before it
+    // falls back to the request's own R. Reading that page clears the field, so it is saved for the check below.
     let preferred_r = listing.options.preferred_r;
     let paging = if is_stream || is_count { Paging::AllPages } else { Paging::OnePage };
+    // A query is retried here while its index is being built.
     let first = listing.first_page_once_indexed(state, paging, timing).await?;
 
     // The quorum behind the page: how many nodes have responded, and whether one was a fallback.
     let votes = first.votes;
     if is_watched {
-        // If the page may lack an earlier write, the client gets an id from which its watch begins with a gap.
+        // If the first page has had to do with too few replicas, it may lack an earlier write that no watch would
+        // report. This then replaces the watch id with one that leads to a gap.
         listing.force_gap_if_incomplete(state, preferred_r, votes);
     }
     let watch_id = listing.scope.watch_id;

@@ -9,14 +9,16 @@
 //!
 //! Both go out through `send`, which reads their keys if necessary (`reads`) and renders them (`text`).
 //!
-//! Each event carries an *id*, from which the client can resume at any node. While a replica is down, the id stays
-//! behind, because that replica may have earlier changes. So the client's *position* is the id, plus a cursor for how
-//! far it has read the other replicas' change feeds. If writes may have been lost, the client gets a `gap` event, and
-//! has to list the bucket.
+//! Each event carries an *id*, a time in µs up to which the client has all events. The client can resume from it at any
+//! node. If writes may have been lost, the client gets a `gap` event, and has to list the bucket.
 //!
-//! Only a few watchers may catch up at a time, so they take *turns*. A *comment* is a message without an event, which
-//! keeps the connection alive and tells the client the latest id. With `once=true`, the response ends after the
-//! catch-up.
+//! The id can lag behind what was sent. Say a client resumes from 100 while replica C is down, and gets the changes up
+//! to 180 from the feeds of A and B. C may have a change at 150 that they lack, so the id stays behind. The client's
+//! *position* is therefore the id plus a cursor, here at 180, which spares it from reading A and B again.
+//!
+//! Catching up takes memory, so only a few watchers may do it at a time, and they take *turns*. A *comment* is a
+//! message without an event, which keeps the connection alive and tells the client the latest id. With `once=true`, the
+//! response ends after the catch-up.
 
 mod catch_up;
 mod live;
@@ -58,7 +60,7 @@ struct Watcher {
     /// Reads the keys of events where necessary. It also holds the bucket, the client and the server's state.
     reader: KeyReader,
     prefix: String,
-    /// The ring token of the group that contains all keys with the prefix, if there is such a group.
+    /// If the bucket is grouped and the prefix lies within one partition key: the ring token of that group.
     group: Option<Token>,
     /// Whether the client has asked for an event when a value expires.
     with_expiries: bool,
@@ -71,9 +73,11 @@ struct Watcher {
     /// What the last catch-up has sent, so that the same events are not sent again when they arrive live.
     recently_sent: Option<RecentlySent>,
     /// Set while the client's id must not advance, because a replica was down when the client caught up from the change
-    /// feed. Once the subscription's id has passed this one, the watcher catches up again.
+    /// feed. It is the id that the subscription had then. Once the subscription has passed it, the watcher catches up
+    /// again.
     id_held_until: Option<u64>,
-    /// When the bucket's last conversion to another mode ended, as of the beginning of this watch.
+    /// When the bucket's last conversion to another mode ended, as of the beginning of this watch. If that changes, the
+    /// watch ends.
     converted_us: Option<u64>,
 }
 
@@ -135,6 +139,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     rondo_host::spawn(contained("a watch", async move {
         let mut watcher = watcher;
         watcher.begin(&subscription, after).await?;
+        // `follow` sends live events until the watch ends.
         if is_once { watcher.send(text::end(watcher.position.id)).await } else { watcher.follow(subscription).await }
     }));
     Ok(response)

@@ -3,10 +3,10 @@
 //! All of them take the same steps:
 //!
 //! 1. Check the request, which yields `request` (the key, its bucket and the options) and any condition.
-//! 2. Reserve memory and read the body. Afterwards the access token is checked again, because it may have been revoked
-//!    during a long upload, and the timeout restarts, because the upload does not count towards it.
-//! 3. Turn an `If-Unmodified-Since` header into a condition, which takes a read of the key.
-//! 4. Build a [`Write`] from an [`Operation`], and pass it to [`write::answer`].
+//! 2. Reserve memory and read the body. Afterwards `client.confirm` checks the access token again, because it may have
+//!    been revoked during a long upload, and the timeout restarts, because the upload does not count towards it.
+//! 3. Turn an `If-Unmodified-Since` header, if there is one, into a condition. That takes a read of the key.
+//! 4. Build a [`Write`] from an [`Operation`], and pass it to [`write::answer`], which carries it out.
 //!
 //! Two kinds of POST need more. A POST to a bucket chooses a new key, and derives it from the `Idempotency-Key` if
 //! there is one, so that a retry does not create a second key. A POST to a key is an increment, whose retry can carry
@@ -118,7 +118,8 @@ fn key_by_time(call: &Call<'_>) -> String {
 }
 
 /// Keeps a POST with a derived key from replacing an existing value. That could otherwise happen if a client reuses an
-/// `Idempotency-Key` after the replicas have discarded the receipt of its first use.
+/// `Idempotency-Key` after the replicas have discarded the receipt of its first use. A true retry is recognised by its
+/// receipt, and succeeds.
 fn create_only(checked: &mut CheckedRequest) {
     let CheckedRequest { request, condition, .. } = checked;
     let RequestOptions { w, quorum, .. } = request.options;
@@ -154,6 +155,7 @@ fn store(checked: CheckedRequest, call: Call<'_>) -> Result<impl Future<Output =
     let CheckedRequest { mut request, condition, .. } = checked;
     let Call { state, parts, rare, incoming, timing, .. } = call;
 
+    // `rare` serves to look up rarely used headers. It is an empty map if the request has none of them.
     let metadata = metadata(&parts.headers, rare)?;
     // Whether the client asks, with `Prefer`, to get the value back.
     let preferred = PreferredReturn::read(rare);
@@ -345,8 +347,15 @@ async fn refuse_body(state: &HttpState, request: &ObjectRequest, incoming: &mut 
 /// Handles the parameter `repeats`, which marks an increment as a retry. Its value is the context that the client had
 /// before its first attempt.
 ///
-/// If the key's record of that attempt may have been discarded, the retry could count twice, and must be refused. This
-/// function checks that for a document. For a register, the leader checks it.
+/// A key keeps only a limited number of receipts, so a retry could count twice:
+///
+/// 1. The client reads the key, and gets a context.
+/// 2. Its increment is applied, but the response is lost.
+/// 3. Many other writes push out the increment's receipt.
+/// 4. The client retries, and no receipt shows that the increment was applied.
+///
+/// The context tells from when on receipts matter. If the key may have discarded any since then, the retry is refused.
+/// This function checks that for a document. For a register, it leaves the context in the request for the leader.
 async fn note_retry(
     state: &HttpState,
     request: &mut ObjectRequest,

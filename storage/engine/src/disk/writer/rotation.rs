@@ -4,9 +4,13 @@
 //! starts a new, empty set, and the old set then waits for the flush thread to write it to tables. If flushes or merges
 //! fall behind, the writer first pauses before each group of batches, and finally waits for them.
 //!
-//! Rows that are copied from other nodes may bypass the commit log. Only a flush makes these *copies* durable.
+//! The writer commits batches in *groups*, and calls `make_room` before each. Rows that are copied from other nodes may
+//! bypass the commit log, and only a flush makes these *copies* durable. Say batches 1 to 10 are logged, and 11 to 20
+//! are copies. If batch 21 were simply logged, a crash could keep it and lose the copies before it. So `flush_copies`
+//! first writes 11 to 20 to tables, and the log then continues at 21.
 //!
-//! A batch is *published* once readers can see it. `core.table_set` lists the engine's current memtables and tables.
+//! A batch is *published* once readers can see it, and `published()` is the number of the last such batch.
+//! `core.table_set` lists the engine's current memtables and tables.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -101,8 +105,9 @@ impl Writer {
             return;
         }
 
-        // Tell the `FlushObserver` that these memtables take no more batches. It may return a row to flush with them,
-        // which belongs to the state that the store saves with each flush, such as its Merkle trees.
+        // The store saves some state with each flush, such as its Merkle trees, which has to match the flushed batches.
+        // So tell its `FlushObserver` that these memtables end with the batch `published`. If it returns a row, that
+        // row is flushed with them, without being logged.
         let published = self.published();
         if let Some(observer) = self.core.observer.get()
             && let Some(row) = observer.closed(published)
@@ -115,6 +120,7 @@ impl Writer {
 
         self.active = self.core.table_set.rotate();
         self.logged_before_active = self.core.log.bytes_total.load(Ordering::Relaxed);
+        // Wake the flush thread.
         self.core.signal.request();
     }
 
@@ -125,8 +131,10 @@ impl Writer {
         }
     }
 
-    /// Adds the active memtables to a flush that does not fit on the disk, because their deletes cancel older rows and
-    /// so make it smaller. This may exceed [`WAITING_MAX`], the limit on waiting sets, by one.
+    /// Rotates although the flush is stuck because the disk is full.
+    ///
+    /// The active memtables then become part of that flush. Their deletes cancel older rows, which can make it small
+    /// enough to fit. This may exceed [`WAITING_MAX`], the limit on waiting sets, by one.
     pub(super) fn rotate_beyond_limit(&mut self) {
         let waiting_sets = self.core.table_set.now().waiting().len();
         if waiting_sets <= WAITING_MAX {

@@ -1,11 +1,17 @@
 //! Runs one line of a batch, in the task that the batch's scheduler has started for it.
 //!
-//! The line is authorised, admitted and checked, and then becomes the same read or write as a single request, so that
-//! the same rules apply.
+//! A *line* is one operation of the batch. It becomes the same read or write as a single request, so that the same
+//! rules apply. That includes three limits, each of which can refuse the line:
 //!
-//! A batch runs a fixed number of lines at a time. Beyond that it may start *extra* lines (`LineWeight::Extra`), which are
-//! plain overwrites. They count towards the node's *spare room*, a separate allowance that takes nothing from other
-//! clients.
+//! 1. the rate limit of the client's access token (`Class::TokenRate`),
+//! 2. the node's limit on requests in progress (`Class::Request`),
+//! 3. the limits of the line's bucket (`request.admit`).
+//!
+//! `state.admit` counts the line towards the limit of a class. `Class::Free` has none, and serves to skip a limit.
+//!
+//! A batch runs a fixed number of lines at a time. Beyond that it may start plain overwrites as *extra* lines
+//! (`LineWeight::Extra`). Instead of the second limit, they count towards the node's *spare room*, a separate allowance
+//! that takes nothing from other clients.
 
 use std::sync::atomic::Ordering;
 
@@ -103,10 +109,10 @@ fn check_access(state: &HttpState, line: &Line, batch: &BatchRequest) -> Result<
     batch.client.confirm(state)?;
     check_scopes(line, &batch.client)?;
 
-    // The batch's own request has already counted in place of one line.
+    // The batch's own request has already counted once towards the token's rate. The first line to get here takes that
+    // credit, and is not counted again.
     let is_paid = batch.has_paid_line.swap(false, Ordering::Relaxed);
     let class = if is_paid { Class::Free } else { Class::TokenRate };
-    // `admit` returns a 429 if the limit of the class is reached. `Free` has no limit.
     state.admit(class, &batch.client).map(drop)
 }
 
@@ -147,7 +153,8 @@ async fn carry_out(
 
     let reply = match task {
         LineTask::Get => {
-            // Asks for the plain value. If the key has siblings, the result is a 409.
+            // Asks for the plain value. If the key has siblings, the result is a 409. Despite its name, `ReadFailure`
+            // is the error of every kind of line.
             let format = ResponseFormat::Value(None);
             let began = request.began();
             return match get::read(state, &request, began, siblings, &format, &read_conditions, timing).await {
@@ -158,7 +165,7 @@ async fn carry_out(
         LineTask::Write(operation) => {
             write::answer(state, Write::of_body(state, &request, operation, condition).await?, timing).await
         }
-        // A put whose `expires` time has passed. It is answered without being stored.
+        // A put whose `expires` time has passed is never stored. `expired_puts` decides whether it succeeds.
         LineTask::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &request, put, condition, timing)).await,
         // A put with `siblings`, which replace all versions of the key.
         LineTask::Replace(versions) => Box::pin(replace(state, *request, versions, *expired_puts, timing)).await,

@@ -1,16 +1,18 @@
 //! The main loop of a watcher that has caught up: it sends the events of its subscription as they arrive.
 //!
-//! Every 15 s it also sends a comment with the latest id, so that a client of a quiet bucket resumes from a recent
-//! point. Before that, it switches to a better subscription if there is one, and ends the watch if too many members are
-//! out of reach.
-//!
-//! In a bucket with a change feed, the client's id can be *held*. If a replica was down while the client caught up, the
-//! client may lack changes that only this replica has. Live events are then still sent, but with the old id. Once the
-//! replica is back, the watcher catches up again from that id.
-//!
 //! The *subscription* receives the writes that the members report to this node. Each event has an *id*, from which a
 //! client can resume, and the client's *position* says how far it has got. To *catch up* (`send_missed`) is to send
 //! everything between that position and the subscription, from the members' logs or from the change feed.
+//!
+//! Every 15 s the loop also sends a comment with the latest id, so that a client of a quiet bucket resumes from a
+//! recent point. At the same interval it checks whether the subscription still reaches enough members.
+//!
+//! In a bucket with a change feed, the client's id can be *held*:
+//!
+//! 1. The client catches up while replica C is down. The subscription is at 200, but the client's id gets only to 100,
+//!    because C may have later changes that the others lack. `id_held_until` becomes 200.
+//! 2. Live events are sent, but all with the id 100, so that a client that resumes does not skip C's changes.
+//! 3. C returns, and the subscription's id passes 200. The watcher catches up again from 100, and the id moves on.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -63,6 +65,7 @@ impl Watcher {
     }
 
     /// Switches the watch of a group to a better subscription, if there is one because members have gone or come back.
+    /// Does nothing for the watch of a whole bucket.
     async fn improve_subscription(&mut self, subscription: &mut Subscription) -> Result<(), Stopped> {
         let Some(group) = self.group else { return Ok(()) };
         let state = self.reader.state.clone();
@@ -123,7 +126,7 @@ impl Watcher {
         }
 
         self.forget_outdated_sent();
-        // Drop the events that the last catch-up has already sent.
+        // The subscription has kept receiving during the last catch-up, so the two overlap. Drop what was already sent.
         if let Some(sent) = &self.recently_sent {
             events = events.into_iter().filter_map(|event| sent.unless_sent(event)).collect();
         }
@@ -134,6 +137,7 @@ impl Watcher {
         // The last event may have been filtered out. The client has no need of it, so its id counts all the same.
         self.advance_id(last_id);
 
+        // If the subscription has dropped events because the client is too slow, catch up on them.
         if has_lagged { self.send_missed(subscription).await } else { self.release_held_id(subscription).await }
     }
 }

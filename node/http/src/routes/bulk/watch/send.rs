@@ -1,13 +1,18 @@
 //! Sends events and comments to the client of a watch. Both live and missed events pass through here.
 //!
-//! Events that the client has not asked for are dropped. Some of the others need their key to be read first, which is
-//! done for several events at a time. An event with an empty key is a *gap*: it says that writes may be missing.
+//! Events that the client has not asked for are dropped. For some of the others, `reader` first reads the key, several
+//! at a time: if the client wants values, or if the event may be outdated, as an expiry or an entry of one replica's
+//! change feed may be. An event with an empty key is a *gap*: it says that writes may be missing.
 //!
-//! Each event carries an *id*, from which the client can resume. While a replica is down, the id stays behind. The
-//! client's *position* is the id, plus a cursor for how far it has read the other replicas' change feeds.
+//! Each event carries an *id*, from which the client can resume. While a replica is down, the id stays behind, because
+//! that replica may have earlier changes. The client's *position* is the id plus a cursor, which says how far it has
+//! read the other replicas' change feeds.
 //!
-//! Reading a key can find later writes than its event, so the client gets them early. `reader` remembers those keys in
-//! `sent_ahead`, and `was_sent` tells which events are then no news.
+//! Reading a key can find later writes than its event:
+//!
+//! 1. A key is written twice, with v1 and v2.
+//! 2. The read for the first event already finds v2, and the client gets that. `reader.sent_ahead` notes it.
+//! 3. The second event arrives, and is skipped (`was_sent`).
 
 use std::sync::Arc;
 
@@ -48,8 +53,10 @@ impl Watcher {
 
             for (event, position) in ready.iter().zip(&mut positions) {
                 // If the watch follows a change feed, a failed read ends the response. The client resumes from an
-                // earlier id, and gets the key once it can be read. Other watches send the event with the error,
-                // including a *provisional* watch, which cannot use its bucket's feed at present.
+                // earlier id, and gets the key once it can be read.
+                //
+                // Any other watch sends the event with the error. So does a *provisional* watch, whose bucket has a
+                // feed that it cannot use at present.
                 let follows_feed = has_change_feed && !self.reader.is_provisional;
                 if follows_feed && reads.get(&event.key).is_some_and(Result::is_err) {
                     return Err(Stopped::Ended);
@@ -71,7 +78,8 @@ impl Watcher {
         position: WatchPosition,
         reads: &ReadResults,
     ) -> Result<(), Stopped> {
-        // Watchers take turns to catch up on missed events. This fails if the turn is over, before the position moves.
+        // Wait until the client can take more. Only a few watchers may catch up at a time, and this fails if it is
+        // another's turn. The position moves only afterwards, so that the next turn begins with this event.
         self.wait_for_client_in_turn().await?;
         self.position = position;
 
@@ -82,6 +90,7 @@ impl Watcher {
             self.reader.sent_ahead.clear();
         }
 
+        // `None` means that the event is skipped.
         let text = if self.reader.needs_read(event) {
             self.reader.text(event, reads).await
         } else if self.reader.was_sent(event) {

@@ -6,13 +6,18 @@
 //! | one | its value, unless the client asks for a list |
 //! | several | a 409 that lists them, unless the client accepts a list or names one of them |
 //!
-//! A version is *live* if it is neither deleted nor expired. Its *name* is the dot by which clients know it, and an
-//! ETag is made from the names of one or more versions.
+//! A version is *live* if it is neither deleted nor expired. Its `name` is normally its dot. If a register's leader
+//! writes the version again under a new dot, the name stays, so clients notice nothing. An ETag is made from the names
+//! of one or more versions, and `ETag::of` returns `None` if there are none.
 //!
-//! Every result has a *token*, the string in `Rondo-Context`, which the client sends with its next write. The token
-//! encodes a causal context (`request.seen`: all that the client has seen after this read) and an attachment. For a
-//! document, the attachment records the fields that the client has seen. For any other value, it has *citations*: the
-//! receipts of recent writes, which the next write stores so that retries of those writes are still recognised (V14).
+//! Every result has a *token*, the string in `Rondo-Context`, which the client sends with its next write.
+//! `seal_with_seen_fields` makes it from two parts:
+//!
+//! - A causal context, which says what that write replaces. Usually it is `request.seen`, all that the client has seen
+//!   after this read.
+//! - An attachment. For a document, it records the fields that the client has seen. Despite the method's name, for any
+//!   other value it has *citations*: the receipts of recent writes. The next write stores them, so that a late retry of
+//!   a write that it has replaced does not bring the old value back (V14).
 
 use http::HeaderValue;
 use rondo_coordinator::ReadAnswer;
@@ -72,6 +77,7 @@ pub(super) fn present(
                 return Err(no_such_version(wanted, all, read).header(CONTEXT, nothing_seen));
             };
 
+            // If there are siblings, the client sees only this one, so its next write must not replace the others.
             let context = if all.len() == 1 { request.seen(&read.object).into_owned() } else { covering(version.dot) };
             let payload = value_payload(version, wanted, conditions);
             (wanted.clone(), payload, token_for(request, read, &context, now_us))
@@ -88,6 +94,7 @@ pub(super) fn present(
         // The client always wants a list, or accepts one if there are siblings.
         (ResponseFormat::List(list_format) | ResponseFormat::Value(Some(list_format)), all) => {
             let token = token_for_all(request, read, now_us);
+            // `knows` is true if the ETag is in `If-None-Match`, which makes the response a 304.
             let payload = if conditions.knows(etag.as_str()) {
                 Payload::Unchanged(None)
             } else {
