@@ -78,8 +78,9 @@ impl Watcher {
         position: WatchPosition,
         reads: &ReadResults,
     ) -> Result<(), Stopped> {
-        // Wait until the client can take more. Only a few watchers may catch up at a time, and this fails if it is
-        // another's turn. The position moves only afterwards, so that the next turn begins with this event.
+        // Only a few watchers may catch up at a time, so they take turns. During a turn, this waits until the client
+        // can take more, and fails if the turn is over. The position moves only afterwards, so that the next turn
+        // begins with this event.
         self.wait_for_client_in_turn().await?;
         self.position = position;
 
