@@ -1,21 +1,20 @@
 //! The store keeps one node's versioned objects in a storage engine. This file defines [`Store`], opens it, and has its
 //! entry points for reads. Writes begin in `store/write.rs` and `store/merge.rs`.
 //!
-//! A write does not wait for the disk. It is *queued* for the engine's writer, and later *published*, which makes it
-//! visible to reads. A callback then acknowledges it. If the node may have lost writes in a partition, the partition is
-//! *distrusted*: its reads do not *count* as votes in a quorum until it has been refilled from other replicas.
-//! Each partition has a *fence*, which refuses requests that were planned before its replicas changed.
+//! A write is *queued* for the engine's writer, later *published* (made visible to reads), and then acknowledged by a
+//! callback. If the node may have lost writes in a partition, the partition is *distrusted*: its reads do not *count*
+//! in a quorum until it is refilled. A partition's *fence* refuses requests that were planned before its replicas
+//! changed.
 //!
 //! # Life cycle
 //! A node cannot tell alone whether its disk was replaced by an older copy, so it asks its peers before it serves.
 //!
 //! 1. It calls [`DataDirectory::open`] and [`Store::open`].
-//! 2. It asks its peers what they remember of its disk ([`DiskRecords::record_of`] on their side). They know from the
-//!    [`DiskReport`] that every message to a peer carries.
-//! 3. It calls [`assess_start`] for a *verdict* on whether the disk is an old copy, then [`DataDirectory::join`] and
-//!    [`Store::begin`].
-//! 4. It merges the rows that its peers returned, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`],
-//!    and serves.
+//! 2. It asks its peers which starts and writes of its disk they remember from the [`DiskReport`] in each of its
+//!    messages. They also return any rows that it had sent them before its own fsync, which a crash may have lost here.
+//! 3. [`assess_start`] gives a *verdict*: the disk is an old copy if a peer remembers more than it has. The node calls
+//!    [`DataDirectory::join`], and [`Store::begin`], which distrusts all partitions of an old copy.
+//! 4. It merges the returned rows, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`], and serves.
 //! 5. [`Store::tick`] runs once a second, and [`Store::close`] at the end.
 //!
 //! # Invariants
@@ -151,7 +150,8 @@ pub enum StoredKey {
 /// block and must not call the store.
 pub type WriteCallback = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
-/// The state that exists only once [`Store::begin`] has received the verdict on this start and the partition count.
+/// The state of each partition, which exists only from [`Store::begin`] on: its Merkle tree, whether this instance has
+/// made dots in it, its fence, its stable context, and the promises to the leaders of its registers.
 struct ServingState {
     trees: Arc<Trees>,
     used_partitions: session::UsedPartitions,
@@ -173,11 +173,9 @@ impl ServingState {
     }
 }
 
-/// The state that the [`Store`], its handles and the callbacks of queued writes share.
+/// The state that the [`Store`], its handles and the callbacks of queued writes share. Each field has its own module.
 ///
-/// Each part has a module of its own. The methods of this type span several parts, such as writing or reaping a row.
-///
-/// Fields are dropped in this order. The engine must come before the life cycle, which keeps the data directory locked.
+/// Fields are dropped in this order. The engine must come before `lifecycle`, which keeps the data directory locked.
 struct StoreCore {
     engine: Arc<dyn Engine>,
     clock: ClusterClock,
@@ -225,10 +223,9 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the disk engine in the directory. An engine that is damaged as a whole is moved aside, not deleted, and
-    /// the other replicas refill this node. An I/O error or an invalid setting changes nothing. The store serves
-    /// nothing until [`begin`](Self::begin). An engine of an earlier format is [migrated](DataDirectory::migrate)
-    /// first.
+    /// Opens the disk engine in the directory, after [migrating](DataDirectory::migrate) it if it has an earlier
+    /// format. An engine that is damaged as a whole is moved aside, and the other replicas refill this node. An I/O
+    /// error or an invalid setting changes nothing. The store serves nothing until [`begin`](Self::begin).
     pub fn open(
         directory: Arc<DataDirectory>,
         options: &StoreOptions,
@@ -293,7 +290,7 @@ impl Store {
         starts.count(actor);
 
         let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
-        // No leader of registers holds a lease: the list of the N values with leases is empty.
+        // No bucket uses leases, which would let the leader of a register serve reads alone.
         store.registers().follow_leases([]);
         store
     }
@@ -397,6 +394,8 @@ impl Store {
             return Ok(());
         }
 
+        // This records the verdict on disk. It returns the Merkle trees that the last process saved, if they are
+        // usable.
         let trees = match lifecycle.begin(verdict, partitions, &*core.engine)? {
             Some(saved_trees) => saved_trees,
             None => Trees::new(partitions, scan::has_no_objects(&*core.engine)),

@@ -14,7 +14,10 @@
 //! refuses batches that were built under an earlier one, because they may build on the failed write.
 //!
 //! A row is *published* once reads can see it. A write is *in flight* until step 4, and other work can wait for the
-//! writes that are in flight.
+//! writes that are in flight. Keys that share a lock form a *stripe*, which also lists their queued writes.
+//!
+//! Two kinds of index appear here. `IndexChange` is about the store's own entries for every row, such as its name for
+//! listings and its expiry times. `Indexing` and `FieldIndexChanges` are about a bucket's secondary indexes.
 
 mod access;
 
@@ -95,7 +98,7 @@ struct WriteInFlight {
     replaced: ReplacedRow,
     /// The digest of the new object. `None` if the row is removed.
     digest: Option<u64>,
-    /// The highest counter of each storage instance in the new object.
+    /// The highest dot counter of each storage instance in the new object, which is recorded with the Merkle tree.
     counters: Counters,
     /// The ticket with which the write leaves the count of writes in flight.
     period: WritePeriod,
@@ -151,12 +154,14 @@ impl Store {
         let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
 
-        // These checks refuse a write that would parse much JSON but may not wait, a plain value in a bucket of
-        // documents or the reverse, and a client's write while the bucket is being converted.
+        // Parsing large JSON is slow, so a non-blocking call that would have to do it is refused.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(Some(change)), mode)?;
+        // A plain value is refused in a bucket of documents, and the reverse.
         access.gate.check_kind(change)?;
+        // While the bucket is being converted, only the conversion may write, and clients are refused.
         access.gate.check_author(&change.metadata)?;
 
+        // Read the existing hints of the key, into which the new ones are merged.
         let hints = core.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
         core.apply_and_commit(access, state, hints, key, change, done)
@@ -177,6 +182,7 @@ impl StoreCore {
         let (replaced, object) = match state {
             StoredState::Nothing => (ReplacedRow::Nothing, Object::empty(access.gate.generation())),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
+            // `Head`, a row without its values, does not occur: `admit` always reads the values.
             StoredState::Unreadable | StoredState::Head(_) => return Err(StoreError::Damaged),
         };
         let entries_before = IndexEntries::of(&object);
@@ -187,15 +193,16 @@ impl StoreCore {
         let AppliedWrite { row, mut updated, includes_old_receipts } =
             row::apply(object, change, &facts).map_err(|refusal| self.counters.refused(refusal))?;
 
-        // Tell the other replicas on which row this write builds. One that has the same row can merge without decoding
-        // any receipts.
+        // `base` tells the other replicas on which row this write builds. One that has the same row can then take the
+        // new receipts without merging them. That is allowed only if they already include the old ones.
         updated.base = match replaced {
             ReplacedRow::Digest(digest) if includes_old_receipts => Some(digest),
             _ => None,
         };
 
         let mut index = IndexChange { before: Some(entries_before), after: IndexEntries::of(&row) };
-        // In a partition that has lost writes, the stored entries may not match the old row, so they count as unknown.
+        // Normally only the index entries that differ are written. In a partition that has lost writes, the stored
+        // entries may not match the old row, so this forgets `before`, and all are written.
         index.forget_unless(facts.is_trusted);
 
         let hints = self.hints_for_batch(key, &updated.object, hints);
@@ -266,6 +273,7 @@ impl StoreCore {
         if object.len() > super::LARGE_ROW_BYTES && !self.features.has_exact_writes() {
             return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
         }
+        // This records the size of the row's siblings, and returns whether operators should be warned of the key.
         let is_large = self.siblings.note_row(key, &object);
 
         // The next write of the key finds this one in the stripe's queue. The row key is copied, because a key from a
@@ -273,9 +281,12 @@ impl StoreCore {
         let row_key = Bytes::copy_from_slice(key.row());
         let id = stripe.push(row_key.clone(), session.generation, durability, object.clone());
         let digest = Object::digest(&object);
+        // From here on, dropping `entered` no longer ends the time in flight. That takes `in_flight.leave(period)`.
         let period = entered.into_period();
 
-        // A row from a partition transfer. `Interval` means that it is acknowledged without an fsync.
+        // `sync_progress` tracks which queued writes are on disk. Each write is announced to it here, and its `end` or
+        // `end_copy` follows once the write is submitted. A bulk copy is a row from a partition transfer. It needs no
+        // fsync (`Interval`) and may bypass the commit log, so it is counted apart.
         let is_bulk_copy = durability == Durability::Interval && matches!(cause, Cause::Copy(_));
         let sync_point = if is_bulk_copy {
             self.writes.sync_progress.begin_copy();
@@ -356,7 +367,8 @@ impl StoreCore {
         let Some(indexing) = indexing else { return FieldIndexChanges::default() };
         let (entries, departures) = indexing.changes(key, envelope, index.has_field_entries());
 
-        // The earlier departures of a copied row are known only to the replica that it came from.
+        // Only the replica that a copied row came from knows which index positions it has left lately. So the time of
+        // the copy is noted, to show that the departures here are incomplete in this partition.
         if matches!(cause, Cause::Copy(_))
             && let Some(serving) = self.serving.get()
         {
@@ -379,6 +391,7 @@ impl StoreCore {
         }
 
         let mut notification = None;
+        // Take the write off its stripe's queue. `waiters` are the callers that have waited for this write.
         let waiters = self.writes.stripes.finish(write.token, write.id, |row_key, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
             if is_stored

@@ -16,8 +16,13 @@
 //! - **V15** A retry says how long ago its first attempt began. That age includes the time that it may have spent in
 //!   transit (`gossip/src/health/pauses.rs`).
 //!
-//! A row forgets its oldest receipts first, and notes how far it has come: its *horizon*. A client that numbers its
-//! requests in a series lets receipts go earlier, because each request shows that the ones before it are answered.
+//! A request usually has one receipt. It has two if Ann's retry went to n2 before n2 had heard of her attempt at n1.
+//! The two attempts are then *duplicates*, and the merged row keeps both receipts. If a merge finds that the version of
+//! one attempt is gone, it concludes that a client has replaced it, and removes the version of the other (V11).
+//!
+//! A row forgets its oldest receipts first, and records the time of the last one forgotten: its *horizon*. Receipts go
+//! earlier if a client sends numbered requests one at a time, in a *series*. Request 8 then shows that the client has
+//! the response to request 7, and will not retry it.
 //!
 //! This file adds and merges receipts, and `row/retry.rs` consults them before a write. `docs/internals/retries.md` has
 //! all the races in one place.
@@ -51,24 +56,26 @@ pub struct Receipt {
     pub id: u64,
     /// The dot of this attempt, which the response reports to the client.
     pub dot: Dot,
-    /// The storage instance that made this attempt may have forgotten its own writes up to this counter. So the attempt
-    /// is known to replace an earlier attempt of that instance only if the earlier one has a higher counter.
+    /// When it made this attempt, the storage instance (`dot.actor`) still had all its own writes of the key with a
+    /// counter above this one.
     ///
-    /// It is 0 for an attempt at a replica, which keeps all that it writes, and before cluster version 11.
+    /// It is 0 at a replica, which keeps all that it writes, and before cluster version 11. It can be higher at a
+    /// fallback, which removes its writes once it has delivered them. `stands_for` shows why that matters.
     pub knows_after: u64,
     /// For an increment: the total that the response reports.
     pub sum: Option<i64>,
     /// For an increment of a document: the amount that it has added.
     pub amount: Option<i64>,
-    /// For an edit of a document: a number from which `document/duplicates.rs` can tell which entries the attempt has
-    /// written. Otherwise 0.
+    /// For an edit of a document: how many values the attempt has written, or for an increment, which tally it went
+    /// into. Only `document/duplicates.rs` packs and unpacks it. 0 for other writes.
     pub trace: u64,
-    /// Whether the request is known to have had several attempts.
+    /// Whether the request is known to have had several attempts, by its client or by a forwarding node. An absent
+    /// replica may then hold a duplicate, so the receipt stays until every replica has seen it (V12).
     pub is_retried: bool,
     /// Whether an attempt was applied that the client itself had marked as a retry.
     pub is_resent: bool,
-    /// Whether this attempt's version was dropped in favour of another attempt of the request, and so is gone although
-    /// no client has replaced it.
+    /// Whether this attempt's version was dropped in favour of another attempt of the same request. A merge must then
+    /// not conclude from the missing version that a client has replaced it.
     pub is_superseded: bool,
     /// The series of the request, if its client has named one.
     pub series: Option<Series>,
@@ -100,8 +107,10 @@ impl Receipt {
         }
     }
 
-    /// Whether the version was written no later than this attempt. It uses the version's `name`: the dot that it had
-    /// when it was first written.
+    /// Whether the version was written no later than this attempt. A retried renewal uses this to tell the version that
+    /// it has renewed from a newer one.
+    ///
+    /// The version's `name` is its first dot. That differs from `dot` if a register's leader has written it again.
     pub fn follows(&self, version: &Sibling) -> bool {
         version.name().counter <= self.dot.counter
     }
@@ -111,11 +120,12 @@ impl Receipt {
         Metadata::is_chosen_by_client(self.id)
     }
 
-    /// Whether this receipt makes the receipt of an earlier attempt of the same request unnecessary.
+    /// Whether this attempt has knowingly replaced an earlier attempt of the same request, so that the earlier receipt
+    /// can go.
     ///
-    /// A storage instance may apply a request again on purpose, as when it writes an overwrite a second time to replace
-    /// a version that it had missed. That is still one write, and needs one receipt. Any other two attempts are
-    /// duplicates, and a merge needs both receipts to remove one version when the other is replaced (V11).
+    /// For example, n1 stores a PUT as n1:7, and then learns of a version on another replica that the PUT should have
+    /// replaced. It writes the PUT again as n1:8. That is still one write, and needs only the receipt of n1:8. Attempts
+    /// at n1 and n2 are duplicates instead, and both receipts stay (V11).
     fn stands_for(&self, earlier: &Self) -> bool {
         if self.dot == earlier.dot {
             return true;
@@ -124,8 +134,8 @@ impl Receipt {
             return false;
         }
 
-        // Two attempts of an increment are always duplicates: none is applied again on purpose. The test at the end
-        // would miss that for receipts from before cluster version 11, whose `knows_after` is 0.
+        // An increment (a receipt with an `amount`) is never written again on purpose, so two attempts are duplicates.
+        // The test of `knows_after` below would miss that for receipts from before cluster version 11, where it is 0.
         if self.amount.is_some() && earlier.amount.is_some() {
             return false;
         }
@@ -155,7 +165,8 @@ pub struct Receipts {
     /// The latest time and the highest counter among the forgotten receipts. Requests with an `Idempotency-Key` have
     /// one such horizon, and those whose id a forwarding node has chosen have another.
     forgotten: Horizons,
-    /// Every replica has seen the retried requests up to this time, so their receipts need not wait any longer (V12).
+    /// The receipt of a retried request stays even if it is older than the horizon, until every replica has seen it.
+    /// This is the time up to which they have, so such receipts up to it may go (V12).
     settled_us: u64,
     /// Up to this time, the row has dropped the receipts of *answered* requests: those whose client has gone on to a
     /// later request of the same series, and so must have the response (V13).
@@ -163,10 +174,12 @@ pub struct Receipts {
 }
 
 impl Receipts {
-    /// Converts the list of past writes, which a register had instead of receipts before cluster version 8.
+    /// Converts the list of past writes, which a register had instead of receipts before cluster version 8. The list
+    /// has the oldest write first.
     pub(crate) fn of_past_writes(past_writes: &[PastWrite]) -> Self {
         let mut receipts = Self::default();
-        // A full list may have dropped earlier writes, so all up to its first one count as forgotten.
+        // `may_be_forgotten` is true if the list is full. It may then have dropped earlier writes, so the horizons are
+        // set to its first write.
         if let Some(first) = past_writes.first()
             && PastWrite::may_be_forgotten(past_writes, 0)
         {
@@ -198,11 +211,14 @@ impl Receipts {
     }
 
     /// Whether a client has used the `Idempotency-Key` of this request for a request with other content.
+    ///
+    /// An id is a hash of the `Idempotency-Key` followed by a hash of the content. `is_same_request` compares only the
+    /// first part.
     pub(crate) fn has_other_content(&self, id: u64) -> bool {
         self.iter().any(|receipt| receipt.id != id && Metadata::is_same_request(receipt.id, id))
     }
 
-    /// Records an attempt that was applied.
+    /// Records an attempt that was applied. Its `at_us` is raised, if necessary, above every time in the row.
     pub fn add(&mut self, mut receipt: Receipt) {
         // It becomes the latest receipt even if this node's clock is behind. Otherwise its time could be below another
         // replica's horizon, the next merge would drop it, and a retry would be applied again.
@@ -212,13 +228,14 @@ impl Receipts {
 
         self.insert(receipt);
         if let Some(series) = receipt.series {
-            // This request makes the earlier ones of its series answered. Drop their receipts up to `answered_us`.
+            // Request 8 of a series shows that request 7 is answered. This drops the receipts of such earlier requests
+            // if they are no later than `answered_us`, as a merge with another replica would.
             self.drop_passed(series);
         }
     }
 
-    /// Notes that the attempt with this dot has taken the place of the request's other attempts. Otherwise a merge would assume
-    /// that a client has replaced their versions, and would remove this one too (V11).
+    /// Sets `is_superseded` on all attempts of a request except the one with the dot `by`, whose version stays in their
+    /// place.
     pub(crate) fn supersede(&mut self, id: u64, by: Dot) {
         for receipt in &mut self.kept {
             if receipt.id == id && receipt.dot != by {
@@ -234,8 +251,8 @@ impl Receipts {
         self.forgotten.join(other.forgotten);
         self.settled_us = self.settled_us.max(other.settled_us);
         self.answered_us = self.answered_us.max(other.answered_us);
-        // Drop the receipts that the joined horizons and `answered_us` cover, except those that an absent replica may
-        // need.
+        // Receipts that either replica has forgotten are dropped, so that a merge does not bring them back. `answered`
+        // finds the requests whose series has a later one here.
         self.drop_forgotten(&self.answered());
     }
 
@@ -312,9 +329,9 @@ fn combine_attempts(attempts: &mut Vec<Receipt>) {
     let was_retried = attempts.iter().any(|attempt| attempt.is_retried);
     let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
 
-    // The latest attempt comes first, so that it can absorb the earlier ones that it stands for. If two receipts have
-    // the same dot, the one with more details stays: a receipt that was cited in a client's context has only its id and
-    // its dot.
+    // Sort the latest attempt first, so that `dedup_by` keeps it and drops the earlier ones that it stands for. The
+    // fields after `dot` only choose between two receipts of the same attempt. The one with more details wins: a
+    // receipt that has travelled in a client's context has only its id and its dot.
     attempts.sort_unstable_by_key(|attempt| {
         let Receipt { dot, is_superseded, sum, series, fingerprint, position, knows_after, .. } = *attempt;
         Reverse((dot, is_superseded, sum, series, fingerprint, position, Reverse(knows_after)))
@@ -322,8 +339,7 @@ fn combine_attempts(attempts: &mut Vec<Receipt>) {
     attempts.dedup_by(|earlier, later| later.stands_for(earlier));
     attempts.reverse();
 
-    // The receipts of a request get the same time and flags, so that they are forgotten together. Otherwise one receipt
-    // could stay alone, and a merge could take it for that of a replaced attempt.
+    // The receipts of a request get the same time and flags, so that they are forgotten together.
     let is_retried = was_retried || attempts.len() > 1;
     for attempt in attempts {
         *attempt = Receipt { at_us, is_retried, is_resent, ..*attempt };

@@ -1,12 +1,26 @@
 //! Chooses the nodes that may coordinate a write, and the order in which they are asked.
 //!
-//! Any replica can coordinate an ordinary write, so the nearest one is asked first. In a sloppy quorum the fallbacks
-//! follow. A conditional write goes to the key's *evaluator*, which is the replica that all nodes choose for conditions
-//! on that key. So does a *serial* write, which has no condition but must not race with writes that have one.
+//! There are three kinds of writes:
 //!
-//! `Write` is the state machine of one write. Its `plan` holds the key's replicas, and `plan.this` is this node.
-//! `plan.owns()` is true if this node is a replica that serves reads, and so may coordinate. `fallbacks` is empty in a
-//! strict quorum.
+//! - An *ordinary* write can be coordinated by any replica: this node if it is one, and otherwise the nearest.
+//! - A *conditional* write goes to the key's *evaluator*, the first replica in an order that all nodes share. Two
+//!   racing writes then have their conditions checked by the same replica.
+//! - A *serial* write has no condition, but goes to the evaluator too. All writes are serial while their bucket is
+//!   being restored, so that they cannot race with the restore's conditional writes.
+//!
+//! For example, take the replicas A, B and C, the fallback D, and a client's write that arrives at B:
+//!
+//! | write | nodes to ask, in order |
+//! |---|---|
+//! | ordinary | B |
+//! | conditional or serial | A, and then B itself |
+//!
+//! At a node E that is no replica and is nearest to C, an ordinary write would go to C, then to A and B, and last to D.
+//! Fallbacks are used only in a sloppy quorum, and never for a conditional write.
+//!
+//! `Write` is the state machine of one write. Its `plan` holds the key's replicas, and `plan.this` is this node. Only a
+//! replica that serves reads may coordinate, not one that is still receiving the partition. `plan.owns()` is true if
+//! this node is such a replica.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -21,9 +35,11 @@ impl Write {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
 
-    /// The votes that any coordinator of the write needs. A slow replica is skipped only if the next one can get these
-    /// votes without it. `VotesToLead::Requested` is W of the request, and `VotesToLead::Sloppy` means that fallbacks
-    /// can vote too.
+    /// The acknowledgements that the coordinator must be able to collect: a majority, the request's W (`Requested`), or
+    /// W including fallbacks (`Sloppy`).
+    ///
+    /// A slow candidate is skipped only if the next one can collect these without it. For an evaluator this must not
+    /// depend on W, or requests with different W could choose different evaluators.
     pub(in crate::put) fn votes_of_coordinator(&self) -> VotesToLead {
         if self.kind.is_conditional() {
             return VotesToLead::Majority;
@@ -34,7 +50,8 @@ impl Write {
         if self.request.locality.is_serial { VotesToLead::Majority } else { VotesToLead::Requested }
     }
 
-    /// Whether a client's write goes to another replica although this node is a replica.
+    /// Whether this write has come from a client and needs the evaluator, which is another node. It is then forwarded
+    /// even if this node is a replica.
     pub(in crate::put) fn is_evaluated_elsewhere(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
         self.goes_to_evaluator() && is_from_client && self.evaluators().first() != Some(&self.plan.this)
@@ -81,7 +98,8 @@ impl Write {
 
     /// The replicas that may evaluate a condition, in an order that is the same on every node (C13).
     fn evaluators(&self) -> NodeList {
-        // The order is the one in which replicas are asked to lead a register. It omits those that are down.
+        // `leaders` is the preference list without the replicas that are down, and with slow ones moved to the end.
+        // Registers choose their leaders from the same list.
         let mut replicas = self.plan.leaders();
         replicas.retain(|replica| self.may_coordinate(*replica));
         replicas
@@ -92,9 +110,10 @@ impl Write {
         self.plan.reachable_in_read_set().into_iter().filter(|&replica| self.may_coordinate(replica)).collect()
     }
 
-    /// Whether a replica may coordinate the write.
+    /// Whether a replica may coordinate the write. Any replica may, except for a write that `stays_in_site`: one with
+    /// `local-quorum` whose condition, if it has one, can be checked in the client's site.
     pub(in crate::put) fn may_coordinate(&self, replica: NodeId) -> bool {
-        // True if the votes of fallbacks count towards W.
+        // True if the acknowledgements of fallbacks count towards W. The choice is then not restricted to a site.
         let fallbacks_count = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
         if fallbacks_count || !self.request.stays_in_site() {
             return true;

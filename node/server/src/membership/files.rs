@@ -4,9 +4,14 @@
 //! task's writes run. Each file is replaced atomically, but the process can end between two files. So the order of the
 //! writes matters, and the functions that read the files complete or ignore a change that was cut short.
 //!
-//! The directory also has a *format* number, and a release refuses to start on a format that it does not know. Before
-//! the cluster version rises, each member *pledges* to run no earlier release (G18). The pledge is stored with its
-//! votes, and raises the format. If the upgrade is then abandoned, the format is lowered again.
+//! The directory also has a *format* number, and a release refuses to start on a format that it does not know. That
+//! prevents a downgrade after an upgrade:
+//!
+//! 1. Before the cluster version rises, each member *pledges* to run no earlier release (G18). The node raises the
+//!    format, and then stores the pledge with its votes on the topology.
+//! 2. If the upgrade is abandoned, the node stores its votes without the pledge, and then lowers the format (G20).
+//!
+//! In both steps, a crash in between leaves the format too high, never too low, and the next start lowers it.
 //!
 //! An `AcceptorState` is what a voter stores for Paxos: the latest decided value (`known`), and its votes on the next
 //! one. Its flag `lacks_votes` says that earlier votes may have been lost, so that the node has to abstain.
@@ -30,7 +35,7 @@ use crate::catalogue::amendments::Amendments;
 pub(crate) const BOOTSTRAP_FILE: &str = "cluster.json";
 /// The latest decided topology that this node knows, and its votes on the next one.
 const TOPOLOGY: &str = "topology.json";
-/// The epoch of the last topology for which this node has removed old rows (`install.rs`).
+/// The epoch that `Files::installed` returns.
 const INSTALLED: &str = "installed.json";
 /// The cluster version at which an operator holds an upgrade.
 const UPGRADE_HOLD: &str = "upgrade.json";
@@ -60,19 +65,22 @@ pub(crate) struct Files {
 }
 
 /// The catalogue as this node stores it.
+///
+/// It can be large, and every vote rewrites a file. So it is split into a *base* with all entries as of some earlier
+/// edition, which is rarely written, and a small *edition* with the changes since that base.
 #[derive(Clone)]
 pub(crate) struct StoredCatalogue {
-    /// The latest decided value (*edition*) that this node knows, and its votes on the next one. An edition holds only
-    /// the recent changes.
+    /// The latest decided edition that this node knows, and its votes on the next one.
     pub(crate) votes: AcceptorState<Edition>,
-    /// The older entries, which many editions share.
+    /// The base to which that edition's changes apply.
     pub(crate) base: Arc<FullEdition>,
-    /// The entries that this node keeps in force although voters with old disks have lost them (G25).
+    /// Entries that this node applies on top of the decided ones. If voters that were restored from old disks have
+    /// forgotten the revocation of a token, for example, this keeps it revoked (G25).
     pub(crate) amendments: Amendments,
 }
 
 impl StoredCatalogue {
-    /// The entries that this node puts into force.
+    /// The entries in force: the base, with the edition's changes and then the amendments applied.
     pub(crate) fn entries(&self) -> AmendedTable<'_> {
         AmendedTable(self.votes.known.table(&self.base), &self.amendments)
     }
@@ -85,7 +93,8 @@ struct Addresses {
     peer_addr: String,
 }
 
-/// The bootstrap state as the first release (167efcc) stores it for a node that takes the place of a lost member.
+/// The bootstrap state in a form that only the first release (commit 167efcc) wrote, for a node that takes the place of
+/// a lost member.
 #[derive(serde::Serialize, serde::Deserialize)]
 enum EarlierBootstrap {
     /// The node is a member once its directory has taken on the id `node`, which belonged to the lost member.
@@ -138,8 +147,9 @@ fn read_topology(
 impl Files {
     /// Reads the bootstrap state and the topology.
     ///
-    /// A directory that is bound to a cluster but has lost its bootstrap record is refused. The node would otherwise
-    /// take part in bootstrapping another cluster.
+    /// A directory is *bound* to a cluster once `DataDirectory::join` has recorded the cluster's id in it. A bound
+    /// directory that has lost its bootstrap record is refused. The node would otherwise take part in bootstrapping
+    /// another cluster.
     pub(crate) fn open(directory: Arc<DataDirectory>) -> Result<Self, DirectoryError> {
         let bootstrap_state = read_bootstrap(&directory)?;
         let bound_cluster = directory.cluster();
@@ -179,6 +189,7 @@ impl Files {
         if votes.lacks_votes {
             return Ok(());
         }
+        // `version_needed` is the highest cluster version of the decided topology, an accepted one, and the pledge.
         self.set_format(votes.version_needed().directory_format())
     }
 
@@ -258,7 +269,10 @@ impl Files {
         self.save_topology(&AcceptorState::new(admission.topology.clone()))
     }
 
-    /// The epoch of the last topology for which this node has removed its old rows of the partitions that it receives.
+    /// The epoch of the last topology for which this node has cleared the partitions that it was about to receive.
+    ///
+    /// A node removes any leftover rows of a partition before it receives it. It must not do so again after a restart,
+    /// because by then it may have acknowledged writes there.
     pub(crate) fn installed(&self) -> Result<Epoch, DirectoryError> {
         Ok(self.directory.get_record(INSTALLED)?.unwrap_or_default())
     }
@@ -303,7 +317,8 @@ impl Files {
         let votes: Option<AcceptorState<Edition>> = self.directory.get_record(CATALOGUE)?;
         let base_file: Option<(AcceptorState<Edition>, FullEdition)> = self.directory.get_record(CATALOGUE_BASE)?;
 
-        // The base file also has the votes from the time when it was written.
+        // A new base is written first, together with a copy of the votes, and the file of the votes second. So the base
+        // file alone is a consistent state.
         let (votes, base) = match (votes, base_file) {
             (None, None) => return Ok(None),
             // No base is stored while it is empty.
@@ -316,6 +331,7 @@ impl Files {
             }
             (Some(votes), Some((_, base))) => (votes, base),
         };
+        // An edition names its base, and is useless with any other.
         if !votes.known.rests_on(&base) {
             let reason = format!("it is missing, or older than {CATALOGUE}");
             return Err(DirectoryError::Damaged { path: self.directory.path().join(CATALOGUE_BASE), reason });

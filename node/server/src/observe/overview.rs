@@ -7,7 +7,12 @@
 //! - The [`Overview`] runs on the node that a client has asked. It sends a request to every member, adds this node's
 //!   own result, and combines them. A member that does not respond within a second is left out.
 //!
-//! The submodules add further subjects to both sides, such as health checks, drains and the copies of a key.
+//! For example, `rondo top` asks n1. The `Overview` of n1 sends `ReportRequest::Report` to n2 and n3, whose reporters
+//! respond in `Reporter::answer`. It adds the report of its own `Reporter`, and `summary::of` turns the three into the
+//! response.
+//!
+//! The submodules add further requests to both sides, such as health checks, drains and the copies of a key.
+//! `Reporter::answer` dispatches all of them.
 //!
 //! A *sample* is one second's reading of the node's counters. Its *vitals* say how the process and the disk have
 //! performed: CPU time, pauses and syncs. A *tally* counts the operations of one worker thread between two samples. The
@@ -154,6 +159,7 @@ impl Reporter {
         })
     }
 
+    /// Tracks which regions respond, and what their members hold.
     pub(crate) fn regions(&self) -> &Arc<RegionWatch> {
         &self.parts.regions
     }
@@ -184,9 +190,9 @@ impl Reporter {
     /// Starts the slow measurements that are due, in the background. The checks and the status read their results
     /// later.
     fn start_due_surveys(&self) {
-        // The first call looks for groups of keys that are far too large. The second estimates the disk space that this
-        // node lacks for a move.
+        // Look for groups of keys that are far too large.
         self.parts.usage.survey_if_due();
+        // Estimate the disk space that this node lacks for a partition move.
         self.parts.forecaster.look_ahead();
 
         // The advice for a full disk names the largest buckets.
@@ -200,10 +206,13 @@ impl Reporter {
         self.parts.store.clock().now_us() / 1_000_000
     }
 
+    /// Reads the node's counters, and empties the tallies. May block on the disk. It also does three other jobs that
+    /// are due every second: the health checks, noting storage instances, and updating the disk's health monitor.
     fn sample(&self) -> Sample {
         // Run the health checks. Their result is not needed here, but they must run every second to notice work that
         // makes no progress.
         self.findings();
+        // Note which storage instance each member uses now, so that a dot can later be shown with a node's name.
         self.remember_writers();
 
         let store = self.parts.store.status();
@@ -225,6 +234,8 @@ impl Reporter {
         Sample {
             requests: (self.parts.requests)(),
             operations: self.tallies.lock().iter().map(|tally| tally.take()).collect(),
+            // Except for `log_wait`, these are totals since the process started, so the `window` that they cover is its
+            // uptime.
             vitals: Vitals {
                 window: totals.at,
                 cpu: rondo_metrics::cpu_time(),
@@ -244,7 +255,9 @@ impl Reporter {
         }
     }
 
+    /// This node's report: the figures from its recent samples, and its present state.
     fn report(&self) -> NodeReport {
+        // The time since the last round of reaping began, and the configured time between rounds.
         let (reaping_age, reaping_interval) = self.parts.stability.round();
         let sampled = self.samples.lock().report();
 
@@ -253,7 +266,7 @@ impl Reporter {
             is_drained: self.parts.membership.drain.is_drained(),
             reaping_age,
             reaping_interval,
-            // The part of a running backup that goes through this node.
+            // How many partitions a running backup has requested from this node.
             backup: self.parts.backups.share(),
             peers: self.peer_reports(),
             ..sampled
@@ -294,7 +307,8 @@ impl Reporter {
             // A node that is starting has not checked its disk yet. If it reported no problems, it would count as a
             // healthy replica.
             ReportRequest::Checks | ReportRequest::Problems if self.view().is_none() => Vec::new(),
-            // The findings: as text below cluster version 11, and as values from then on.
+            // Both ask for the findings. Peers send `Checks` below cluster version 11, and get them as text. From then
+            // on they send `Problems`, and get structured values.
             ReportRequest::Checks => encode(&self.findings().worded()),
             ReportRequest::Problems => encode(&self.findings().report()),
 
@@ -306,8 +320,8 @@ impl Reporter {
             ReportRequest::Lags => encode(&self.lags()),
             // The buckets that have data on this disk.
             ReportRequest::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
-            // The regions that do not respond to this node, and the partitions in which its reads count despite a
-            // pending refill.
+            // The regions that do not respond to this node, and the partitions whose refill is complete only for
+            // buckets up to some N.
             ReportRequest::Reach => encode(&self.reach()),
             // The replicas that lack writes, as far as this node knows.
             ReportRequest::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
@@ -323,6 +337,7 @@ impl Reporter {
                 Err(_) => Vec::new(),
             },
 
+            // The last two requests are commands: they begin or end a drain of this node.
             ReportRequest::Drain(drain) => {
                 self.on_drain(&drain);
                 encode(&true)
@@ -380,7 +395,7 @@ impl Overview<'_> {
         T: DeserializeOwned + Send + 'static,
     {
         let mut histories = BTreeMap::new();
-        // This is version 7, the first in which members respond to such requests.
+        // `UPGRADES` is cluster version 7, the first in which members respond to such requests.
         if view.cluster_version() >= ClusterVersion::UPGRADES {
             histories = self.ask(view, others(view), request).await;
         }
@@ -430,6 +445,7 @@ impl Overview<'_> {
         responses.into_iter().flatten().collect()
     }
 
+    /// Like `ask`, but returns the running requests. Each ends with `None` if no valid response arrives in time.
     fn ask_each<T>(
         &self,
         view: &View,

@@ -4,15 +4,20 @@
 //! move would replay the whole partition to the readers. So the receiver of a copy asks the source for each key's
 //! [`Origin`], which has the stamp of its last change, and adds its own entry under that stamp.
 //!
-//! [`ChangeFeed::origins`] runs on the source, and [`BucketState::moved_change`] on the receiver.
+//! For example, key `a` last changed at stamp 100, and moves to a new replica at 900. Its entry there gets stamp 100,
+//! so a reader that resumes after 500 does not get it again. A stamp that is too late only repeats a change, but one
+//! that is too early would hide it. So the source errs towards later stamps.
+//!
+//! [`ChangeFeed::origins`] runs on the source, and [`BucketState::moved_change`] on the receiver. A bucket's *rule* is
+//! its properties, and the *ledger* is the feed's bookkeeping on this disk.
 //!
 //! Entries are sorted by stamp, not by key, so the source looks in two places. A background job, `upkeep`, *tidies* the
 //! entries in order, and stores each key's latest stamp in a row that can be looked up. The entries that it has not
 //! reached yet have to be scanned.
 //!
-//! A key can also have changed without an entry: if entries were lost, or if its row was copied here without an origin.
-//! Such a copy leaves a *mark* for its partition. The source then estimates a stamp from the time of the loss or the
-//! mark.
+//! A key can also have changed without an entry of a write: if entries were lost, or if its row was copied here without
+//! an origin. Such a copy leaves a *mark*, a row with its partition and a stamp. The key may have changed at any time
+//! up to the loss or the mark, so the source reports a stamp just after that.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -41,8 +46,8 @@ const SCAN_ROWS: usize = 1_024;
 pub struct Origin {
     /// The key has not changed on the source after this stamp.
     stamp: u64,
-    /// The source has *noted* the expiries before this time, in µs since 1970: it has added their entries to its feed,
-    /// so `stamp` accounts for them.
+    /// An expiry is a change too, and a background job adds its entry shortly afterwards. The source has done that for
+    /// the expiries before this time, in µs since 1970, so `stamp` accounts for them.
     noted_us: u64,
 }
 
@@ -56,10 +61,12 @@ impl Origin {
             return None;
         }
 
-        // The source has noted the expiries before `noted_us`, and the receiver notes only those that are still to
-        // come. An expiry in between would get no entry, so such a row needs a new stamp.
+        // Suppose that the source has added entries for the expiries before 100, the value expires at 101, and the row
+        // arrives here at 102. The receiver's job has already passed 101, so this expiry would never get an entry. Such
+        // a row needs a new stamp.
         //
-        // The range excludes 0, which means no TTL. `SETTLED_US` allows for the row's time in the engine's queue.
+        // The range excludes 0, which means no TTL. It reaches `SETTLED_US` (5 s) ahead, because the job does not see
+        // the row while it is in the engine's queue.
         let unnoted = self.noted_us.max(1)..=now_us.saturating_add(SETTLED_US);
         if object.siblings.iter().any(|sibling| unnoted.contains(&sibling.metadata.expires_us)) {
             return None;
@@ -113,11 +120,13 @@ impl ChangeFeed<'_> {
         let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut stamps = last_entries(engine, &entries, published, keys)?;
 
-        // Every disk needs a few seconds to begin the feed, and no client gets a position in it before enough disks
-        // have. So the changes before `record.since` only matter if this disk began much later: by more than the stamps
-        // of one write may differ between replicas (`write_span_us`).
+        // This disk has no entries for the changes before `record.since`, when it learnt that the feed was on. Every
+        // disk learns that a little after the feed's start (`after_us`), which does no harm: no client gets a position
+        // before enough disks have. The missing entries matter only if this disk began much later. The limit is
+        // `write_span_us`, the time that a write can take to reach its replicas.
         let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
         let missed_upto = if began_late { record.since } else { 0 };
+        // Entries up to `damaged_upto` may have been destroyed by damage to the disk.
         let lost_upto = ledger.state.lock().stamps.damaged_upto.max(missed_upto);
 
         // A key may have changed without an entry until entries were last lost, or until its partition was last copied.
@@ -129,6 +138,8 @@ impl ChangeFeed<'_> {
 
             let stamp = stamps.entry(key.key().as_bytes()).or_default();
             if *stamp < unknown_upto {
+                // Each key gets a slightly different stamp, because a page cannot end between entries with equal
+                // stamps.
                 *stamp = ledger.stamp_soon_after(unknown_upto, self.core.clock.now_us());
             }
         }

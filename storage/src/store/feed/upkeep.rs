@@ -1,18 +1,29 @@
-//! The two background jobs of the change feed, which add entries for expired values and remove obsolete entries. The
-//! store runs them a page at a time (`recovery/rebuild.rs`).
+//! The two background jobs of the change feed. `NoteExpiries` adds an entry when a value expires, since no write does
+//! that. `Tidy` removes the entries that are no longer needed.
 //!
-//! The feed has an *entry* for each change, sorted by its *stamp*, the time at which this disk stored it.
+//! The feed has an *entry* for each change, sorted by its *stamp*, the time at which this disk stored it. A write only
+//! appends its entry, so that it need not read the disk. `Tidy` later removes the key's previous entry, which it finds
+//! through the key's *latest row*:
 //!
-//! - [`NoteExpiries`] adds an entry when a value expires, since no write does that.
-//! - [`Tidy`] removes entries: those that a later entry of the same key has replaced, those that are older than the
-//!   bucket's `keep_changes`, and all those of a bucket whose feed was turned off.
+//! ```text
+//!          entries            latest rows    tidied up to
+//! before   10:a  20:b  30:a   a=10  b=20     20
+//! after          20:b  30:a   a=30  b=20     30
+//! ```
 //!
-//! Both implement `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more
-//! rows, and `postpone` is called if a page fails.
+//! It also removes the entries that are older than the bucket's `keep_changes`, and all rows of a feed that was turned
+//! off.
 //!
-//! Besides its entries, a bucket has a row for each key with the stamp of its latest tidied entry, and a `Record`. That
-//! says how far `Tidy` has come, and after which stamp (`since`) the entries are complete. The *ledger* holds the
-//! records and assigns the stamps.
+//! Each `EntryKind` has its own range of rows: `Write`, `Expiry`, `Copy` for a row that was copied from another
+//! replica, and `Mark`, which says that a partition has such copies. Only the first two have latest rows.
+//!
+//! A bucket's `Record` says how far it is tidied, and after which stamp (`since`) its entries are complete. The
+//! *ledger* holds the records and assigns the stamps. A bucket's *rule* is its properties. `rule.feed_start.began_us`
+//! is when its feed was last turned on, and identifies the feed's present *period*.
+//!
+//! The store runs a `Job` in *passes*. `take_due` chooses the subject of a pass, `page` is called until `cursor.read`
+//! returns no more rows, and `postpone` is called if a page fails. `cursor.generation` makes the engine refuse a batch
+//! if any write has failed since the pass began.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -41,8 +52,8 @@ pub(super) const SETTLED_US: u64 = 5_000_000;
 
 /// Follows the store's index of expiry times, once a second, and adds an entry for each value that has expired.
 ///
-/// Its position is only in memory. After a restart it begins with all expired values that are not dropped yet, so their
-/// expiries can get a second entry.
+/// Its position, `ledger.expiries_noted_us`, is only in memory. After a restart it begins with all expired values that
+/// are not dropped yet, so their expiries can get a second entry.
 #[derive(Default)]
 pub(in crate::store) struct NoteExpiries {
     next_pass_second: u64,
@@ -74,6 +85,7 @@ impl Job for NoteExpiries {
         store.check_space(AllowedWrites::Deletes)?;
         let ledger = &store.buckets.ledger;
 
+        // A row key of the expiry index is a time followed by a key, so an empty key gives the first row of a time.
         let from = expiry_row(times.start, &[]);
         let to = expiry_row(times.end, &[]);
         let expiries = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
@@ -92,8 +104,9 @@ impl Job for NoteExpiries {
             }
         }
 
-        // Like any write, this batch counts as in flight (begun, but not yet stored) before it takes stamps, so that a
-        // reader's page waits for it (S11). The closure would let a write be refused; this one never is.
+        // A reader that is served up to some stamp first waits for the writes in flight, so that no entry appears
+        // behind it (S11). So this batch must count as in flight before it takes its stamps. `|| true` admits it
+        // unconditionally.
         let _in_flight = store.writes.in_flight.enter(|| true);
         let mut batch = Batch::new();
         for (key, expired_us, object) in expired {
@@ -115,8 +128,8 @@ impl Job for NoteExpiries {
 
 /// The key and the time in a row of the expiry index, if that expiry needs an entry in the feed.
 fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u64)> {
-    // A row with a value (`size`) belongs to an expired document that was already removed from listings. That happens
-    // only after its expiry has an entry.
+    // An ordinary row of the expiry index has an empty value. One that holds a `size` belongs to an expired document
+    // that was already removed from listings, which happens only after its expiry has an entry.
     if !size.is_empty() {
         return None;
     }
@@ -125,6 +138,7 @@ fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u
     let expired_us = time_of_expiry(row)?;
 
     let rule = store.buckets.gate(key.bucket()).rule;
+    // The bucket has no feed, or the value expired before the feed was turned on.
     if rule.keep_changes.is_none() || expired_us <= rule.feed_start.began_us {
         return None;
     }
@@ -184,8 +198,8 @@ impl Job for Tidy {
         let entries = BucketEntries::of(bucket);
         let ledger = &store.buckets.ledger;
 
-        // This creates the record if the feed is new. That must happen soon even on a disk that no reader asks, because
-        // the disk's entries only count as complete from then on.
+        // `record` creates the record if the feed is new, and the entries count as complete only from that moment.
+        // Calling it here makes that happen soon, even if no reader asks this disk.
         let rule = store.buckets.gate(bucket).rule;
         let mut record: Option<Record> = None;
         if rule.keep_changes.is_some() {
@@ -209,7 +223,8 @@ impl Job for Tidy {
             TidyAction::Clear => rows.iter().map(|(row, _)| entries::delete(row.clone())).collect(),
         };
 
-        // The record changes in the same batch as the entries. The rule is read again, under the lock.
+        // The record changes in the same batch as the entries. The rule is read again under the lock, because the feed
+        // may have been turned on or off while this page was read.
         let mut state = ledger.state.lock();
         let current_rule = store.buckets.gate(bucket).rule;
         let is_same_period = current_rule.feed_start.began_us == rule.feed_start.began_us;
@@ -220,6 +235,7 @@ impl Job for Tidy {
                 batch.push(state.set_record(bucket, record));
             }
             (TidyAction::Prune(_), Some(mut record)) if is_same_period => {
+                // A reader that resumes before the removed entries must learn that they are gone.
                 record.since = record.since.max(last_stamp);
                 batch.push(state.set_record(bucket, record));
             }
@@ -245,8 +261,8 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     for (bucket, rule) in &rules.by_bucket {
         let Some(keep) = rule.keep_changes else { continue };
         let entries = BucketEntries::of(bucket);
-        // An entry is too old once the retention and a margin have passed. The age counts from `dropped_until_us`, a
-        // minute before the time that the members agree on.
+        // `horizon_us` subtracts the retention and a margin from a time. `dropped_until_us` is a minute before the time
+        // that the members agree on, so one fast clock does not remove entries early.
         let too_old_upto = horizon_us(keep, store.dropped_until_us());
         let settled_upto = store.clock.now_us().saturating_sub(SETTLED_US);
 
@@ -261,12 +277,13 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     }
     chores.sort_by(|one, other| one.bucket.cmp(&other.bucket));
 
-    // Until the buckets' properties (their rules) have come from the voters, a bucket that seems to have no feed may
-    // still have one.
+    // The rest plans `Clear`. That must wait until the rules have come from the voters, because until then a bucket
+    // that seems to have no feed may still have one.
     if !rules.are_decided {
         return chores;
     }
 
+    // The flag is set when the store opens, and whenever a feed is turned off.
     let may_have_leftovers = std::mem::take(&mut store.buckets.ledger.state.lock().may_have_leftovers);
     if may_have_leftovers {
         for bucket in buckets_with_entries(&*store.engine) {

@@ -1,13 +1,14 @@
-//! Tracks the partitions whose reads count towards a quorum. After a loss of data a partition is *untrusted*: this node
-//! might answer with an old value or with none, although it has acknowledged a newer write. The partition is trusted
-//! again once it has been refilled from the other replicas.
+//! Tracks the partitions in which this node's reads count towards a quorum.
 //!
-//! [`UntrustedPartitions`] is the form that is stored in the data directory. [`ReadEligibility`] holds it in memory,
-//! and every read checks it.
+//! After a loss of data a partition is *untrusted*: this node might answer with an old value or with none, although it
+//! has acknowledged a newer write. The partition is trusted again once it has been refilled from the other replicas.
 //!
-//! A partition can also be *partly trusted*: it has been refilled for the buckets whose replication factor N is at most
-//! some number. Reads in those buckets count again, while reads in buckets with a higher N do not yet. A token here is
-//! the hash of a key.
+//! [`ReadEligibility`] is the set of *trusted* partitions: `remove` distrusts, `add` trusts again, and every read asks
+//! `covers` with its key's ring token. It is stored as its complement, [`UntrustedPartitions`], which is usually empty.
+//!
+//! A partition can also be *partly trusted*. Suppose that its replicas are n1 to n5, that n1 has a new disk, and that
+//! n4 and n5 are unreachable. Once n1 has copied from n2 and n3, its reads count in buckets with an N of up to 3,
+//! because n4 and n5 store none of their keys. For buckets with a higher N, the partition is still untrusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +57,7 @@ impl UntrustedPartitions {
         }
     }
 
+    /// These partitions and the `lost` ones. `of` is the number of partitions on the ring.
     fn with(&self, of: PartitionCount, lost: &[PartitionId]) -> Self {
         let mut list = match self {
             Self::Everything => return Self::Everything,
@@ -69,6 +71,7 @@ impl UntrustedPartitions {
         Self::Partitions { of, list }
     }
 
+    /// These partitions without the `refilled` ones. `Everything` stays as it is.
     fn without(&self, refilled: &BTreeSet<PartitionId>) -> Self {
         match self {
             Self::Partitions { of, list } => {
@@ -90,9 +93,12 @@ pub(in crate::store) struct ReadEligibility {
     /// Untrusted partitions that have been refilled for the buckets with up to this N. This is not stored, so a restart
     /// repeats these refills.
     partly_trusted: RwLock<BTreeMap<PartitionId, u8>>,
-    /// The partitions that have lost more data while they were untrusted. A running refill may already have copied the
-    /// rows that were then lost. So when it ends, it only removes the partition from this set, and another refill is
-    /// needed.
+    /// The partitions that have lost more data while they were untrusted. Each needs one more refill:
+    ///
+    /// 1. A refill of the partition copies key `k`.
+    /// 2. The disk is damaged again, and loses `k`. The partition enters this set.
+    /// 3. The refill ends. That only takes the partition out of this set, and it stays untrusted.
+    /// 4. The next refill copies `k` again, and the partition is trusted.
     ///
     /// This lock also serialises the changes of `untrusted` that are written to disk.
     lost_again: Mutex<BTreeSet<PartitionId>>,
@@ -108,7 +114,7 @@ impl ReadEligibility {
         }
     }
 
-    /// Replaces the untrusted partitions, in memory only.
+    /// Replaces the untrusted partitions, in memory only. Any partial trust ends.
     pub(in crate::store) fn set(&self, untrusted: UntrustedPartitions) {
         let mut current = self.untrusted.write();
         self.partly_trusted.write().clear();
@@ -116,7 +122,7 @@ impl ReadEligibility {
         *current = untrusted;
     }
 
-    /// Distrusts all partitions at once, in memory only. The caller makes it durable.
+    /// Distrusts all partitions at once, in memory only. The caller makes it durable. `of` is the number of partitions.
     pub(in crate::store) fn distrust_all(&self, of: PartitionCount) {
         self.set(UntrustedPartitions::Everything.in_partitions(of));
     }
@@ -198,6 +204,7 @@ impl ReadEligibility {
         let mut lost_again = self.lost_again.lock();
 
         for &partition in lost {
+            // `covers` takes a token, and any token of the partition will do.
             let (first_token, _) = of.tokens(partition);
             let is_already_untrusted = !self.covers(first_token);
             if is_already_untrusted {
@@ -223,7 +230,7 @@ impl ReadEligibility {
 
         persist(&after)?;
 
-        // `distrust_all` may have run during the disk write, and must not be undone.
+        // `distrust_all` does not take that lock, so it may have run during the disk write. It must not be undone.
         let mut current = self.untrusted.write();
         if *current == before {
             self.any_untrusted.store(after != UntrustedPartitions::Nothing, Ordering::Release);

@@ -1,11 +1,20 @@
 //! Locks a key, and reads the stored state that a write builds on. This is the first half of every write.
 //!
-//! The stored state is not always in the engine. A write releases the key's lock as soon as it is queued, so the next
-//! write of the key has to build on the queued one (S1). A row is *published* once the engine returns it to readers.
+//! A write calls `access` for the lock, and then `stored_state`. That state is not always in the engine yet:
 //!
-//! Keys that share a lock form a *stripe*, which also lists their queued writes. A write is *in flight* until it is
-//! published or has failed, and work that changes the rules for writes waits for those in flight. The engine's
-//! *generation*, unlike a bucket's, rises whenever a write fails.
+//! 1. Write A locks the key, queues its new row for the engine, and unlocks the key.
+//! 2. Write B locks the key. The engine still returns the old row, so B must build on A's queued one (S1).
+//! 3. The engine stores A's row and *publishes* it: from then on, reads return it.
+//!
+//! If A fails instead, B must fail too. So the engine has a *generation*, a number that rises whenever a write fails. B
+//! notes it before it reads, and the engine refuses B if it has risen since (E6). It is unrelated to a bucket's
+//! generation.
+//!
+//! Keys that share a lock form a *stripe*, which also lists their queued writes. A write is *in flight* from `access`
+//! until it is published or has failed.
+//!
+//! With `IoMode::NonBlocking`, a call returns `StoreError::NeedsDisk` instead of waiting for the lock or the disk. The
+//! caller then repeats it on a thread that may block.
 
 use std::cell::Cell;
 
@@ -25,24 +34,25 @@ use crate::store::{IoMode, Session, StoreCore, StoreError};
 use crate::versions::{EnvelopeError, Object};
 
 /// The exclusive right to change a key. A write holds it from the read until the write is queued (S1).
+///
+/// A write first counts itself as in flight, and only then reads the fence, the bucket's settings and the indexes. A
+/// task that changes one of those makes its change, and then waits for the writes in flight. So each write either sees
+/// the change, or is waited for (S5, S10).
 pub(in crate::store) struct KeyAccess<'a> {
+    /// The key's lock, with the queued writes.
     pub(in crate::store) stripe: StripeGuard<'a>,
-    /// The engine's generation and the storage instance, from before the stored state is read. If a write fails after
-    /// that moment, the engine fails this write too, because it may build on the failed one (E6).
+    /// The engine's generation from before the read, and the storage instance under which the write makes its dot.
     pub(in crate::store) session: Session,
-    /// Counts the write as in flight, from before it was checked against the partition's *fence*, which refuses writes
-    /// that were planned for an outdated topology (S5).
+    /// Counts the write as in flight.
     pub(in crate::store) entered: EnteredWrite<'a>,
-    /// The settings of the key's bucket, such as its generation and whether it is being converted. They are read once
-    /// the write is in flight, so a change of them can wait for every write that still uses the old ones (S10).
+    /// The settings of the key's bucket, such as its mode and whether it is being converted.
     pub(in crate::store) gate: Gate,
-    /// Set if the bucket has indexes. They are looked up once the write is in flight, so the build of a new index
-    /// waits for any write that does not know of it.
+    /// The bucket's secondary indexes. `None` if it has none.
     pub(in crate::store) indexing: Option<Indexing>,
-    /// The length of the envelope that the write builds on, once that has been read. 0 if there is none.
+    /// The length of the old envelope, for updating the bucket's size. Set by `stored_state`, and 0 if there is none.
     pub(super) stored_bytes: Cell<usize>,
-    /// Whether the write may use the disk's *reserve*, the free space that new values must leave. By default it may,
-    /// like a delete.
+    /// The free space that the write needs. `Deletes`, the default, lets it use the disk's reserve. A caller that
+    /// stores a new value sets `Everything`, which leaves the reserve free.
     pub(in crate::store) room: Cell<AllowedWrites>,
 }
 
@@ -51,9 +61,8 @@ pub(in crate::store) struct KeyAccess<'a> {
 pub(in crate::store) enum StoredState {
     /// The key has no row, or the removal of its row is queued.
     Nothing,
-    /// A published row whose values were not read. Only for a write that removes all of them ([`OldValues`]).
-    ///
-    /// The *head* is the object without its values, which the engine keeps beside the key of a large row.
+    /// The *head* of a published row: its object without the values. The engine keeps that beside the key of a large
+    /// row, so a write that removes all the values need not read them.
     Head(Head),
     /// An envelope and its object. `queued_write` identifies the write that stores it, if that is still in the queue.
     Found { envelope: Bytes, object: Object, queued_write: Option<PendingWrite> },
@@ -70,7 +79,8 @@ pub(in crate::store) struct PendingWrite {
 }
 
 impl StoreCore {
-    /// Locks the key for a write that was planned with the topology of this epoch.
+    /// Locks the key, and counts the write as in flight. `planned` is the epoch of the topology with which the write's
+    /// replicas were chosen. Fails with `StoreError::Moved` if they have changed since.
     pub(in crate::store) fn access(
         &self,
         key: &Key,
@@ -82,7 +92,7 @@ impl StoreCore {
             IoMode::Blocking => self.writes.stripes.lock(key),
         };
 
-        // The partition's fence refuses the write if its replicas have changed since the epoch `planned`.
+        // A partition's *fence* records when its replicas last changed.
         let passes_fence = || self.accepts_write_of(key, planned);
         let entered = self.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
 
@@ -105,7 +115,8 @@ impl StoreCore {
         self.stored_state_for(access, key, OldValues::Needed, mode)
     }
 
-    /// Like [`stored_state`](Self::stored_state), but does not read large values that the write removes.
+    /// Like [`stored_state`](Self::stored_state), but returns only the head of a large row if `old_values` shows that
+    /// the write removes all its values.
     pub(in crate::store) fn stored_state_for(
         &self,
         access: &KeyAccess<'_>,
@@ -114,8 +125,10 @@ impl StoreCore {
         mode: IoMode,
     ) -> Result<StoredState, StoreError> {
         // Check the queue before the engine. In the other order, a write could be published between the two checks, and
-        // be found in neither. Queued and cached envelopes need no checksum, because this process has already encoded
-        // or decoded them.
+        // be found in neither.
+        //
+        // `decode_verified` skips the checksum. Queued and cached envelopes need none, because this process has already
+        // encoded or decoded them.
         if let Some(latest) = access.stripe.latest(key, access.session.generation) {
             let is_removal = latest.object.is_empty();
             if is_removal {
@@ -131,6 +144,7 @@ impl StoreCore {
         }
 
         match self.head_or_row_for_write(access, key, old_values, mode).ok_or(StoreError::NeedsDisk)? {
+            // The head was enough, and the row was not read.
             HeadRead::InSummary(head) => {
                 access.stored_bytes.set(head.bytes);
                 Ok(StoredState::Head(head))
@@ -160,7 +174,8 @@ impl StoreCore {
         Ok(StoredState::Found { envelope, object, queued_write })
     }
 
-    /// Counts a damaged row. The write will have to record the loss on disk, which a non-blocking call must not do.
+    /// Returns the state for a damaged row, and counts it in the metrics. A non-blocking call fails instead, because
+    /// the write will have to record the loss on disk.
     fn unreadable(&self, mode: IoMode) -> Result<StoredState, StoreError> {
         if mode == IoMode::NonBlocking {
             return Err(StoreError::NeedsDisk);

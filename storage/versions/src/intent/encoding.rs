@@ -3,10 +3,15 @@
 //! Each `put_` function has a `read_` function that takes the same fields in the same order, and checks them.
 //! `docs/internals/formats.md` has the byte table.
 //!
-//! An `Intent` has a `Lock`, the number of the attempt that stored it, the receipt that it leaves if it is applied, and
-//! its `IntentEffect` on the register. The lock has an `IntentSerial`, which tells the intent from the others of its
-//! key, and its `Role` as a primary or a secondary. An `IntentId` is a key and a serial. An `IntentStep` is a request
-//! to act on one intent, for example to commit it.
+//! A transaction first stores an *intent* on each key that it changes. One of them is the *primary*, and the others are
+//! *secondaries*. The transaction commits by marking its primary as committed. The types are:
+//!
+//! - `IntentSerial` tells an intent from the other intents of its key. `IntentId` is a key and a serial.
+//! - `Lock` is a serial and a `Role`: an undecided primary, a committed primary with the ids of its secondaries, or a
+//!   secondary with the id of its primary.
+//! - `Intent` is a lock, the attempt of the transaction that stored it, and what applying it will store: a receipt, and
+//!   an `IntentEffect` on the register.
+//! - `IntentStep` asks a key's leader to act on one intent, for example to commit it.
 
 use std::num::NonZeroU64;
 
@@ -19,19 +24,20 @@ use crate::{ActorId, Dot, EnvelopeError, Generation, Key, Receipt, Round, Series
 
 type Result<T> = std::result::Result<T, EnvelopeError>;
 
-// The flags of an intent's receipt: the request has had several attempts, and the client itself has marked one as a
-// retry.
+/// A flag of an intent's receipt: the request has had several attempts, by its client or by a forwarding node.
 const RETRIED: u8 = 1;
+/// A flag of an intent's receipt: the client itself has marked an attempt as a retry.
 const RESENT: u8 = 2;
 
 // The kinds of effect.
 const EFFECT_NOTHING: u8 = 0;
 const EFFECT_WRITE: u8 = 1;
 const EFFECT_RENEWAL: u8 = 2;
-/// A flag in the same byte as the kind of effect. Only from cluster version 10 on.
+/// A flag in the same byte as the kind of effect: reads must wait for the intent too. Only from cluster version 10 on.
 const BLOCKS_READS: u8 = 4;
 
-/// The smallest id: the length of its key, the token, a bucket, a zero, a key, the generation, the counter.
+/// The size of the smallest `IntentId`. Its key is a length (1), a token (8), a bucket (1), a zero (1) and a name (1).
+/// Its serial is a generation (1) and a counter (8).
 const ID_BYTES_MIN: usize = 1 + 8 + 1 + 1 + 1 + 1 + 8;
 
 /// A type that nodes send each other in the messages of a transaction.
@@ -119,8 +125,8 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
         _ => return Err(EnvelopeError::Content("an unknown effect of an intent")),
     };
 
-    // A register's version has a list of `past_writes`, whose last item is the write that made it. Applying the intent
-    // stores the version's client-visible counter in that item, so the list must not be empty.
+    // The last item of a version's `past_writes` identifies the request that wrote it. The code that applies an intent
+    // updates that item, and would panic if there were none.
     if matches!(&effect, IntentEffect::Write(version) if version.metadata.past_writes.is_empty()) {
         return Err(EnvelopeError::Content("an intent whose version names no write"));
     }
@@ -189,6 +195,7 @@ fn read_lock(reader: &mut Reader<'_>) -> Result<Lock> {
 
 fn put_step(sink: &mut impl Sink, step: &IntentStep) {
     put_serial(sink, step.serial);
+    // The transaction's request id if the sender wants the line's result, and otherwise 0.
     sink.put_u64(step.request);
     match &step.action {
         Action::Commit(secondaries) => {
@@ -225,7 +232,9 @@ fn put_secondaries(sink: &mut impl Sink, secondaries: &[IntentId]) {
 }
 
 fn read_secondaries(reader: &mut Reader<'_>) -> Result<Vec<IntentId>> {
+    // `count` fails if the remaining bytes are too few for that many ids.
     let count = reader.count(ID_BYTES_MIN)?;
+    // A transaction has at most `KEYS_MAX` keys, and one of them is the primary.
     if count >= KEYS_MAX {
         return Err(EnvelopeError::Content("too many secondaries of a transaction"));
     }

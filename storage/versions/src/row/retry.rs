@@ -18,7 +18,8 @@
 //! A row knows up to which time it has forgotten receipts, its *horizon*. A retry says when its first attempt began,
 //! and is applied only if that was after the horizon.
 //!
-//! The write is a `Change`. Its `attempt` has these fields, among others:
+//! The write is a `Change`, and `WriteFacts` is what the node knows besides the row, such as the time.
+//! `Change::attempt` has these fields, among others:
 //!
 //! - `is_retry` marks a retry by a client or a node, and `is_client_retry` one by the client itself.
 //! - `since_us` is the earliest time at which the first attempt can have begun.
@@ -27,8 +28,9 @@
 //!   refused as `Overtaken` once a later one has been applied.
 //! - `fingerprint` is a longer hash of the request than its id.
 //!
-//! A request's *retry window* is the time for which its receipt normally stays: 60 s with an `Idempotency-Key`, and 5 s
-//! if a forwarding node has chosen the id.
+//! A receipt normally stays until both its *retry window* has passed and it is *settled*, which means that every
+//! replica has seen it. The window is 60 s with an `Idempotency-Key`, and 5 s if a forwarding node has chosen the id. A
+//! busy key forgets receipts sooner, because their number is limited.
 //!
 //! Writes to eventual buckets enter at [`RequestHistory::replay`], and writes to registers at
 //! [`RequestHistory::check_attempt`]. `retry/content.rs` compares a request with a stored version, and
@@ -53,13 +55,15 @@ use crate::{Attempt, BatchProgress, Change, Dot, Metadata, Object, Receipt, Rece
 pub(super) struct RequestHistory {
     pub(super) receipts: Receipts,
     /// Whether merging the row's old receipts into these is certain to change nothing, even after the write has added
-    /// its own. A replica that holds the old row can then skip that comparison, which is most of the work of a merge.
+    /// its own. A replica that holds the old row can then skip that merge. This is only an optimisation: false is
+    /// always safe.
     pub(super) includes_old_receipts: bool,
     now_us: u64,
-    /// Every replica has seen what was written before this time.
+    /// Receipts from before this time are settled, according to the stable context on this node. `Receipts::settled_us`
+    /// is another time, stored in the row: that of the last settled receipt of a retried request.
     settled_us: u64,
-    /// The counter up to which this node, if it is a fallback, may have forgotten its own writes
-    /// ([`WriteFacts::knows_after`]). 0 while the cluster version does not let receipts store it.
+    /// The dot counter up to which this node may have forgotten its own writes, as a fallback does once it has
+    /// delivered them. 0 at a replica, and before cluster version 11.
     knows_after: u64,
 }
 
@@ -71,6 +75,7 @@ impl RequestHistory {
 
     /// Like [`of`](Self::of), but `None` if the row has no receipts and the write will add none.
     pub(super) fn if_needed(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> Option<Self> {
+        // Citations are receipts that the client's context carries. `keeps_receipts` is true from cluster version 8 on.
         let brings_receipts = !change.attempt.citations.is_empty();
         let leaves_receipt = change.request_id().is_some() && facts.keeps_receipts(row);
         if !row.has_receipts() && !brings_receipts && !leaves_receipt {
@@ -82,6 +87,7 @@ impl RequestHistory {
     /// Decodes the row's receipts, and forgets those that are due. `change` is the write that follows, if it is known.
     fn load(change: Option<&Change>, row: &Object, facts: &WriteFacts<'_>) -> Self {
         let now_us = facts.now_us;
+        // `expired_us` is the time as of which the stable context was computed, by the slowest clock among the members.
         let settled_us = facts.stable.expired_us;
 
         // Before cluster version 8, a register listed its past writes in its version instead.
@@ -101,8 +107,10 @@ impl RequestHistory {
         let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
         let has_forgotten_answered = receipts.forget_answered(answered_kept);
 
-        // Suppose that the receipt of request 8 was just forgotten, and was the only sign that request 7 is answered.
-        // The receipt of request 7 then stays here, but a merge with the old row would drop it.
+        // If both steps have forgotten something, a merge with the old row may still change the receipts. Suppose that
+        // the first step has forgotten request 8 of a series. Nothing here shows any more that request 7 is answered,
+        // so its receipt stays. The old row still has request 8, so a merge with it would drop the receipt of request
+        // 7.
         let may_keep_answered = has_forgotten_old && has_forgotten_answered;
         let includes_old_receipts = row.has_receipts() && is_new_request && !may_keep_answered;
 
@@ -142,12 +150,15 @@ impl RequestHistory {
             return Err(Refusal::OutcomeForgotten);
         }
 
-        // The first attempt was applied. Then its value was deleted, and the empty bucket got another mode.
+        // The first attempt was applied, but its row is gone: the value was deleted, and then the empty bucket changed
+        // its mode. The node remembers the ids of such requests.
         if facts.node.has_ended_request(id) {
             return Err(Refusal::OutcomeForgotten);
         }
 
-        // The first attempt was applied before the bucket was converted, so its response can no longer be given.
+        // The first attempt was applied before the bucket was *converted*: rewritten for another mode or N. The new row
+        // has *inherited* the request's id, but not its response. A renewal that is not marked as a retry goes ahead,
+        // because a script may send all its renewals with one `Idempotency-Key`.
         if self.receipts.has_inherited(id) && !change.may_renew_again() {
             reached("retries from before a conversion");
             return Err(Refusal::OutcomeForgotten);
@@ -166,6 +177,7 @@ impl RequestHistory {
         }
 
         let earlier = self.find_receipt(change, facts)?;
+        // True for a line of a batch that is certainly new, whatever the horizon says.
         let is_next_line = earlier.is_none() && self.check_batch_line(id, change)?;
 
         // The remaining rules apply only to an attempt that is marked as a retry.
@@ -191,23 +203,27 @@ impl RequestHistory {
 
     /// Checks a line of a batch that has no receipt. Fails if a later line has taken effect (V16).
     ///
-    /// Returns true if the line is certainly new, however old the batch is. That is so if the row has the receipt of an
-    /// earlier line and has forgotten nothing later, because this line's receipt would have outlasted that one. So the
-    /// retry of a long batch can go on where the first attempt stopped.
+    /// Returns true if the line is certainly new, however old the batch is. Suppose that the row has the receipt of
+    /// line 3, and has forgotten nothing after it. Receipts go oldest first, so line 4 would still have one if it had
+    /// been applied. This lets the retry of a long batch go on where the first attempt stopped.
     fn check_batch_line(&self, id: u64, change: &Change) -> Result<bool, Refusal> {
         let Attempt { is_client_retry: is_resent, since_us, position, .. } = change.attempt;
         let Some(line) = position else { return Ok(false) };
 
         match self.receipts.batch_progress(line) {
+            // The row has no receipt of this batch.
             BatchProgress::Unknown => Ok(false),
+            // It has only receipts of earlier lines. `last_counter` is the dot counter of the last one.
             BatchProgress::Before { last_counter } => Ok(!self.receipts.may_lack_after(id, last_counter)),
+            // Its receipts are from another batch with the same `Idempotency-Key`.
             BatchProgress::OtherLines => Err(Refusal::IdempotencyKeyReused),
+            // It has the receipt of a later line.
             BatchProgress::Beyond { oldest_us } => {
                 reached("overtaken lines");
 
-                // The line is refused either way, but `Overtaken` promises that it was never applied. If the client has
-                // not told the age of its retry, the first attempt is assumed to be at most one retry window older
-                // than the batch's oldest receipt.
+                // The line is refused either way, but `Overtaken` promises that it was never applied. That is certain
+                // only if the row has forgotten nothing since the first attempt began. A client's retry says when that
+                // was. Otherwise it is assumed to be at most one retry window before the batch's oldest receipt.
                 let since_us = if is_resent { since_us } else { oldest_us.saturating_sub(Receipt::window_us(id)) };
                 if self.receipts.may_lack_since(id, since_us) {
                     return Err(Refusal::OutcomeForgotten);
@@ -217,8 +233,7 @@ impl RequestHistory {
         }
     }
 
-    /// Whether the row may once have had the receipt of a request that began at this time. A retry would then bring back a value
-    /// that another client has replaced, or add to a counter twice.
+    /// Whether the key may have had a receipt of this request, whose first attempt began at `since_us`, and lost it.
     fn may_have_forgotten(&self, id: u64, since_us: u64, facts: &WriteFacts<'_>) -> bool {
         if self.receipts.may_lack_since(id, since_us) {
             return true;
@@ -230,8 +245,9 @@ impl RequestHistory {
         // 2. The replicas reap the row, and its horizon goes with it.
         // 3. Ann retries, and `a` would be back.
         //
-        // A row is reaped only once every replica has seen its receipts and their retry windows have passed. For
-        // requests with an `Idempotency-Key`, the store also notes how recent the receipts of reaped rows were.
+        // A row is reaped only once its receipts are settled and their retry windows have passed, so all reaped
+        // receipts are from before `reapable_us`. For requests with an `Idempotency-Key`, the store tracks which
+        // receipts it has really removed, and can often give an earlier time. That lets more retries go ahead.
         let window_start_us = self.now_us.saturating_sub(Receipt::window_us(id));
         let reapable_us = self.settled_us.min(window_start_us);
         let removed_until_us =
@@ -253,8 +269,9 @@ impl RequestHistory {
             return false;
         }
 
-        // The receipt of a retry stays until every replica has seen it, and its row stays for the retry window. So the
-        // receipt can be gone only if one of these two periods has ended since the request arrived.
+        // Such a retry would have been applied after `asked_us`. Its receipt can have gone in only two ways: it was
+        // settled and then forgotten, or its window passed and the row was reaped. If neither has been possible since
+        // `asked_us`, the receipt would still be here, whatever the horizon says.
         let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
         let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
         if !has_settled_since && !is_beyond_window {
@@ -310,11 +327,12 @@ impl RequestHistory {
         self.receipts.add(receipt);
     }
 
-    /// Computes [`Receipt::knows_after`] for the attempt with this dot.
+    /// Computes [`Receipt::knows_after`] for the attempt with this dot. The result is 0 at a replica.
     ///
-    /// The attempt is known to replace an earlier attempt at this storage instance only if that one has a counter above
-    /// the result. At a replica the result is 0. A fallback forgets its writes once it has delivered them, so it gets a
-    /// higher one.
+    /// It decides how a merge treats two attempts of one request that the same storage instance has made. If the
+    /// earlier attempt's counter is above the result, the later one has knowingly replaced it. Otherwise they are
+    /// duplicates. For example, a fallback that has delivered and forgotten its writes up to counter 9 returns 9, so an
+    /// attempt with counter 7 is a duplicate. The result is lowered if the fallback is known to have seen that attempt.
     fn knows_attempts_after(&self, change: &Change, dot: Dot) -> u64 {
         let mut knows_after = self.knows_after;
         if knows_after == 0 {
@@ -328,9 +346,10 @@ impl RequestHistory {
             }
         }
 
-        // An overwrite that has missed a version is written again, in a second round. The fallback may have handed over
-        // the first round by then. If the two counted as duplicates, a merge would remove the second round along with
-        // the first.
+        // A blind PUT that has missed a version on another replica is written a second time, and `first_round` is the
+        // dot of the first write. The coordinator supplies it, so it is known even if the fallback has delivered and
+        // forgotten that write. As a duplicate, the second write would be removed along with the first, which it has
+        // replaced.
         if let Some(first_round) = change.findings.first_round
             && first_round.actor == dot.actor
         {
@@ -372,9 +391,9 @@ impl RequestHistory {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
-        // For a document, undo the forgetting that `load` has done. If two replicas have applied an increment, only the
-        // receipts show that one attempt must not count. An edit records this in the document before it forgets them,
-        // but a replay edits nothing.
+        // For a document, restore the receipts that `load` has forgotten. If two replicas have applied an increment,
+        // only its receipts show that one attempt must not count. A real write records that in the document before it
+        // forgets them. A replay does not change the document, so it must keep them.
         if row.is_document() {
             self.receipts = row.receipts();
         }
@@ -393,15 +412,18 @@ impl RequestHistory {
         Ok(Some(answer::of_receipt(row, change, &earlier, self.now_us)))
     }
 
-    /// Whether the client has sent another increment under the same `Idempotency-Key`. A counter keeps no version that would show it.
+    /// Whether the client has sent a different increment under the same `Idempotency-Key`. Other writes detect such
+    /// reuse from the stored version, but an increment leaves only its receipt.
     fn is_other_increment(&self, change: &Change) -> bool {
         let is_increment = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Add(..)));
         is_increment && self.receipts.has_other_content(change.metadata.write_id)
     }
 }
 
-/// Whether the write leaves at most its own receipt, and the row has none of its request. If the row forgot such a receipt just now,
-/// a merge would bring it back as a duplicate of the new one.
+/// Whether the write leaves at most its own receipt, and the row has none of its request.
+///
+/// `receipts` must be those from before `load` forgets any. A merge with the old row would bring back a forgotten
+/// receipt of the same request, as a duplicate of the new one.
 fn adds_only_new_receipt(change: &Change, receipts: &Receipts) -> bool {
     let Attempt { citations, inherited, .. } = &change.attempt;
     let brings_others = change.further_versions.is_some() || !citations.is_empty() || !inherited.is_empty();

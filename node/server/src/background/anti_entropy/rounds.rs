@@ -2,12 +2,21 @@
 //!
 //! [`RepairRound`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk,
 //! so they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
-//! All kinds of rounds use this loop: scheduled ones, refills, pushes (which only send rows), and those that precede
-//! reaping.
+//! Every kind of round uses this loop, including refills. In outline, a repair goes like this:
 //!
-//! A round moves rows in batches called *pages*, and the throttle (`pace`) pauses before each page to protect the
-//! clients of both nodes. The loop reports its progress to `backlogs`, which tracks the replicas that are behind, and
-//! to `large_repairs`, which keeps other rounds from sending the same rows.
+//! ```text
+//! Begin    -> Ask    compare Merkle trees with the peer
+//! Answered -> Ask    fetch the rows that differ
+//! Answered -> Merge  store them here
+//! Merged   -> Finish
+//! ```
+//!
+//! A round moves rows in batches called *pages*. The loop keeps three other components informed:
+//!
+//! - `pace` is the throttle. It pauses before each page, to protect the clients of both nodes.
+//! - `backlogs` tracks which replicas are behind, and by how much, for the status.
+//! - `large_repairs` tracks the peers with which much data is moving. Other rounds with them wait, because they would
+//!   send the same rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,6 +53,7 @@ impl AntiEntropy {
         let mut peers_pause = Duration::ZERO;
 
         loop {
+            // Rows were stored on this node (`Event::Merged`), or on the peer (the two responses).
             let rows_were_stored = matches!(
                 event,
                 Event::Merged(_) | Event::Answered(AntiEntropyResponse::Merged | AntiEntropyResponse::Changed(_))
@@ -60,13 +70,13 @@ impl AntiEntropy {
             let action;
             (round, action) = self.on_disk(view, peer, step).await;
 
-            // Differences that are too old to be writes in flight mean that a replica is behind. The round then
-            // estimates how much is left to repair.
+            // `unrepaired` estimates how many keys each of the two nodes still lacks. It is `None` while all
+            // differences are so recent that they may be writes in flight.
             if let Some(unrepaired) = round.unrepaired() {
                 self.backlogs.lock().on_unrepaired(peer, unrepaired, self.clock.now());
             }
-            // Both actions store fetched rows: `Merge` in an ordinary repair, and `Copy` if this node may have lost
-            // them. The schedule is told, so that it can postpone other rounds that would fetch the same rows.
+            // Both actions store fetched rows. `on_rows` tells the scheduler of rounds that this peer is supplying
+            // them, so that it can postpone rounds that would fetch the same rows from other peers.
             if matches!(action, Action::Merge(_) | Action::Copy(_)) {
                 self.on_rows(CatchUpMethod::Round(peer));
             }
@@ -87,8 +97,8 @@ impl AntiEntropy {
                     }
                 }
                 Action::Wait(pause) if moving.is_some() => {
-                    // A round that waits after it has begun to move rows is letting another round deliver them (A11).
-                    // The repair is therefore still going on.
+                    // This round has found that another round is delivering the same rows, and waits for it (A11). The
+                    // repair is still going on, so the wait is registered like a page in flight.
                     let _in_flight = self.large_repairs.begin_page(peer, self.clock.now());
                     tokio::time::sleep(pause).await;
                     Event::Waited
@@ -99,6 +109,8 @@ impl AntiEntropy {
                 }
                 Action::Merge(rows) if self.has_any_moved_away(view, &rows) => Event::Failed,
                 Action::Merge(rows) => self.merge_fetched(rows, SenderRole::Any).await,
+                // This node may have lost these rows, as in a refill. Unlike in an ordinary repair, the store then does
+                // not take the absence of a version as proof that it was replaced.
                 Action::Copy(rows) => self.merge_fetched(rows, SenderRole::Source).await,
                 Action::Finish(outcome) => return outcome,
             };
@@ -130,8 +142,8 @@ impl AntiEntropy {
         let buckets = self.buckets.clone();
 
         let task = spawn_blocking(move || {
-            // `first_n` is the N with which the bucket began, from which the topology derives the N in force.
-            // `replication` is a hash of all buckets' N.
+            // The round needs each bucket's N to tell which keys the two nodes share. `first_n` is the N with which the
+            // bucket began, from which the topology derives the present one. `replication` is a hash of all buckets' N.
             let n_of_bucket = |bucket: &str| buckets.get(bucket).first_n();
             let n_max = buckets.n_max();
             let replication = buckets.factors_hash();
@@ -146,8 +158,8 @@ impl AntiEntropy {
         let Some(merged) = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await else {
             return Event::Failed;
         };
-        // Undecided rows are registers that differ. They are not merged, but *settled*: each key's leader decides on
-        // one version, and gives it to all replicas.
+        // Undecided rows are registers that differ between the nodes, which a merge must not decide. `settle_registers`
+        // has each key's leader choose the version, and give it to all replicas.
         let new_rows = merged.changed + merged.undecided.len() as u64;
 
         if self.settle_registers(merged.undecided).await.is_none() {

@@ -1,13 +1,16 @@
 //! Carries out `rondo recover`, which continues a cluster that has permanently lost a majority of its voters.
 //!
-//! 1. This node proposes a topology without the lost members. All other members must agree to it (G16).
-//! 2. The outcome of the proposal is stored on this node's disk.
-//! 3. The catalogue, which has its own voters, follows the new topology (G23).
+//! 1. This node proposes a topology without the lost members. No majority of the voters is left to decide it, so all
+//!    remaining members must agree instead (G16).
+//! 2. The proposal ends, and this node waits until the decided topology is on its disk.
+//! 3. The catalogue is decided separately, and has its own list of voters. This node waits until the catalogue has
+//!    taken its voters from the new topology (G23).
 //!
 //! The operator gets a response only after step 3, because all remaining members have to stay up until then.
 //!
-//! These are methods of `Member`, the membership task's state. Its `chain` is this node's part in the decisions on the
-//! topology. Between the steps, the recovery waits in `chain.proposed_recovery` and then in `chain.decided_recovery`.
+//! These are methods of `Member`, the membership task's state. `chain.decisions` is this node's Paxos state machine for
+//! the topology. The operator's request waits in `chain.proposed_recovery` after step 1, and in
+//! `chain.decided_recovery` after step 2.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +29,7 @@ type RecoveryReply = oneshot::Sender<Result<Recovery, RecoverRefused>>;
 
 /// A recovery for which an operator waits.
 pub(super) struct PendingRecovery {
+    /// The proposed topology without the lost members.
     recovery: Recovery,
     reply: RecoveryReply,
 }
@@ -36,14 +40,18 @@ impl Member {
         let now = self.now();
         let down = self.down_members(self.topology());
 
+        // This is refused at once if a member that should remain is down. The random number identifies the recovery.
         match self.chain.decisions.recover_without(lost, &down, random_id() as u64, by, now) {
             Ok(recovery) => self.chain.proposed_recovery = Some(PendingRecovery { recovery, reply }),
             Err(refused) => drop(reply.send(Err(refused))),
         }
+        // This sends the proposal. The same method also runs later, and calls `on_recovery_outcome` when the proposal
+        // has ended.
         self.send_decision_requests();
     }
 
-    /// Step 2: takes the outcome of the proposal, once it is durable here.
+    /// Step 2: waits until the topology and the votes are durable. Then passes a successful recovery on to step 3, or
+    /// reports a failed one to the operator.
     pub(super) fn on_recovery_outcome(&mut self, pending: PendingRecovery, outcome: Outcome<Topology>) {
         let PendingRecovery { recovery, reply } = pending;
 
@@ -53,6 +61,7 @@ impl Member {
                 return;
             }
 
+            // This fails if a member has not agreed, or if another topology was decided instead.
             match outcome.of_recovery(recovery) {
                 Ok(recovery) => member.chain.decided_recovery = Some(PendingRecovery { recovery, reply }),
                 Err(refused) => drop(reply.send(Err(refused))),
@@ -60,7 +69,8 @@ impl Member {
         });
     }
 
-    /// Step 3: responds to the operator once the catalogue has recovered too. Must be called often.
+    /// Step 3: responds to the operator once the catalogue has recovered too, or at once if this node has no catalogue.
+    /// The membership task polls this at every tick.
     pub(super) fn report_recovery(&mut self) {
         let finished = self.chain.decided_recovery.take_if(|pending| {
             self.catalogue.as_ref().is_none_or(|catalogue| catalogue.has_followed(&pending.recovery.topology))

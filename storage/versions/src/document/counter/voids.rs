@@ -1,17 +1,19 @@
-//! Counts an increment once although several replicas have carried it out.
+//! Makes an increment of a document's counter count once, although several replicas have carried it out.
 //!
-//! 1. Ann adds 1 at n1, which adds it to its tally. The response is lost.
-//! 2. She retries at n2, which has not heard of her request, and adds it to its own tally.
-//! 3. After the merge, both tallies include the increment, and the row has two receipts for the same request.
+//! A counter is the sum of its *tallies*. A tally is the total of one *run*: the increments that one storage instance
+//! has made from some dot counter on, the run's `origin`. A retry can get into two tallies:
 //!
-//! All attempts but the last are then **void**: their amounts are subtracted from their tallies. If a reset of the
-//! counter has removed any of the attempts, the last one is void too. Otherwise the increment would survive that reset.
+//! 1. Ann adds 5 at n1, whose tally becomes 5. The response is lost.
+//! 2. She retries at n2, which has not heard of her request. Its tally becomes 5 too.
+//! 3. After the merge the tallies add up to 10, and the row has two receipts with the id of her request.
 //!
-//! Readers derive the void increments from the receipts. The next write stores them as entries, before it forgets any
-//! receipt.
+//! The attempt with the highest dot counter counts. The others are *void*, and their amounts are subtracted from their
+//! tallies, so readers get 5 + 5 - 5. If Bob has reset the counter after seeing any one attempt, all attempts are void.
+//! Otherwise the attempt that he has not seen would bring back an increment that he has removed.
 //!
-//! A *tally* is the sum of one storage instance's increments at a path. A `Counter` has the decoded tallies and related
-//! entries of one path.
+//! A document is stored as *entries*, each with a path and a `Kind`. `Counter` is the decoded entries of one counter.
+//! Readers call `voids` to derive temporary `Kind::Void` entries from the receipts. Receipts are forgotten in time, so
+//! the next write stores those entries before it forgets any.
 
 use rondo_simulation::mutant;
 
@@ -22,7 +24,7 @@ use crate::document::head::fields_dot;
 use crate::wire::{from_zigzag, zigzag};
 use crate::{ActorId, Dot, Receipt, Receipts};
 
-/// One increment in a run, which is the series of increments that make one tally.
+/// What one attempt has added to a tally. Increments are ordered by their dot counters first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Increment {
     /// The counter of the increment's dot.
@@ -41,21 +43,25 @@ impl Increment {
     /// The increment that a receipt records. `None` for any other kind of write.
     fn of_receipt(receipt: &Receipt) -> Option<Self> {
         let amount = receipt.amount?;
-        // A write takes two consecutive dots. The receipt has the second, and the tally the first. For an increment,
-        // the `extent` in the receipt is the distance from the dot counter at which its run began.
+        // A write takes two consecutive dots, say n1:7 and n1:8. Its tally gets n1:7 and its receipt n1:8, which
+        // `fields_dot` converts back to n1:7.
         let Dot { actor, counter } = fields_dot(receipt.dot);
+        // The receipt stores the origin as a distance, `extent`: 4 if that run began at n1:3.
         let origin = counter.saturating_sub(AttemptExtent::of(receipt).extent);
         Some(Self { counter, run: RunId { actor, origin }, amount })
     }
 }
 
-/// The entries of [`Kind::Void`] that follow from the receipts and are not stored yet. They get this dot.
+/// Returns a `Kind::Void` entry for each void increment that has none in `entries` yet. `entries` must be sorted by
+/// path. `dot` becomes the dot of the new entries.
 pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> Entries {
     let mut voids = Entries::default();
     if mutant("counts duplicates twice") {
         return voids;
     }
 
+    // `duplicates` yields the receipts of each request that was applied more than once. Only those of increments have
+    // an `amount`. A `Kind::Receipt` entry is the older form of a receipt, from before cluster version 8.
     let has_duplicates = receipts.duplicates().any(|attempts| attempts[0].amount.is_some());
     let may_have_voids =
         |entry: &Entry<'_>| entry.kind == Kind::Receipt || (has_duplicates && entry.kind == Kind::Tally);
@@ -68,11 +74,14 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
         let counter = Counter::of(at_path);
         let duplicated = receipts.duplicates().flat_map(|attempts| counter.void_attempts(attempts));
 
-        // These requests have a receipt both in the row and among the entries, where receipts are kept before cluster
-        // version 8. So a replica that had not yet heard of the upgrade has carried them out too.
+        // During the upgrade to cluster version 8, one replica can apply a request in the old way and leave a
+        // `Kind::Receipt` entry (`has_receipt`), while another leaves a receipt in the row. The old attempt then
+        // counts, and the one with the row's receipt is void.
         let across_upgrade = receipts.iter().filter(|receipt| counter.has_receipt(receipt.id));
 
         for void in duplicated.chain(across_upgrade.filter_map(Increment::of_receipt)) {
+            // A receipt does not name its path, so `has` picks out the increments of this counter. It also skips those
+            // that a reset has removed, which must not be subtracted a second time.
             if counter.has(&void) && !counter.voids.contains(&void) {
                 let data = varints([void.run.actor.0, void.run.origin, void.counter, zigzag(void.amount)]);
                 voids.push(Entry { path: at_path[0].path, kind: Kind::Void, dot, data: &data });
@@ -83,7 +92,7 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
 }
 
 impl Counter<'_> {
-    /// The increments that must not count, among the attempts of one request.
+    /// The void attempts of one request: all but the last, or all of them if a reset has removed any.
     fn void_attempts<'r>(&self, attempts: &'r [Receipt]) -> impl Iterator<Item = Increment> + use<'r> {
         let increments = attempts.iter().filter_map(Increment::of_receipt);
         let is_removed = attempts.iter().any(|attempt| self.has_removed(attempt));
@@ -91,17 +100,19 @@ impl Counter<'_> {
         increments.filter(move |increment| Some(*increment) != valid)
     }
 
-    /// Whether the increment is in a tally here, and no reset has removed it. Resets have removed a run's increments up
-    /// to the dot counter `taken_of(run).upto`.
+    /// Whether the increment is in one of this counter's tallies, and no reset has removed it.
+    ///
+    /// A reset records how far it has seen each run. `taken_of(run).upto` is the highest dot counter that was removed
+    /// in this way, or 0.
     pub(super) fn has(&self, increment: &Increment) -> bool {
         self.has_run(increment.run) && increment.counter > self.taken_of(increment.run).upto
     }
 
-    /// Whether a write has removed the increment of this attempt.
+    /// Whether a reset has removed the increment of this attempt. False if the attempt is not an increment.
     pub(in crate::document) fn has_removed(&self, attempt: &Receipt) -> bool {
         let Some(increment) = Increment::of_receipt(attempt) else { return false };
-        // Old tallies can be folded into one sum, the *carry*. An increment in the carry is in no tally either, but it
-        // still counts.
+        // An increment also leaves its tally without a reset, when the tallies of ended runs are compacted into one
+        // sum, the *carry*. It then still counts. `may_carry` is true if that may have happened to it.
         !self.has(&increment) && !self.may_carry(increment.counter)
     }
 }

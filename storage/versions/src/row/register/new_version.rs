@@ -1,7 +1,15 @@
 //! Computes the value and the metadata that a write gives a register, once the write's conditions are known to hold.
 //!
-//! The write is a `Change`. It brings a whole value, or an `edit` of the JSON that the register holds, or belongs to an
-//! addition. The key's leader calls `new_value`, and then `new_version`. `current` is the register before the write.
+//! The key's leader calls `new_value`, and then `new_version`. `current` is the register before the write, and
+//! `current.live(now_us)` yields its version unless that is deleted or expired. The write is a `Change`, of one of
+//! these kinds:
+//!
+//! | write | operation | `change.edit` | old value | new value |
+//! |---|---|---|---|---|
+//! | PUT or DELETE | `Write` | none | any | `change.value` |
+//! | patch `{"b":2}` | `Write` | the patch | `{"a":1}` | `{"a":1,"b":2}` |
+//! | add 2 | `Add` | none | `5` | `7` |
+//! | add 2 to `/a` | `Add` | the addition | `{"a":1}` | `{"a":3}` |
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
@@ -15,13 +23,15 @@ use crate::{Change, Metadata, Object, PastWrite, Sibling};
 pub(super) struct NewValue {
     /// `None` for a delete.
     value: Option<Bytes>,
-    /// The number after an addition.
+    /// The number after an addition: the whole value, or the field that was added to. `None` for other writes.
     sum: Option<i64>,
 }
 
 /// Why an addition or an edit cannot be applied to the present value.
 pub(super) enum ValueError {
+    /// The present value is not an integer, or the sum overflows.
     NotANumber,
+    /// The edit does not apply to the present JSON, or the sum is outside the client's bounds.
     Invalid(DocumentError),
 }
 
@@ -50,6 +60,7 @@ pub(super) fn new_value(
     if mutant("ignores bounds") {
         return Ok(new);
     }
+    // A client can give an addition a minimum and a maximum, for example to keep a stock from falling below 0.
     if let Operation::Add(_, bounds, _) = operation
         && let Some(sum) = new.sum
         && !bounds.allow(sum)
@@ -61,8 +72,8 @@ pub(super) fn new_value(
 
 /// Builds the version with this value.
 ///
-/// The version records the request that wrote it as its last `PastWrite`. That entry's counter and the version's dot
-/// are filled in later, when the store has chosen the dot.
+/// The last item of `metadata.past_writes` identifies the request that wrote the version. Its `counter` and the
+/// version's dot are placeholders here. The caller fills them in once the store has chosen the dot.
 pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, facts: &WriteFacts<'_>) -> Sibling {
     let NewValue { value, sum } = new;
     let now_us = facts.now_us;
@@ -79,10 +90,12 @@ pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, fact
     // A tombstone never expires.
     let expiration = if value.is_some() { change.ttl } else { None };
     let expires_us = facts.expires_us(expiration);
+    // A register's version has its request id in `past_writes`, so `write_id` stays unset.
     let mut metadata =
         Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, intent: None, ..change.metadata.clone() };
 
-    // An edit changes only a part of the value, so the user metadata stays, and so may the TTL.
+    // An edit changes only a part of the value, so the user metadata stays. The expiry time stays too if the edit asks
+    // for that.
     if let Some(edit) = &change.edit
         && let Some(before) = current.live(now_us).next()
     {

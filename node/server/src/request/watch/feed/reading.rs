@@ -1,19 +1,28 @@
 //! Reads the change feeds of all members, and works out the id from which a client can resume.
 //!
 //! Each replica records its changes on disk under its own *stamps*, which are close to its wall clock. In one *round*,
-//! the reader requests the next page from every member that may have keys of the bucket. `coverage.rs` decides whether
-//! these pages contain every acknowledged write. If so, the id advances to the stamp up to which all were read.
+//! the reader requests the next *page* of changes from every member that may have keys of the bucket. A page has all of
+//! that member's changes up to the stamp `upto`. If enough replicas have responded that the pages must contain every
+//! acknowledged write (`coverage.rs`), the id advances to the stamp up to which all of them were read.
 //!
-//! An id is a single number for all disks, although their clocks differ. So each request carries a *floor*, the highest
-//! stamp that the reader has seen, and the member gives its later entries stamps above that floor.
+//! An id is a single stamp for all disks, although their clocks differ. So each request carries a *floor*, the highest
+//! stamp that the reader has seen, and the member gives its later changes stamps above that floor:
+//!
+//! ```text
+//! round   floor sent   A's upto   B's upto   id
+//!   1          0         100         90      90   B's clock is behind
+//!   2        100         105        101     101   B has jumped above the floor
+//! ```
 //!
 //! Three special cases shape the code:
 //!
 //! - A *gap* means that writes may be missing, for example because the client's id is older than the feed. The reader
 //!   then goes on from the present.
-//! - A replica may have received rows from another replica as *copies*, which its ordinary pages leave out. If too few
-//!   other replicas respond, the round is repeated with the entries of those copies.
-//! - While a replica is away, the id stays behind what has been read. A client's *cursor* then records the exact point.
+//! - A replica that was refilled has rows whose original stamps it does not know, called *copies*. Its pages normally
+//!   leave them out. If too few other replicas respond, the round is repeated with the copies.
+//! - While a replica is away, the id *lags* behind what has been read, by the time that a write can take to reach its
+//!   replicas (`write_span_us`). A client that resumes may reach other replicas, which have a write under another
+//!   stamp. A client's *cursor* has the exact point, and spares it the repeats if the same members respond.
 //!
 //! A reader covers one *scope*: a whole bucket or one partition of it. One reader serves all live watchers of a scope,
 //! and each client that resumes has its own.
@@ -70,18 +79,21 @@ pub(super) struct FeedReader {
     watches: Arc<Watches>,
     scope: WatchScope,
     prefix: String,
-    /// When the feed's present period began. Ids are valid only within their period.
+    /// When the bucket's feed was last turned on. An id from before that is invalid.
     began_us: u64,
-    /// Where the client resumes, which can be between two changes with the same stamp. The reader may return some
-    /// changes of the next stamp that the client already has.
+    /// The point after which the client wants changes: its cursor or its id, or the last gap. It can lie between two
+    /// changes with the same stamp, and the reader returns both, so the caller must skip the first.
     start: ChangePosition,
-    /// The stamp of the client's id, or of the last gap.
+    /// The stamp of the id with which the client resumed, or of the last gap. The caller gives out no id below it, even
+    /// while ids lag.
     first_stamp: u64,
-    /// Everything up to this stamp has been returned. It is the stamp of the reader's id.
+    /// The stamp of the present id. Every acknowledged write up to it has been returned.
     stamp: u64,
-    /// The stamp up to which each member has been read. An entry matters only if it is higher than `stamp`.
+    /// The stamp up to which each member has been read. Its next page begins after this or `stamp`, whichever is
+    /// higher.
     positions: BTreeMap<NodeId, u64>,
-    /// How far all members that responded in the last round have been read.
+    /// The lowest of the `positions` of the members that responded in the last round, and at most `floor`. `stamp`
+    /// follows it, with a lag while a replica is away.
     read_upto: u64,
     /// The [hash](hash_of_responders) of the members that responded in the last round.
     responders_hash: u64,
@@ -90,8 +102,9 @@ pub(super) struct FeedReader {
     floor: u64,
     /// Like `floor`, but from the last round only, and 0 unless most members responded.
     ///
-    /// A member follows `floor` at most a minute beyond its own clock, but follows `agreed` without limit. After most
-    /// clocks were set back, only this brings the stamps together.
+    /// A member follows `floor` at most a minute (`DRIFT_US_MAX`) beyond its own clock, so that one wrong clock does
+    /// not spread. It follows `agreed` without limit. Suppose that the clocks are set back by an hour: stamps never
+    /// decrease, so most disks stay an hour ahead, and only `agreed` lets a new disk catch up with them.
     agreed: u64,
     /// The members that have not responded. Further rounds do not wait for them.
     silent: BTreeSet<NodeId>,
@@ -125,6 +138,7 @@ impl FeedReader {
         Self { prefix, ..self }
     }
 
+    /// The id from which a client that has all returned changes can resume.
     pub(super) fn progress(&self) -> FeedProgress {
         FeedProgress { began_us: self.began_us, id: ChangePosition::after(self.stamp).id(self.began_us) }
     }
@@ -160,7 +174,8 @@ impl FeedReader {
     pub(super) async fn begin_now(&mut self) -> Option<()> {
         let (view, retention) = self.view_and_retention()?;
 
-        // The first round finds the floor, and the second makes the members go on above it.
+        // Neither round asks for changes. The first collects the members' present stamps, which raises `self.floor`.
+        // The second sends that floor to all of them, so every later change gets a stamp above it.
         self.floor = self.floor.max(self.stamp_of_outsiders(&view).await);
         self.read_pages(&view, |_| NO_CHANGES).await;
         let floor = self.floor;
@@ -173,9 +188,9 @@ impl FeedReader {
             return None;
         }
 
-        // While a replica is away, the id lags by the time that a write can take to reach its replicas. But the id must
-        // not fall before `lost_upto`, or resuming from it would be a gap. A disk has all its changes only after
-        // `since`, and up to `gap_upto` all replicas of some keys may have lost writes.
+        // The id is the floor, less the lag if a replica is away. But the lag must not take it into a time for which
+        // changes are missing, or resuming from it would be a gap. A disk lacks its entries up to `since`, and up to
+        // `gap_upto` all replicas of some keys may have lost writes.
         let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
         let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
         self.stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
@@ -193,8 +208,8 @@ impl FeedReader {
         let (view, retention) = self.view_and_retention()?;
         let pages = self.read_pages(&view, |_| NO_CHANGES).await;
 
-        // A point that is ahead of all members is from another cluster, or from before their disks were restored.
-        // `after(0)` is the retention in µs.
+        // A point is invalid if it is older than the retention (`after(0)` is its length in µs). It is also invalid if
+        // it is ahead of all members: it is then from another cluster, or from before their disks were restored.
         let oldest_kept = self.watches.store.clock().now_us().saturating_sub(retention.after(0));
         let is_valid =
             |point: &ChangePosition| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
@@ -231,6 +246,7 @@ impl FeedReader {
 
             // A page's `gap_upto` is the stamp up to which all replicas of some keys may have lost writes.
             let is_gap_recorded = pages.iter().any(|(node, page)| page.gap_upto > position_of(*node));
+            // `has_gap` is the other kind of gap: the writes exist, but too many replicas have lost their entries.
             if coverage.has_gap || is_gap_recorded {
                 return self.skip_gap().await;
             }
@@ -250,6 +266,8 @@ impl FeedReader {
             }
 
             let round = self.take_changes(pages);
+            // `reported_upto` is `read_upto`, less the lag if a replica is away. It is 0, so that the id stays, if too
+            // few replicas in all sites together have responded.
             self.stamp = stamp.max(coverage.reported_upto(self.read_upto, write_span_us(retention)));
             self.copies = coverage.copies;
             return Some(round);
@@ -267,7 +285,8 @@ impl FeedReader {
 
     /// Takes the changes out of the pages, and records how far their members have been read.
     fn take_changes(&mut self, pages: Pages) -> FeedRound {
-        // The round ends with the shortest page that has more, so that the entries of one write come together.
+        // If A's page is cut short at stamp 100 and B's reaches 200, the round ends at 100, and B's later changes are
+        // read again next time. So the replicas' entries of one write tend to arrive in the same round.
         let shortest_end = pages.values().filter(|page| page.has_more).map(|page| page.upto).min();
         let last_stamp = shortest_end.unwrap_or(u64::MAX);
 
@@ -306,13 +325,14 @@ impl FeedReader {
         Some((view, retention))
     }
 
-    /// Evaluates the pages for the partitions of the scope, if everything up to `stamp` has been reported.
+    /// Decides whether the pages contain every acknowledged write of the scope after `stamp`.
     fn coverage(&self, view: &View, pages: &Pages, stamp: u64) -> Coverage {
         let scope = &self.scope;
         let bucket = self.watches.buckets.get(&scope.bucket);
         let n = view.replication(&scope.bucket, bucket.first_n());
         let quorums = Quorums {
-            // The members on which this node's reads depend.
+            // The members on which this node's reads depend: those of its site with `local-quorum`, and otherwise all.
+            // A round fails if too few of them respond.
             near: Witnesses::of(view, scope, &bucket),
             // The fewest replicas that an acknowledged write is on.
             writes_min: Witnesses::writes_min_anywhere(view, scope, &bucket),
@@ -336,15 +356,16 @@ impl FeedReader {
         Members { replicas, outsiders }
     }
 
-    /// The latest stamp at which the feed begins on a member that has no keys of the scope and responds soon.
+    /// The highest `since` among the members that have no keys of the scope and respond soon. A disk's feed is complete
+    /// only after that stamp.
     ///
-    /// The first id must not be earlier. The bucket may move to such a member, and an id from before its feed began
-    /// would then look as if the member had lost entries.
+    /// The first id must not be lower. The bucket may move to such a member, and an id from before its `since` would
+    /// then look as if the member had lost entries.
     async fn stamp_of_outsiders(&self, view: &View) -> u64 {
         let mut requests = self.send_requests(view, &self.members(view).outsiders, |_| NO_CHANGES);
 
-        // A stamp that is far ahead of this node's clock does not count. The limit is half of the minute by which a
-        // reader can raise a disk's stamps above that disk's clock.
+        // A stamp more than 30 s ahead of this node's clock is ignored. It would become the floor, which the replicas
+        // follow only up to a minute beyond their clocks.
         let stamp_max = self.watches.store.clock().now_us() + DRIFT_US_MAX / 2;
         let mut highest = 0_u64;
         let collect_responses = async {
@@ -400,7 +421,8 @@ impl FeedReader {
         requests
     }
 
-    /// Reads one page from each member that may have keys of the scope, and raises the floor to their stamps.
+    /// Reads one page from each member that may have keys of the scope. Also raises `floor`, sets `agreed`, and adds
+    /// the members that do not respond to `silent`.
     async fn read_pages(&mut self, view: &View, after: impl Fn(NodeId) -> u64) -> Pages {
         let replicas = self.members(view).replicas;
 
