@@ -45,20 +45,26 @@
 //! - **G11** If several processes have one node id, the one that started last is the member, and the others exit. A
 //!   process that reaches a live process with its id does not start at all (`node/server/src/lifecycle/copies.rs`).
 //!
-//! [`decisions`] changes the topology through a chain of decided values. A node *lacks votes* if it was restored from
-//! an old copy of its disk, and so may have forgotten how it voted. A *recovery* continues the chain without a majority
-//! of the voters; the members that remain are its *survivors*. Recoveries are numbered by a *count*.
+//! [`decisions`] changes the topology. The decided topologies form a *chain*: each names the voters that decide the
+//! next one, by Paxos. Two failures go beyond what Paxos tolerates:
+//!
+//! - A node that was restored from an old copy of its disk may have forgotten how it voted. It *lacks votes*.
+//! - A majority of the voters may be lost for good, or lack votes. A *recovery* then continues the chain, with the
+//!   agreement of all remaining members, its *survivors*. It raises the topology's recovery *count*, and a topology
+//!   with a higher count overrides all with a lower one.
+//!
+//! The invariants of the chain are:
 //!
 //! - **G12** A decided value has at most one successor, which a majority of the voters named in the value decides.
 //! - **G13** A decided value is never lost. Every later value descends from it.
 //! - **G14** A node whose disk may lack votes does not vote until it has learnt a value that was decided after it
-//!   started. If most voters are in that state, all members together decide a value, in a recovery that gives up no
-//!   member.
+//!   started, because its forgotten votes cannot concern any later decision. If most voters are in that state, no
+//!   majority can vote. All members together then decide a value, in a recovery that gives up no member.
 //! - **G15** If a majority of the voters is alive and the network is calm, a proposal ends after a bounded number of
 //!   round trips.
-//! - **G16** An operator's recovery takes effect only after all of its survivors have agreed. Of two recoveries with
-//!   the same count and a common survivor, at most one takes effect. Without a common survivor, the two sides reject
-//!   each other. A survivor abandons its own proposal when it agrees.
+//! - **G16** An operator's recovery takes effect only after all of its survivors have agreed. A survivor abandons its
+//!   own proposal when it agrees. If two recoveries with the same count have a common survivor, at most one takes
+//!   effect. If they have none, both may, and the two resulting clusters reject each other.
 //! - **G17** One voter, the *driver*, proposes the topologies that move partitions. It knows only what the members
 //!   report to it, so any voter can replace it.
 //!
@@ -67,10 +73,14 @@
 //! - **G18** Every member's release supports the cluster version. The version rises only after each member has
 //!   *pledged*, durably, to run no earlier release. A node whose release does not support it is not admitted.
 //! - **G19** While a member puts the upgrade on hold, only an operator can raise the cluster version.
-//! - **G20** A pledge ends with the next decision, and a member that has pledged makes sure that there is one. So after
-//!   a failed attempt to raise the version, members can be downgraded again.
+//! - **G20** A pledge ends with the next decided topology. If none comes, a member that has pledged proposes an
+//!   unchanged one. So after a failed attempt to raise the version, members can be downgraded again.
 //!
-//! [`catalogue`] decides on bucket properties and access tokens in a second chain, whose values are called *editions*:
+//! [`catalogue`] decides on bucket properties and access tokens in a second chain, whose values are called *editions*.
+//!
+//! G25 and G26 cover an exception to G12 and G13. Suppose that the chain has reached value 9, and most voters are
+//! restored from disks that end at 7. If they do not learn that their disks are old, they decide a second value 8. The
+//! chain then has two *branches*.
 //!
 //! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority
 //!   of the voters has it.
@@ -79,13 +89,13 @@
 //!   only once the catalogue has followed. If most of the catalogue's voters lack votes (G14), the catalogue recovers
 //!   too, with the agreement of all members.
 //! - **G24** The catalogue replaces the registries only after it has the entries of every member.
-//! - **G25** If most voters are restored from old disks and no member tells them so, the chain branches. All members
-//!   end up with the entries of one branch, and with the bucket generations and token revocations of both
-//!   (`node/server/src/catalogue/amendments.rs`). One generation never stands for two modes of a bucket.
-//! - **G26** The topology can branch in the same way, and the higher epoch wins. A member that has joined only in the
-//!   losing branch hands its rows to all their replicas before it starts afresh
-//!   (`node/server/src/membership/leave.rs`). The old disks are refilled only after the next decision, which leaves a
-//!   single topology.
+//! - **G25** If the catalogue's chain branches, all members end up with the entries of one branch. But they keep the
+//!   bucket generations and token revocations of both (`node/server/src/catalogue/amendments.rs`), so a revoked token
+//!   stays revoked. One generation never stands for two modes of a bucket.
+//! - **G26** If the topology's chain branches, the higher epoch wins. A member that has joined only in the losing
+//!   branch hands its rows to all their replicas, and then restarts as a new node
+//!   (`node/server/src/membership/leave.rs`). The restored disks are refilled only after the next decision, which
+//!   leaves a single topology.
 //! - **G27** A node that joins serves requests only once it has a member's catalogue, however long that takes. Until
 //!   then it sends its own empty catalogue to no other node.
 //!

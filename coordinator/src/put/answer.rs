@@ -1,16 +1,20 @@
 //! Decides what the client of a write is told, and when.
 //!
-//! A write succeeds at W durable acknowledgements. It fails when W has become impossible, when its deadline passes, or
-//! when this node's store rejects it. Each failure carries an [`Outcome`]: `NotApplied` promises that no replica has
-//! the write, and `Unknown` means that some replica may have it.
+//! The methods belong to `Write`, the state machine of one write to an eventual bucket. The write goes through these
+//! phases: it may be forwarded to another coordinator (`Forwarding`), or read the replicas first (`Reading`). This
+//! node's store then makes a version (`Updating`), which is sent to the replicas (`FirstRound`). Their acknowledgements
+//! can reveal *concurrent versions*, which this node lacked. A blind write replaces those in a `SecondRound`.
 //!
-//! A *round* here is one sending of the version to the replicas. Their acknowledgements can reveal *concurrent
-//! versions*, which they hold and the coordinator lacked. A blind write replaces those in a second round before it
-//! succeeds.
+//! A write succeeds at W durable acknowledgements. It fails when W has become impossible, or when its deadline passes.
+//! Each failure carries an [`Outcome`]: `NotApplied` promises that no replica has the write, and `Unknown` means that
+//! some replica may have it.
 //!
-//! Not every refusal by this node's store is a failure. `on_store_error` may forward the write to another replica
-//! instead. It passes `Stall::Seen` if the cause is temporary, so that the write begins again after a pause if no node
-//! does better.
+//! If this node's store refuses the write, `on_store_error` chooses by the cause. For example:
+//!
+//! - A condition is false. The client gets that failure.
+//! - This node's copy is damaged. The write is forwarded to another replica.
+//! - The bucket is fenced. The write is forwarded too, with `Stall::Seen`: if no other node does better, it begins
+//!   again after a pause.
 
 use rondo_ring::ClusterVersion;
 use rondo_ring::view::NodeList;
@@ -53,8 +57,8 @@ impl Write {
         let version = &round.version;
         let quorum = &self.plan.quorum;
 
-        // A sloppy write succeeds even if it has not replaced the concurrent versions, or if the read before the write
-        // has failed. Siblings may then remain, so the response is marked as sloppy.
+        // A sloppy write succeeds even if it has not replaced the concurrent versions, or if the read that should have
+        // found them has failed. Siblings may then remain, so the response is marked as sloppy.
         let is_incomplete = self.request.quorum == QuorumKind::Sloppy
             && (self.has_concurrent_versions_left() || self.has_missed_its_read());
         let siblings_here = u32::try_from(version.siblings).unwrap_or(u32::MAX);
@@ -79,9 +83,10 @@ impl Write {
 
     /// Whether the response may tell the client that it *replays* the result of an earlier attempt.
     ///
-    /// That is allowed only if the client made that attempt. If this node has forwarded the write before
-    /// (`earlier_outcome` is `Unknown`), the attempt may be this node's own. If the write was forwarded to this node,
-    /// the sender makes the same check and clears the flag if necessary.
+    /// The store sets `is_replayed` whenever it finds the receipt of an earlier attempt, but the client should hear
+    /// only of its own retries. If this node has forwarded the write before (`earlier_outcome` is `Unknown`), the
+    /// receipt may come from that, although the client has sent the write once. If the write was forwarded to this
+    /// node, the sender makes the same check, and clears the flag if necessary.
     fn may_mark_replay(&self) -> bool {
         let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
         let is_only_attempt = self.earlier_outcome == Outcome::NotApplied;
@@ -113,14 +118,15 @@ impl Write {
         self.answer(Err(failure), actions);
     }
 
-    /// Answers now, unless the client is already answered.
+    /// Answers with a timeout, or with a success that was held back. Does nothing if the client is already answered.
     pub(super) fn time_out(&mut self, actions: &mut Actions) {
         if self.is_answered {
             return;
         }
 
-        // The success of a forwarded write is held back while a second replica can still begin it. No replica begins
-        // after the deadline, so the success can be reported now.
+        // One replica may have reported success while a second one, which was asked too, could still begin the write.
+        // The success was then held back, because that late attempt would replace what the client writes next. No
+        // replica begins after the deadline, so it can be reported now.
         if let Phase::Forwarding(forwarding) = &mut self.phase
             && let Some(answer) = forwarding.take_written()
         {
@@ -147,6 +153,8 @@ impl Write {
     /// Returns `NotApplied` only if no store has queued the write or can still do so (C3).
     pub(super) fn outcome(&self) -> Outcome {
         match &self.phase {
+            // Nothing is stored here. `earlier_outcome` is `Unknown` if this node has forwarded the write before, and
+            // the receiver may have stored it.
             Phase::Unwritten | Phase::Reading => self.earlier_outcome,
             Phase::Forwarding(forwarding) => forwarding.outcome(),
             // The outcome is unknown even if the commit fails here and every replica refuses. The next write of the key
@@ -158,17 +166,21 @@ impl Write {
     /// Handles an operation that this node's store has refused without beginning it.
     pub(super) fn on_store_error(&mut self, error: StoreError, now: Now, actions: &mut Actions) {
         self.plan.quorum.fail(self.plan.this);
+        // Without a version, this returns to `Phase::Unwritten`. In a second round, it stores hints with the first
+        // round's version for the replicas that have missed it.
         self.fail_here(actions);
         if self.is_answered {
             return;
         }
 
-        // If the first round is stored, or a node that was asked before may have carried out the write, the refusal
-        // does not show that nothing was written. The write cannot be forwarded either.
+        // The write may already exist: its first round is stored, or a node to which it was forwarded may have carried
+        // it out. The refusal would wrongly tell the client that nothing was written, and the write cannot be forwarded
+        // again.
         let refusal = StoreRefusal::of(error);
         if self.outcome() == Outcome::Unknown {
             return match (refusal, &self.phase) {
-                // The failure still holds if the nodes that were asked before report that they have not begun.
+                // A condition may be false only because the forwarded attempt has succeeded. So wait for the nodes that
+                // were asked, and report the failure only if none of them has begun.
                 (StoreRefusal::Final(failure), Phase::Unwritten) => self.await_earlier_attempts(failure, now, actions),
                 _ => self.answer_unavailable(actions),
             };

@@ -1,15 +1,20 @@
 //! Reads a register without its leader, by finding a majority of the replicas that hold the same version.
 //!
-//! A version that a majority has on disk can never be replaced by an older one. So it is a valid result, even if some
-//! replica already has a newer version.
+//! Such a version is a linearizable result. Every write that was acknowledged before the read began is on a majority,
+//! and any two majorities share a replica, so the version is not older than that write. Replicas never go back to an
+//! older version, so no later read returns an older one.
 //!
-//! The read asks the nearest majority: one replica for the object, and the others for digests. If their copies differ,
-//! or a replica is late, it asks the remaining replicas too. If no majority agrees even then, the read goes to the
-//! leader.
+//! For example, n1 reads a key whose replicas are n1, n2 and n3:
 //!
-//! This is the first phase of `Register`, the state machine of one request on a linearizable key. Its `plan` lists the
-//! replicas, and `plan.this` is this node. `forward` hands the read to the leader, and `fail` reports that too few
-//! replicas can be reached.
+//! 1. It asks only the nearest majority: itself for the object, and n2 for a digest. If they match, the read is done.
+//! 2. n1 has version 7, but n2 has version 8. So n1 asks n3 too, as it would if n2 were late.
+//! 3. If n3 has version 8, n1 fetches that object from n2, repairs its own copy, and responds. If n3 has a third
+//!    version, no majority agrees, and n1 hands the read to the leader (`forward`).
+//!
+//! This is the first phase of `Register`, the state machine of one request. It does no I/O, but pushes actions, which
+//! carry the current `step` so that results from an earlier phase can be ignored. `plan.this` is this node, and
+//! `plan.write_set()` yields all replicas, including new ones that are still receiving the partition. `fail` reports
+//! that too few replicas can be reached.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -33,6 +38,7 @@ pub(super) struct Agreement {
     /// Which replicas were asked, have replied or have failed, whatever they hold. It is `Satisfied` once a majority
     /// has replied, even with different copies.
     replies: Quorum,
+    /// What each replica that has replied holds.
     copies: SmallVec<(NodeId, CopyDigest), 7>,
     /// The encoded objects that were received, each with its digest.
     envelopes: SmallVec<(u64, Bytes), 1>,
@@ -108,7 +114,8 @@ impl Register {
         self.wake_when_late(now, actions);
     }
 
-    /// Asks just enough further replicas to get replies from a majority.
+    /// Asks just enough further replicas to get replies from a majority. `Quorum::wants` is true for a replica that was
+    /// not asked yet, and is needed even if all that were asked reply.
     fn ask_needed_replicas(&mut self, actions: &mut RegisterActions) {
         self.ask_for_copies(Quorum::wants, actions);
     }
@@ -134,8 +141,8 @@ impl Register {
                 continue;
             }
 
-            // One replica is enough to send the object. If this node is a replica, it comes first in the list, and its
-            // own read supplies the object.
+            // Only the very first replica is asked for the object: no read precedes it in `actions`, and none has
+            // replied. If this node is a replica, it is the nearest one, so its own read above supplies the object.
             let is_first = actions.is_empty() && agreement.copies.is_empty();
             let want = if is_first { ReplyContent::Object } else { ReplyContent::Digest };
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
@@ -162,13 +169,13 @@ impl Register {
         self.check_agreement(now, actions);
     }
 
-    /// Handles the timer that fires when a replica has not replied in time.
+    /// Handles the timer that `wake_when_late` has set, which fires when a replica has not replied in time.
     fn on_late_copies(&mut self, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Agreeing(agreement) = &self.phase else { return };
 
         match agreement.replies.decision() {
             Decision::Undecided => self.ask_remaining_replicas(now, actions),
-            // A majority has replied without giving a result, so the leader decides.
+            // A majority has replied, but its copies differ or the fetch of the object is late. The leader decides.
             Decision::Satisfied => self.forward(now, actions),
             Decision::Impossible => self.fail(now, actions),
         }
@@ -188,15 +195,18 @@ impl Register {
         let Ok(object) = Object::decode(&envelope) else { return self.forward(now, actions) };
 
         self.repair_other_copies(digest, &envelope, actions);
+        // `into_register` drops any versions from a time when the bucket was not linearizable.
         self.answer_read(object.into_register(), &votes, actions);
     }
 
+    /// Decides how to go on while no version has a majority.
     fn on_no_agreement(&mut self, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Agreeing(Agreement { replies, .. }) = &self.phase else { return };
         let has_more_to_ask = self.plan.write_set().any(|replica| replies.is_open(replica.node));
         let is_waiting = self.plan.write_set().any(|replica| replies.is_asked(replica.node));
 
         match replies.decision() {
+            // Fewer than a majority have replied. Ask another replica for each one that has failed.
             Decision::Undecided => self.ask_needed_replicas(actions),
             // A majority has replied, but its copies differ.
             Decision::Satisfied if has_more_to_ask => self.ask_remaining_replicas(now, actions),
@@ -223,8 +233,8 @@ impl Register {
         actions.push(RegisterAction::Send { step: self.step, to, request, deadline: self.request.deadline });
     }
 
-    /// Read repair: sends the majority's version to the replicas that hold another one. A replica keeps a later
-    /// version.
+    /// Read repair: sends the majority's version to the replicas that have reported another one. A replica whose
+    /// version is later ignores it.
     fn repair_other_copies(&self, digest: u64, envelope: &Bytes, actions: &mut RegisterActions) {
         let RegisterPhase::Agreeing(agreement) = &self.phase else { return };
 
@@ -246,8 +256,8 @@ impl Register {
         assert_eq!(votes.decision(), Decision::Satisfied, "invariant: a majority has the version of a read (L1)");
 
         if let Some(version) = object.register() {
-            // Tell this node's store that a majority has the version. Round 0 means that no leader has confirmed it as
-            // the latest.
+            // This node's store remembers how far the key has got, for later requests. Round 0 means that no leader has
+            // confirmed the version as the latest.
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: Round(0) });
         }
 
@@ -256,6 +266,7 @@ impl Register {
             acks: votes.acked(),
             n: votes.n(),
             sloppy: false,
+            // This refers only to the replicas in `votes`.
             is_unanimous: true,
             store: None,
         };

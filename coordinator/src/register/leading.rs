@@ -1,20 +1,24 @@
 //! Carries out a request on a register when this node acts as the leader.
 //!
-//! The leader always begins by *proposing* the request to its own store, which evaluates it against the local copy. The
-//! store's result decides what follows:
+//! The methods belong to `Register`, the state machine of one request. They do no I/O: they push actions, whose results
+//! come back as events. A *round* is a leader's term, a Paxos ballot.
 //!
-//! - The store returns a version. A majority must accept that version before the client gets a response
-//!   (`accepting.rs`).
-//! - This node holds no valid round (Paxos ballot). It wins an election (`takeover.rs`) and proposes again.
-//! - This is the first request on the key in the leader's round. The leader reads the key from a majority
-//!   (`consulting.rs`) and proposes again.
+//! The leader first *proposes* the request to its own store, which evaluates it against the local copy. The store may
+//! demand two preparations, and the request is proposed again after each. So a new leader's first write goes like this:
 //!
-//! This file has the proposal, and passes the events of the other steps to their files. Its methods belong to
-//! `Register`, the state machine of one request.
+//! 1. The store refuses with `NotLeader`. This node asks a majority to promise it a new round (`Electing`).
+//! 2. The store refuses with `FirstTouch`, because an earlier leader may have written the key without this node. This
+//!    node reads the key from a majority (`Consulting`).
+//! 3. The store returns a new version. This node sends it to the replicas (`Accepting`), and responds once a majority
+//!    has it.
 //!
-//! A leader is *overtaken* if a replica has refused it because it has promised a higher round (`outvoted_by`) or has a
-//! newer topology (`has_moved`). If the votes that the leader still lacks are all from replicas that seem down or
-//! stalled, it starts again (`take_over`) instead of waiting.
+//! Further requests on the key need only step 3. This file makes the proposals, and dispatches the events of all
+//! phases.
+//!
+//! A leader is *overtaken* if a replica refuses it, because that replica has promised a higher round or has a newer
+//! topology. The leader need not give up at once. Suppose that n1 leads round 4, and n2 refuses because it has promised
+//! round 5. If n3 accepts, n1 still has a majority. But if n3 seems down or stalled, n1 stops waiting and starts again,
+//! because in round 6 it can have the vote of n2.
 
 use std::sync::Arc;
 
@@ -38,7 +42,8 @@ use crate::quorum::Quorum;
 pub(super) enum LeaderPhase {
     /// This node's store evaluates the request.
     Proposing {
-        /// Whether the version is durable here. Set only if that event has arrived before the store's result.
+        /// Whether this node's commit of the version has succeeded. It is set only if the commit ends before the
+        /// store's result arrives, and then serves as this node's vote.
         durable: Option<bool>,
     },
     /// A majority is asked to promise a new round.
@@ -83,12 +88,15 @@ impl Register {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
+            // Set if another attempt may have carried out the request: a version counter that the key had reached
+            // before. The store uses it to recognise that attempt's write.
             attempted_after: self.attempted_after,
         });
         let begin_until = self.begin_until();
         actions.push(RegisterAction::ProposeHere { step: self.step, proposal, consulted, begin_until });
     }
 
+    /// Passes an event to the handler of the current phase. `Wake` means that a timer has fired.
     pub(super) fn on_leading_event(
         &mut self,
         event: RegisterEvent,
@@ -98,6 +106,8 @@ impl Register {
     ) {
         use RegisterEvent::{Durable, Elected, Reply, Wake};
 
+        // The leader is stuck if it is overtaken, and every replica that has yet to vote seems down or stalled.
+        // `take_over` then starts again, with an election or with a pause and a new plan.
         let is_stuck = self.votes_if_overtaken(now).is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
         let RegisterPhase::Leading(leading) = &mut self.phase else { return };
 
@@ -128,22 +138,23 @@ impl Register {
             _ => {}
         }
 
-        // An overtaken leader keeps checking whether the votes that it lacks can still come.
+        // An overtaken leader sets a timer, so that it checks `is_stuck` again even if no reply comes.
         if self.votes_if_overtaken(now).is_some() {
             self.wake_when_late(now, actions);
         }
     }
 
-    /// The votes that the leader waits for, if it is *overtaken* and still has time to start the request again.
+    /// The current vote count, if the leader is overtaken and still has time to start the request again.
     ///
-    /// The replica that has refused would vote in a later round or topology. The remaining replicas may still make a
-    /// majority, but they may also be cut off from this node.
+    /// `None` means that the leader just keeps waiting for the replies.
     fn votes_if_overtaken(&self, now: Now) -> Option<&Quorum> {
         let (round, votes) = match &self.phase {
             RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) => (consultation.round, &consultation.quorum),
             RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, .. }) => (proposed.round, quorum),
             _ => return None,
         };
+        // `outvoted_by` is the highest round that a replica has promised to another leader. `has_moved` says that a
+        // replica has refused because of a newer topology.
         let is_overtaken = self.outvoted_by > round || self.has_moved;
         if !is_overtaken {
             return None;
@@ -152,9 +163,10 @@ impl Register {
             return None;
         }
 
-        // A forwarded request's first attempt may have only the *failover delay* to begin: a short time, based on
-        // measured response times. Its sender waits longer than that and asks again, so starting again is still useful
-        // for up to `forward_timeout` more.
+        // Starting again is normally useless after `begin_until`, when the sender of a forwarded write turns elsewhere.
+        // But if a *failover delay* applies, the sender may have allowed only that very short time, in order to leave a
+        // hung node early. It then keeps waiting and asks again, so a new round is useful for up to `forward_timeout`,
+        // the ordinary time limit, longer.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
         let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
         if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
@@ -176,7 +188,8 @@ impl Register {
         self.enter(RegisterPhase::Pausing);
 
         match error {
-            // This node does not lead `by`, the highest round that its store has promised.
+            // This node needs a round above `by`, the highest that its store has promised. The election is told that
+            // round, and `tried_in`, the highest in which this request has failed here.
             StoreError::NotLeader(by) | StoreError::Outvoted(by) => {
                 self.outvoted_by = self.outvoted_by.max(by);
                 self.tried_in = self.tried_in.max(by);
@@ -187,14 +200,17 @@ impl Register {
             // The partition has other replicas. Plan the request again after a short pause.
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
-            // The key may have discarded the receipt of an earlier attempt. Older releases do not know this failure. It
-            // is reported only if the request shows that its sender is recent: it has a start time, or is *marked*,
-            // such as a retry or a part of a transaction.
+            // The key may have discarded the receipt of an earlier attempt, so it is unknown whether the write was
+            // applied. Older releases cannot decode this failure. So it is reported only if the request has something
+            // that they never send: a start time, or (`is_marked`) a retry flag, a series, a fingerprint or a step of a
+            // transaction.
             StoreError::OutcomeForgotten if self.request.operation.is_marked() || self.has_start_time() => {
                 self.answer_forgotten(actions);
             }
+            // A full disk ends the request only if no attempt can have written, and this node cannot pass the request
+            // to another leader.
             StoreError::LowDisk if self.reports_full_disk() => self.answer(Err(Failure::LowDisk), actions),
-            // Another replica can lead instead.
+            // For any other refusal, a client's request is forwarded once, so that another replica leads instead.
             _ if self.is_from_client() && !self.cannot_lead => {
                 self.cannot_lead = true;
                 self.forward(now, actions);

@@ -1,8 +1,15 @@
-//! The input of the health monitor: a [`Sample`] of everything that a node has measured about itself and its peers. The
-//! driver takes one for each check. All times are on the monotonic clock of the process.
+//! The input of the health monitor: a [`Sample`] of everything that a node has measured about itself and its peers.
 //!
-//! Requests travel to a peer in *batches*. A peer is *near* if it is in this node's data centre, and *far* otherwise. A
-//! node's *pace* is the time that it takes for some work at present.
+//! The server takes one for each check. From it, the monitor decides whether this node can write, and which peers have
+//! stalled. All times are on the monotonic clock of the process.
+//!
+//! - Requests travel to a peer in *batches*, so response times are measured for each batch.
+//! - A peer is *near* if it is in this node's data centre, and *far* otherwise.
+//! - A node's *pace* is how long one kind of work currently takes there, judged by its slowest recent times. A higher
+//!   pace is slower.
+//!
+//! Slowness is relative. If n2 takes 200 ms for a sync while n1 and n3 take 5 ms, n2 stands out. If all take 200 ms,
+//! none does. The methods at the end compute the figures for such comparisons.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -83,9 +90,10 @@ pub struct DiskSample {
     pub is_full: bool,
     /// A lower bound on the age of the oldest write that is in progress.
     pub write_age: Duration,
-    /// The [pace](super::pace::RecentTimes::at) of the measured syncs, including one that is in progress.
+    /// This disk's [pace](super::pace::RecentTimes::at) for a sync. A sync in progress counts with its time so far.
     pub sync_time: Duration,
-    /// The node times single syncs of its disk. This is the age of the one in progress, or zero.
+    /// The node times single syncs, from the moment that it queues them. This is the age of the one in progress, or
+    /// zero.
     pub sync_age: Duration,
 }
 
@@ -111,7 +119,7 @@ pub struct Totals {
 /// What this node has measured of one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeerSample {
-    /// The round trip to a far peer. Zero for one in this data centre.
+    /// The round-trip time to a far peer. It is exactly zero for a near peer, and so also tells the two apart.
     pub distance: Duration,
     /// Whether requests to the peer fail, or are overdue.
     pub is_failing: bool,
@@ -126,7 +134,8 @@ pub struct PeerSample {
     pub traffic: [TrafficSample; 5],
     /// The peer's paces, indexed by [`WorkKind`]. `None` without recent work.
     pub paces: [Option<Duration>; 2],
-    /// The time that the peer's writes keep taking ([`RecentTimes::sustained`](super::pace::RecentTimes::sustained)).
+    /// The write time that the peer has reached in each of the last three measuring periods
+    /// ([`RecentTimes::sustained`](super::pace::RecentTimes::sustained)), so that one slow write does not raise it.
     /// Writes go to every replica, so they also measure a peer that reads avoid.
     pub sustained_write_time: Option<Duration>,
 }
@@ -168,6 +177,8 @@ impl Sample {
     /// if that is slower. A node that is slow itself cannot blame another one for being as slow.
     pub(super) fn pace_of_others(&self, suspect: NodeId, work: WorkKind) -> Duration {
         let own_pace = match work {
+            // This node sends no requests to itself. But it could not have answered one during a pause, so the length
+            // of its pauses stands for its response time.
             WorkKind::Answer => self.recent_pause,
             WorkKind::Sync => self.disk.sync_time,
         };

@@ -1,9 +1,18 @@
 //! Finds out whether this node's disk fails, is slow or hangs, and whether its process keeps stalling.
 //!
-//! About once a second, the health monitor gets a reading of the counters for syncs and for *pauses*, the times at
-//! which the process did not run. This file evaluates the intervals between the last ten or so readings.
+//! About once a second, the health monitor gets a *reading* ([`Totals`]) of the counters for syncs and for *pauses*,
+//! the times at which the process did not run. This file keeps the intervals between the last ten or so readings, and
+//! judges by them:
 //!
-//! Its limits are absolute, not relative to the peers, so that the operator also learns when all disks are slow.
+//! - The disk has *failed* if its last write has ended with an error.
+//! - It *hangs* if a read, write or sync has been waiting for 5 s (`HUNG_AFTER`).
+//! - It is *slow* if its long syncs add up to 1 s (`SLOW_TOTAL`).
+//! - The process *stalls* if it had long pauses in three intervals, and was paused for a fifth of the time.
+//!
+//! Pauses are subtracted from the disk's times. So a sync that has waited for 6 s, of which the process was paused for
+//! 4 s, does not count as hung.
+//!
+//! The limits are absolute, not relative to the peers, so that the operator also learns when all disks are slow.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -65,21 +74,22 @@ impl Vitals {
         }
     }
 
-    /// Takes the sample's reading of the counters, if it has one.
+    /// Takes the sample's reading of the counters, if it has one, and sets `blocked_for` to the longest of three waits:
+    /// in the commit log, in the queue of the engine's writer, and for a read.
     pub(super) fn update(&mut self, sample: &Sample) {
         let Some(totals) = sample.totals else { return };
         if let Some(previous) = self.last_reading.replace(totals) {
             self.push(Interval::between(&previous, &totals));
         }
 
-        // Besides the counters, the node times single syncs of its own, from the moment that it queues them. `sync_age`
-        // is the age of the one in progress. The counters were read before the sample was taken, so this computes how
-        // long that sync had waited by then.
+        // The node also times single syncs from the moment that it queues them. `sync_age` is the age of the one in
+        // progress when the sample was taken. The reading is a little older, so convert the age to that moment.
         let reading_age = sample.now.saturating_sub(totals.at);
         let sync_age = sample.disk.sync_age.saturating_sub(reading_age);
 
-        // The commit log is not the only file that can block the engine's writer. So a sync that waits in the writer's
-        // queue counts too, but only while no other sync completes: a slow disk has a long queue, but does not hang.
+        // `log_wait` is the age of the write or sync that the commit log is busy with. It stays zero if the writer
+        // hangs in another file, and then only the age of the queued sync shows the problem. That age counts only for
+        // as long as no sync at all has completed, because a slow disk also has a long queue, but does not hang.
         let queue_wait = sync_age.min(self.without_sync);
         let write_wait = totals.log_wait.max(queue_wait);
 

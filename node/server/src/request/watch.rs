@@ -1,18 +1,23 @@
 //! Streams every write of a bucket to the clients that watch it, whichever nodes stored the write.
 //!
-//! Each node keeps a *log* in memory of its last writes to watched buckets (`log`). Each entry has a *stamp*, which is
-//! close to that node's wall clock. A node with watchers polls all members for their logs, in this file. It reports
-//! each write as one *event*, as soon as enough replicas have it for reads to show it (`bucket`, `keys`). No write is
-//! missed as long as one of its replicas can be reached.
+//! Each node keeps its recent writes to watched buckets in a *log* in memory, under *stamps* that are close to its wall
+//! clock. A node with watchers polls the logs of all members, and merges their entries into one *event* for each write.
+//! This file runs that polling. For example, with N=3 and R=2:
 //!
-//! The *id* of an event is a stamp up to which all logs had been read before the event. A client that comes back with
-//! that id, to any node, gets everything after it (`missed`). It may get an event twice, but it misses none without
-//! being told of a *gap*.
+//! 1. A client watches a bucket at n1. The logs of n1, n2 and n3 have all been read up to the stamp 100.
+//! 2. The next page from n2 has a write of Ann's. A read could still miss it, so the event is held back.
+//! 3. The next page from n3 has the write too. Every read now shows it, so the client gets the event. Its *id* is 100,
+//!    the stamp up to which all writes had been reported.
+//! 4. The client reconnects, to any node, with that id, and gets everything after 100 from the logs.
 //!
-//! If the bucket has a change feed, the ids and the missed events come from the members' disks instead (`feed`).
+//! So a client may get an event twice. It misses none without being told so by a *gap* event.
 //!
-//! A watch covers a *scope*, which is a whole bucket or one partition of it (`scope`, `groups`). It depends only on the
-//! members that may have the scope's writes, its *witnesses* (`witnesses`).
+//! A watch covers a *scope*: a whole bucket, or one partition of it. All watchers of a scope on this node share one
+//! `WatchedBucket`, which holds back the events and advances the id. The scope's *witnesses* are the members that may
+//! have its writes. Only their silence can cause a gap.
+//!
+//! If the bucket has a change feed, live events still come from the logs, but the ids and the missed events come from
+//! the feed on the members' disks.
 
 mod backlog;
 mod bucket;
@@ -60,7 +65,8 @@ use scope::WatchScope;
 pub use subscription::Subscription;
 use witnesses::Witnesses;
 
-/// Maximum number of changes of one bucket that are remembered in order to remove duplicate events.
+/// Maximum number of changes of one scope that are remembered. Each replica logs the same write, and this memory makes
+/// one event of those reports.
 const CHANGES_MAX: usize = 50_000;
 /// Pause between two requests to a node that has changes, so that one response carries many.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -213,10 +219,12 @@ impl Watches {
             let mut requests = Vec::with_capacity(watched.len());
             let mut if_unchanged = IfUnchanged::Wait;
             for (scope, bucket) in &watched {
+                // `upto` is the stamp up to which this member's log has been read. `since` is set by its first
+                // response.
                 let position = bucket.state.lock().position(node);
                 requests.push(LogRequest { scope: scope.to_string(), after: position.upto });
 
-                // The member has not responded for this scope yet, and a new watch is waiting for that.
+                // A new watch is waiting for the member's first response, so the member must not delay it.
                 if position.since.is_none() {
                     if_unchanged = IfUnchanged::RespondAtOnce;
                 }
@@ -229,8 +237,10 @@ impl Watches {
                 _ = added.changed() => continue,
             };
 
+            // A page is missing if the member has not responded, or cannot keep a log for that scope.
             let is_complete = pages.iter().flatten().count() == watched.len();
             let has_changes = pages.iter().flatten().any(|page| !page.changes.is_empty());
+            // The scopes share this node's memory for remembered changes equally.
             let changes_max = CHANGES_MAX.min(self.log.remembered_max() / watched.len().max(1));
             for ((scope, bucket), page) in watched.iter().zip(pages) {
                 if let Some(page) = page {
@@ -330,7 +340,8 @@ impl Watches {
         let view = self.membership.now().view.clone();
         let mut bucket = self.buckets.get(&scope.bucket);
 
-        // A watch is *provisional* if too few replicas were up to read the change feed. It does without the feed.
+        // A watch is *provisional* if the bucket has a change feed, but too few replicas were up to read it. Its writes
+        // are judged as in a bucket without a feed. Only this function's copy of the properties is changed.
         if scope.is_provisional {
             Arc::make_mut(&mut bucket).keep_changes = None;
         }

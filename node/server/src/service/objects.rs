@@ -4,8 +4,9 @@
 //! an HTTP handler ends only its request, but one in the driver or the store must end the process. That is what the
 //! wrappers [`vital`] and [`vital_call`] are for.
 //!
-//! A read can demand a result that covers the client's context. If the replicas cannot provide one, the read is retried
-//! here with a smaller context: see [`retry_with_reduced_context`].
+//! A read can demand a result that includes every write in the client's context, so that the client sees its own
+//! writes. If some of those writes no longer exist anywhere, the read is retried here without them: see
+//! [`retry_with_reduced_context`].
 //!
 //! A read also waits here while its bucket is *fenced*: paused for a change of its mode or N.
 
@@ -46,9 +47,10 @@ impl Service {
 
     /// The greatest age that the first attempt of a retried request can have, if the client has stated `stated_age`.
     ///
-    /// The retry may have waited in a socket since the client stated the age, so the longest time in transit is added.
-    /// If the age were too low, a replica that has already discarded the first attempt's receipt would conclude that
-    /// there never was one, and write again (V15).
+    /// Replicas discard old receipts, and use the age to tell whether they would still have that of the first attempt.
+    /// If the age were too low, a replica that has discarded the receipt would conclude that there never was one, and
+    /// write again (V15). The retry may have waited in a socket since the client stated the age, so the longest time in
+    /// transit is added.
     pub fn age_on_arrival(&self, stated_age: Duration) -> Duration {
         if mutant("takes a retry for instant") {
             return stated_age;
@@ -69,7 +71,8 @@ impl Service {
         let Some(age) = age else { return Attempt { series, ..Attempt::default() } };
 
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-        // `slowest_us` is a time that the clock of every member has reached.
+        // `since_us` is the earliest time at which any replica can have dated the first attempt's receipt. So it is
+        // counted back from `slowest_us`, a time that the clock of every member has reached.
         let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
         // `is_retry` marks any retry, and `is_client_retry` one that the client itself has made.
         Attempt { is_retry: true, is_client_retry: true, since_us, series, ..Attempt::default() }
@@ -86,12 +89,16 @@ impl Service {
             request.change.attempt.since_us = self.driver.local.store().clock().slowest_us();
         }
 
-        // During a restore, all writes of a key go to the replica that evaluates its conditions (`notices.rs`).
+        // A restore uses conditional writes, which could overlook and hide a concurrent write that another replica
+        // coordinates. So it makes its bucket *serial* for the time being: all writes of a key go to the one replica
+        // that evaluates the key's conditions.
         request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now());
         if mutant("coordinates writes anywhere during a restore") {
             request.locality.is_serial = false;
         }
 
+        // `driver.write` begins the write before its future is polled. There is no view until this node serves
+        // requests.
         let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
         vital(async {
             match writing {
@@ -124,7 +131,8 @@ impl Service {
     }
 
     /// Carries out a read for a client that follows the change feed. It returns only once R replicas have stored its
-    /// result.
+    /// result, after read repair if necessary. Otherwise the client could keep a write that is then lost with the only
+    /// disk that had it.
     pub async fn read_settled(&self, mut request: ReadRequest) -> Result<ReadAnswer, Failure> {
         if !self.driver.may_read_with(request.key.bucket(), request.n) {
             request = wait_for_fence(&self.driver, request).await?;
@@ -139,6 +147,7 @@ impl Service {
 /// Waits until the bucket has no fence, and adapts the request to the N that the bucket has then.
 async fn wait_for_fence(driver: &Driver, mut request: ReadRequest) -> Result<ReadRequest, Failure> {
     let n = driver.n_after_fence(request.key.bucket(), request.n, request.quorum, request.deadline).await?;
+    // R was chosen for the old N.
     request.r = request.r.translate(request.n.n(), n.n());
     request.n = n;
 
@@ -192,7 +201,8 @@ async fn retry_with_reduced_context(
     let key = request.key.clone();
     let deadline = shared.clock.instant(request.deadline);
 
-    // First leave out the writes that all replicas have seen.
+    // First leave out the writes that all replicas have seen. `unsettled` returns the rest of the context, or `None` if
+    // there is nothing to leave out.
     let unsettled = timeout_at(deadline, shared.anti_entropy.unsettled(key.clone(), needed.clone())).await;
     if let Ok(Some(unsettled)) = unsettled {
         response = read_needing(&shared, &driver, request.clone(), unsettled.clone()).await;

@@ -1,12 +1,23 @@
-//! Queues the writes and removals of hints for the engine, and updates the in-memory count of hints when they end.
+//! Queues the writes and removals of hints for the engine, and keeps the in-memory count of hints in step with them.
 //!
-//! A hint is queued either in the batch of a local write of its key, or in a batch of hints only. Either way,
+//! That count is the *ledger* (`self.hints`). It must never miss a hint that may be on disk, because a tombstone could
+//! then be reaped while a hint still holds the deleted value (H5). So a new hint is counted early, when it is
+//! *admitted*, before it gets here, and a removed hint is subtracted late, once its removal is durable.
+//!
+//! The ledger also counts the operations in progress, so that a recount of the disk can tell whether it was disturbed.
+//! An operation begins with the admission or with `begin_removal`, and ends with exactly one of these calls:
+//!
+//! - A new hint was written: `end_write`, which changes no totals.
+//! - A new hint was not written: `take_back`, which undoes its admission.
+//! - A removal was written: `finish_removal`, which subtracts the hint.
+//! - A removal was not written: `end_write`.
+//!
+//! A hint travels in the batch of a local write of its key, or in a batch of hints only. Either way,
 //! [`StoreCore::push_hints`] adds it to the batch. [`StoreCore::finish_hints`] follows when the batch is done, or
 //! [`StoreCore::withdraw_hints`] if the engine refuses the batch.
 //!
-//! The *ledger* (`self.hints`) counts the hints in memory. A new hint is counted when it is *admitted*, before it gets
-//! here. A *stripe* is a lock that several keys share. It lists their queued writes, so that the next write of a key
-//! can build on them.
+//! A *stripe* is a lock that several keys share. It also lists their queued writes, so that the next write of a key can
+//! build on them.
 
 use std::sync::Arc;
 
@@ -61,8 +72,8 @@ impl StoreCore {
 
         let core = self.clone();
         let token = key.token();
-        // Since the key was locked, the write has counted as in flight (`entered`), so that others can wait for it.
-        // That lasts until `leave` is called with this value.
+        // `entered` counts this write as in flight, so that a change of the topology or of the bucket can wait for it.
+        // Dropping it would end that too early, so it is turned into a ticket, which `leave` hands back.
         let period = entered.into_period();
         let finish = Box::new(move |result: Result<(), EngineError>| {
             core.finish_hints(token, &queued, &result);
@@ -133,13 +144,13 @@ impl StoreCore {
                 Err(_) => self.note_unwritten(hint),
             }
 
-            // Takes the write out of its stripe, and returns the callbacks that were waiting for it.
+            // Take the write out of its stripe, and pass the result to the callbacks that were waiting for it.
             let waiters = self.writes.stripes.finish(token, hint.id, |_, _, _| ());
             notify(waiters, result);
         }
 
         if matches!(result, Err(EngineError::DiskFull)) {
-            // Refuses all writes until the free space is checked again.
+            // `guard` watches the free disk space. This makes it refuse all writes until its next check.
             self.writes.guard.full();
         }
     }

@@ -1,10 +1,19 @@
-//! Adds to the page of an index query the keys that writes have moved out of that page, so that the query misses no key
-//! that still matches (X7).
+//! Makes sure that a paged index query misses no key whose indexed value changes while the query runs (X7).
 //!
 //! A key's *position* in an index is the encoded values of its indexed fields, followed by the key. A write can move a
-//! key from a page that the query has yet to read into one that it has already read. The store therefore logs the old
-//! entries of each such write as a [`Departure`] (`indexes/departures.rs`). Once the rows of a page are read, this file
-//! looks in that log for old positions that lie within the page.
+//! key from a page that the query has yet to read into one that it has already read:
+//!
+//! 1. A query by age has read its first page, the ages 0 to 29. Ann is 40.
+//! 2. A write corrects her age to 25. The store logs her old entry, 40, as a [`Departure`] in memory.
+//! 3. The query reads its second page, the ages 30 to 59, which lacks Ann.
+//! 4. This file finds the departure from 40 in the log, and adds that position to the page. The coordinator then asks
+//!    for Ann's row by its key.
+//!
+//! The coordinator says how far back the replica must look (`Search::look_back`): at least to the start of the query.
+//! The log may not reach that far. So the replica reports how far it really has looked, and the coordinator does not
+//! count the page if that is too little.
+//!
+//! In a page, `row.key` is a position, and `through` is the last position that the page covers (`None` at the end).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +27,7 @@ use crate::index::Search;
 use crate::store::indexes::Departure;
 use crate::store::{IndexId, Store, StoreCore, StoredKey};
 
-/// The keys that had a position within a page, and have been written since they had it.
+/// The keys that writes have moved away from a position within a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DepartedKeys {
     /// The first such position of each key, in the order of the listing. They come without rows, because a frequently
@@ -30,8 +39,10 @@ pub struct DepartedKeys {
 }
 
 impl StoreCore {
-    /// Sets [`ListPage::departed`], if the search asks for it. `began` is the time of the steady clock, which never
-    /// jumps, at which the reading of the rows began. If there are too many departed keys, the page is cut short.
+    /// Sets [`ListPage::departed`], if the search asks for it. `began` is when the replica began to read the page's
+    /// rows, on a monotonic clock.
+    ///
+    /// The page is cut short once the positions reach `bytes_max`, or `NAMES_MAX` of them have been examined.
     pub(super) fn add_departed(
         &self,
         page: &mut ListPage,
@@ -40,7 +51,7 @@ impl StoreCore {
         began: Duration,
         bytes_max: usize,
     ) {
-        // `look_back` is how far into the past the coordinator wants to know of moves.
+        // Without `look_back`, the coordinator wants no departures.
         let Some(look_back) = search.look_back else { return };
         let mut since = began.saturating_sub(look_back);
         if mutant("forgets where keys were") {
@@ -48,13 +59,15 @@ impl StoreCore {
         }
         let (positions, complete_since) = self.departed_positions(page, range, search, since);
 
-        // The log is limited in size. If it has dropped departures even from the time in which the page was read, the
-        // page may miss keys. It then does not count towards the quorum of any partition.
+        // The log is limited in size, and has all departures only after `complete_since`. If that is later than
+        // `began`, a key may have moved unnoticed even while this page was read. Partitions in `untrusted` do not count
+        // towards a quorum.
         if complete_since > began {
             page.untrusted = range.partitions.clone();
         }
 
-        // A row that was copied from another replica has left its earlier departures in that replica's log.
+        // If a row was copied here from another replica, its earlier moves are only in that replica's log. So this
+        // replica knows all moves only since the last such copy into the page's partitions.
         let trusted = range.partitions.iter().filter(|partition| !page.untrusted.contains(*partition));
         let known_since = complete_since.max(self.indexes.departures.last_copy(trusted));
         let looked_back = look_back.min(began.saturating_sub(known_since));
@@ -132,7 +145,8 @@ fn first_within(page: &ListPage, range: &ListRange, search: &Search, departure: 
     let ListRange { bucket, selection, after, partitions, .. } = range;
     let order = selection.order;
 
-    // A query of a grouped index covers only the keys of one group.
+    // A query of a grouped index covers one group, so skip the keys of other groups. For any other index, both sides
+    // are `None`.
     let group = KeyGroup::of_key(bucket, &departure.key).filter(|_| search.fields.is_grouped());
     if group != selection.group(bucket) {
         return None;
@@ -147,5 +161,6 @@ fn first_within(page: &ListPage, range: &ListRange, search: &Search, departure: 
     let within_page = positions.filter(is_after_start).filter(is_within_end);
     let first = within_page.min_by(|one, other| order.compare(one, other))?;
 
+    // The replica was asked only for the keys in `partitions`.
     partitions.covers(selection.token_of(bucket, &first)).then_some(first)
 }

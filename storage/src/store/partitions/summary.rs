@@ -1,11 +1,18 @@
 //! Encodes the *summary* that the engine stores next to the key of a large row, so that many reads can skip the row
 //! itself.
 //!
-//! The engine calls [`summarize`] or [`summarize_with_head`] for the large values that it writes to tables. Its scans
-//! can then return the summary instead of the value. There are two formats (docs/internals/formats.md):
+//! The engine calls [`summarize`] or [`summarize_with_head`] for each large row that it writes to a table. Its scans
+//! then return these few bytes in place of the row's *envelope*, the whole encoded object. So the scan that builds a
+//! Merkle tree reads a digest and a few counters for a row of 1 MiB.
 //!
-//! - The short one has only a [`Summary`], which is what the scan that builds the Merkle trees needs.
-//! - The longer one has the row's [`Head`], which also serves listings. A [`Summary`] can be derived from it.
+//! A stored summary has one of two formats, told apart by its first byte (docs/internals/formats.md):
+//!
+//! - The short format is the byte 1, the [`Content`], the digest, and pairs of a storage instance and a counter. It
+//!   decodes to a [`Summary`], which is enough for a Merkle tree.
+//! - The head format is the byte 2, the digest, the length of the envelope, and the object without its values. It
+//!   decodes to a [`Head`], which also serves listings. A [`Summary`] can be derived from it.
+//!
+//! A parameter called `summary` is the stored bytes, in either format.
 
 use bytes::Bytes;
 
@@ -24,13 +31,12 @@ pub(in crate::store) struct Head {
     pub(in crate::store) digest: u64,
     /// The length of the whole envelope.
     pub(in crate::store) bytes: usize,
-    /// The object without its values. It comes from [`Object::summary`], which uses the word in a narrower sense than
-    /// this file.
+    /// The object, with each value replaced by its length. [`Object::summary`] makes it.
     pub(in crate::store) object: Object,
 }
 
 impl Head {
-    /// Whether a summary has a head.
+    /// Whether a stored summary is in the head format.
     pub(in crate::store) fn is_in(summary: &[u8]) -> bool {
         summary.first() == Some(&HEAD_FORMAT)
     }
@@ -40,7 +46,7 @@ impl Head {
         Self::decode(summary).map(|head| head.bytes)
     }
 
-    /// `None` if the summary has no head.
+    /// Decodes a stored summary. `None` if it is in the short format, or damaged.
     pub(in crate::store) fn decode(summary: &Bytes) -> Option<Self> {
         let rest = summary.strip_prefix(&[HEAD_FORMAT])?;
         let (digest, rest) = rest.split_first_chunk()?;
@@ -83,7 +89,7 @@ pub(in crate::store) enum Content {
 }
 
 impl Summary {
-    /// `None` if the row is damaged.
+    /// Takes what a scan has returned for a row: its envelope or its stored summary. `None` if that is damaged.
     pub(in crate::store) fn of(scanned: &ValueOrSummary) -> Option<Self> {
         match scanned {
             ValueOrSummary::Value(envelope) => Self::of_envelope(envelope),
@@ -141,7 +147,8 @@ pub(in crate::store) fn summarize(envelope: &Bytes, bytes_max: usize) -> Option<
     (summary.len() <= bytes_max).then_some(summary)
 }
 
-/// Like [`summarize`], but with the head if that fits. Releases before 0.6.0 would take such a summary for damage.
+/// Encodes a summary in the head format, or in the short one if the head exceeds `bytes_max`. Releases before 0.6.0
+/// would take the head format for damage, which is why [`summarize`] is also used alone.
 pub(in crate::store) fn summarize_with_head(envelope: &Bytes, bytes_max: usize) -> Option<Vec<u8>> {
     match Head::encode(envelope) {
         Some(head) if head.len() <= bytes_max => Some(head),

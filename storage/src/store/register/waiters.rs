@@ -8,8 +8,11 @@
 //! 2. T1 ends, and T2 locks the key before Ann polls again. Her next poll finds T2's intent: she has been *overtaken*.
 //! 3. T2 ends, and T3 arrives. It is told that the key is still locked, until Ann has come back.
 //!
-//! A transaction that is retried after an abort has waited for its keys once already, so it goes ahead of all other
-//! waiters.
+//! A waiter is *starving* once it has been overtaken. A transaction that is retried after an abort has waited for its
+//! keys once already, so it is starving from the start, and goes ahead of the other waiters.
+//!
+//! Only a request that would lock the key is made to wait for a starving one. A write outside a transaction leaves the
+//! key free, so it always goes ahead.
 //!
 //! This only delays requests, so the waiters are kept in memory, and a new leader begins without any.
 
@@ -28,8 +31,7 @@ use crate::versions::row::register::{Operation, RegisterOutcome, RegisterVerdict
 
 /// The most keys whose waiters are remembered.
 const KEYS_MAX: usize = 1_000;
-/// The most waiters for each key. A write outside a transaction needs no place in the queue: it locks nothing, so it
-/// may go ahead even while the key is kept free for a waiter.
+/// The most waiters that are remembered for each key. Any others still poll, but the key is not kept free for them.
 const WAITERS_MAX: usize = 16;
 /// A request that has not polled for this long is taken to have ended.
 const ABSENCE_MAX: Duration = Duration::from_millis(250);
@@ -72,6 +74,7 @@ impl Waiters {
     ) -> RegisterVerdict<'a> {
         let Some(request) = Requester::of(proposal) else { return verdict };
 
+        // The key really is locked, so the request becomes a waiter.
         if let RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Locked(lock), .. }) = &verdict {
             note_waiter(&mut self.queue_of(&proposal.key).lock(), request, lock.serial, now());
             return verdict;
@@ -81,7 +84,8 @@ impl Waiters {
         let mut queue = queue.lock();
         let now = now();
 
-        // An earlier attempt may have written the intent on other replicas. It must be completed, so it never waits.
+        // Only a transaction's `Prepare` locks the key. If it was attempted before (`attempted_after`), that attempt
+        // may have written the intent on other replicas. It must then be completed, so it does not wait.
         let locks_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), RegisterVerdict::Write(_)));
         let may_wait = locks_key && proposal.attempted_after.is_none();
 
@@ -96,6 +100,7 @@ impl Waiters {
             return RegisterVerdict::locked(Lock { serial, role: Role::Undecided });
         }
 
+        // The request has had its turn.
         queue.retain(|waiter| waiter.request.write_id != request.write_id);
         verdict
     }
@@ -132,7 +137,8 @@ impl Requester {
         queue.iter().take_while(|waiter| waiter.request.goes_before(self)).count()
     }
 
-    /// Whether this waiting request stays ahead of one that arrives now.
+    /// Whether this waiting request stays ahead of `arriving`. It is false for the same request, so that `position_in`
+    /// stops at its own entry.
     fn goes_before(self, arriving: Self) -> bool {
         let is_same = self.write_id == arriving.write_id;
         let has_lower_priority = arriving.was_aborted && !self.was_aborted;

@@ -2,16 +2,17 @@
 //! write.
 //!
 //! When a replica coordinates a write, the object's context claims all earlier dots of the same instance as seen. That
-//! is safe only if the replica still has those writes (S2):
+//! is safe only if the replica still has those writes (S2). Otherwise this could happen:
 //!
-//! 1. n1 coordinates Ann's write as (a, 1), and sends it to n2. Its own write to the disk then fails.
-//! 2. If n1 coordinated Bob's concurrent write as (a, 2), n2 would take Ann's write as replaced, and drop it.
+//! 1. n1, with the instance a, coordinates Ann's write as (a, 1), and sends it to n2. Its own write to the disk fails.
+//! 2. n1 coordinates Bob's concurrent write as (a, 2). Its context covers (a, 1), but it lacks Ann's value.
+//! 3. n2 concludes that Ann's write was replaced, and drops it.
 //!
-//! So n1 continues as a new instance. The engine's *generation*, which rises with every failed write, tells it when.
-//! The instance is also replaced when a partition in which it has written is lost or removed.
+//! So after step 1, n1 continues as a new instance b. The context of (b, 2) claims nothing about a, and n2 keeps both
+//! values. The instance is also replaced when a partition in which it has written is lost or removed.
 //!
-//! A *session* is the pair of an engine generation and the instance that goes with it. A *stored object* is the copy on
-//! which a write builds: a replica's row, or a fallback's hints.
+//! The engine's *generation* is a number that rises with every failed write; it has nothing to do with a bucket's
+//! generation. A [`Session`] is a generation and the instance that goes with it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,12 +25,14 @@ use crate::engine::Engine;
 use crate::store::{ServingState, Store};
 use crate::versions::ActorId;
 
-/// The storage instance for one generation of the engine. A write takes it before it reads the stored object.
+/// The storage instance for one generation of the engine. A write takes it before it reads the copy of the key on which
+/// it builds.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Session {
     pub(in crate::store) generation: u64,
     pub(in crate::store) actor: ActorId,
-    /// The stored object contains every write of this instance with a higher counter.
+    /// This node still has every write of this instance with a higher counter, so a new context may claim only those
+    /// dots. It is 0 on a replica.
     pub(in crate::store) knows_after: u64,
 }
 
@@ -39,9 +42,11 @@ impl Session {
         Self { generation, actor, knows_after: 0 }
     }
 
-    /// The session of a fallback, which removes writes after it has delivered them to the replicas. So its dots get a
-    /// separate instance. If this node later became a replica of the key, its next dot under the same instance would
-    /// mark those writes as replaced.
+    /// The session for writes that this node coordinates as a fallback. They are stored as hints, and removed after
+    /// their delivery. `knows_after` is the counter up to which that may have happened.
+    ///
+    /// These writes get a separate instance. If this node later became a replica of the key, it would otherwise claim
+    /// all their dots without having their values.
     pub(in crate::store) fn for_fallback(self, knows_after: u64) -> Self {
         let actor = ActorId(xxh3_64_with_seed(b"standing in for the owners", self.actor.0));
         Self { actor, knows_after, ..self }
@@ -129,8 +134,8 @@ impl DotSource {
         *session
     }
 
-    /// Replaces the instance because rows of these partitions are lost or removed. Other replicas may still have writes
-    /// of this instance from those rows, and a later dot of the same instance would mark them as replaced.
+    /// Replaces the instance if it may have written to one of these partitions, whose rows are lost or removed. Other
+    /// replicas may still have those writes, and a later dot of the same instance would mark them as replaced.
     pub(in crate::store) fn forget_instance(&self, serving: &ServingState, lost: &[PartitionId]) {
         let mut session = self.session.lock();
         if serving.used_partitions.any_of(lost) {
@@ -154,11 +159,12 @@ fn successor(actor: ActorId, generation: u64) -> ActorId {
     ActorId(xxh3_64_with_seed(b"the storage instance after", actor.0 ^ generation.rotate_left(32)))
 }
 
-/// The instances that a process uses from `first` on, for as long as no write fails. Each is followed by the instance
-/// that goes with it for writes as a fallback. The sequence is endless.
+/// The endless sequence of the instances that a process would use from `first` on: `first`, its fallback instance, its
+/// successor, the successor's fallback instance, and so on.
 ///
-/// This serves to find the node behind an instance. A process changes its instance whenever it gives up a partition
-/// that it has written to, and does not record them all.
+/// Reports for operators use this to name the node behind an instance. A process takes the successor whenever it gives
+/// up a partition that it has written to, so one remembered instance identifies the later ones. The sequence assumes
+/// generation 0, and so holds only until a write fails.
 pub fn instances_from(first: ActorId) -> impl Iterator<Item = ActorId> {
     let replicas = std::iter::successors(Some(first), |actor| Some(successor(*actor, 0)));
     replicas.flat_map(|actor| [actor, Session::new(0, actor).for_fallback(0).actor])

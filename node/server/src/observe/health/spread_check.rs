@@ -1,8 +1,11 @@
-//! Finds regions that store no data, and buckets that are stored in only one of several regions, for the status of the
-//! cluster.
+//! Warns, in the cluster's status, of regions that store no data, and of buckets that are stored in only one of several
+//! regions.
 //!
-//! A region stores data only if it has replica slots, and a bucket uses only the first N slots. So a cluster can have
-//! several regions, and still keep all replicas of a bucket in one of them. The topology calls the slots `places`.
+//! The topology assigns *replica slots*, which it calls `places`, to the regions in order. A bucket uses the first N
+//! slots. Suppose that eu has the first three slots, us has the next three, and asia has none:
+//!
+//! - The members in asia store nothing (`RegionUnused`).
+//! - A bucket with N=3 has all its replicas in eu (`OnlyOneRegion`). It needs at least N=4 to reach us.
 
 use rondo_coordinator::Conversion;
 use rondo_ring::topology::Role;
@@ -28,6 +31,7 @@ fn region_without_slots(topology: &Topology, region: &str) -> Option<Problem> {
         return None;
     }
 
+    // Members that are leaving or lost are not meant to store anything.
     let staying = topology.members_in(region).filter(|member| member.role == Role::Normal);
     let mut members = Vec::from_iter(staying.map(|member| member.name.clone()));
     if members.is_empty() {
@@ -41,10 +45,13 @@ fn region_without_slots(topology: &Topology, region: &str) -> Option<Problem> {
 /// Names the buckets with data whose replicas are all in the first region, although there are other regions.
 fn buckets_in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option<Problem> {
     let slots = topology.places();
+    // The default properties of buckets, with the history of their changes.
     let defaults = observer.buckets.chosen();
     let first_region = slots.first()?;
 
-    // There is no warning once an operator has decided, through the default N, in which regions buckets are kept.
+    // `slots.iter()` yields each region that has slots once. `are_chosen_for` is true if the default N reaches a second
+    // region, or if an operator has set it while all these regions already had slots. The operator has then decided
+    // where buckets are kept, and needs no warning.
     let has_several_regions = slots.iter().len() > 1;
     if !has_several_regions || defaults.are_chosen_for(slots) {
         return None;
@@ -54,6 +61,7 @@ fn buckets_in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option
     let known_data = observer.regions.data();
     let mut buckets = Vec::new();
     for name in known_data.buckets() {
+        // A staging bucket is a hidden, temporary copy of a bucket whose mode or N is being changed.
         if Conversion::is_staging_bucket(name) {
             continue;
         }

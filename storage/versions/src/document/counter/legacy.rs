@@ -1,15 +1,24 @@
-//! Compatibility code: recognises retried increments by receipts that are stored among a document's entries, as they
-//! are before cluster version 8.
+//! Compatibility code: makes a retried increment count once in documents from before cluster version 8.
 //!
-//! From that version on, receipts are kept in the row instead, but the old ones count until they are forgotten.
+//! A document is stored as *entries*, each with a path and a dot. A counter has one entry, a *tally*, for each *run*: a
+//! sequence of increments by one storage instance. Before version 8, an increment with an `Idempotency-Key` also left a
+//! *receipt* entry, with the request's id and its amount. Later versions keep receipts outside the entries, but must
+//! still read and remove the old ones.
 //!
-//! An increment with an `Idempotency-Key` leaves a receipt at the path of its counter, so that a retry is recognised.
-//! Each storage instance adds its increments to a tally of its own, and the increments in one tally are a *run*. If two
-//! instances have carried out the same request, one of the two receipts is *void*, and its amount is subtracted from
-//! its tally.
+//! An instance that has the receipt ignores a retry. But the retry may reach one that does not have it:
 //!
-//! Release 0.2 also left a receipt for a *takeover*, in which an instance moved the total of another instance's tally
-//! into its own. The id of such a receipt is the id of the run that was taken over.
+//! 1. Ann adds 5 at n1, whose tally becomes 5. The response is lost.
+//! 2. She retries at n2, which has missed that write. Its tally becomes 5 too.
+//! 3. The copies merge, and have two receipts with one id. Both are now *disputed*, and the later one is *void*:
+//!    readers subtract its amount, and get 5 + (5 - 5) = 5.
+//! 4. Some minutes later, an increment at n2 removes the void receipt, and records its 5 as *taken* from n2's run. The
+//!    receipt of n1 is then undisputed, and can go too.
+//!
+//! A *taken* record says how much of a tally no longer counts: its increments up to the dot counter `upto`, which add
+//! up to `total`. It normally comes from a *reset*, a write that sets or removes the counter.
+//!
+//! Release 0.2 also left a receipt for a *takeover*, in which an instance added the total of another instance's run to
+//! its own tally. The id of that receipt is the id of the run, so two takeovers of one run count once, as above.
 
 use rondo_simulation::mutant;
 
@@ -22,15 +31,16 @@ use crate::wire::from_zigzag;
 
 /// A receipt stays for this time in µs, and until every replica has seen it.
 const RECEIPT_US: u64 = 300_000_000;
-/// The most receipts of one instance at one path. Beyond it, the oldest go early.
+/// The most receipts of one instance at one path. Beyond it, the oldest are removed before `RECEIPT_US` is over.
 pub(super) const RECEIPTS_MAX: usize = 256;
 /// The higher limit that applies while receipts are recent, or while a replica misses writes and so may have carried
 /// out the same requests.
 const RECEIPTS_NEEDED_MAX: usize = 4_096;
 /// A client retries a request within this time in µs, after two attempts that got no response.
 const RECENT_US: u64 = 15_000_000;
-/// How many receipts one increment removes early. That is only one more than it adds: after a network partition,
-/// duplicates are found only if the receipts of both sides still exist when the copies merge.
+/// The most receipts that one increment removes for being over the limit. An increment adds one, so an excess shrinks
+/// slowly. That is intended: when a network partition ends, the limit drops, but duplicates are found only if the
+/// receipts of both sides still exist when the copies merge.
 const SHED_AT_ONCE_MAX: usize = 2;
 
 /// A decoded entry of [`Kind::Receipt`].
@@ -39,26 +49,28 @@ pub(super) struct Receipt<'a> {
     entry: Entry<'a>,
     id: u64,
     amount: i64,
-    /// The run whose tally still includes the amount. `None` if a write has removed the increment.
+    /// The run whose tally still includes the amount. `None` if a reset has removed the increment.
     counted_in: Option<RunId>,
-    /// Whether the amount must not count, because the request counts elsewhere or was removed.
+    /// Whether readers subtract the amount from that tally, because the receipt is a duplicate or an invalid takeover.
     is_void: bool,
-    /// Whether any receipt with this id is void. All receipts with the id stay until `shed_receipts` has recorded the
-    /// void amount as removed.
+    /// Whether any receipt with this id is void. The valid receipt must then stay, because without it the void one
+    /// would become the first, and count.
     is_disputed: bool,
 }
 
 impl<'a> Counter<'a> {
     /// Decodes the receipts of this counter, and decides which of them are void.
     pub(super) fn read_receipts(&mut self, entries: impl Iterator<Item = Entry<'a>>) {
-        // Among the receipts of one request, those that were removed from the counter come first, and then the oldest.
+        // Sort the valid attempt of each request to the front. That is the oldest one, unless a reset has removed an
+        // attempt. The reset was meant to remove the request, so all attempts that are still in a tally are then void.
         let mut receipts: Vec<_> = entries.map(|entry| self.decode_receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
 
-        // `taken` has a record for each run of which a reset of the counter has removed increments.
+        // The runs from which something was taken. Only the receipt of a takeover can have the id of a run.
         let removed_runs: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
         for attempts in receipts.chunk_by_mut(|one, other| one.id == other.id) {
-            // The first attempt is the valid one. But no takeover is valid if a write has removed the run that it took.
+            // Normally the first attempt is valid. But if a reset has removed the run, every takeover of that run is
+            // void, because it would bring the removed total back.
             let valid_count = if removed_runs.contains(&attempts[0].id) { 0 } else { 1 };
             for receipt in &mut attempts[valid_count..] {
                 receipt.is_void = receipt.counted_in.is_some();
@@ -79,7 +91,7 @@ impl<'a> Counter<'a> {
         let includes_amount = |tally: &&Tally<'_>| {
             let counters = tally.run.origin..=tally.entry.dot.counter;
             let is_in_run = tally.run.actor == dot.actor && counters.contains(&dot.counter);
-            // Resets have removed the run's increments up to the dot counter `upto`.
+            // An increment above `upto` has survived all resets of the run.
             is_in_run && dot.counter > self.taken_of(tally.run).upto
         };
         let counted_in = self.tallies.iter().find(includes_amount).map(|tally| tally.run);
@@ -115,17 +127,17 @@ impl Author<'_> {
         is_old && self.is_stable(&receipt.entry)
     }
 
-    /// How many receipts the author keeps at one path before this receipt has to go early.
+    /// The number of own receipts at one path above which the author may remove this one before it is old.
     fn receipts_max(&self, receipt: &Receipt<'_>) -> usize {
         let is_recent = receipt.entry.dot.counter.saturating_add(RECENT_US) >= self.now_us;
-        // `is_apart` means that a replica is known to miss writes.
+        // `is_apart` means that a replica is known to miss writes, so it may hold a duplicate of the request.
         if self.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX }
     }
 }
 
 impl<'a> Draft<'a> {
-    /// Whether the increment with this id was carried out before. It is an error if its `Idempotency-Key` was only used
-    /// for a different increment.
+    /// Whether the increment with this id was carried out before, at any path of the document that this `Draft` edits.
+    /// Fails if there is no such increment, but a different one has used the same `Idempotency-Key`.
     pub(in crate::document) fn has_receipt(&self, id: u64) -> Result<bool, DocumentError> {
         // `held` has the document's entries from before this write.
         let mut is_key_used = false;
@@ -144,18 +156,20 @@ impl<'a> Draft<'a> {
         if is_key_used { Err(DocumentError::KeyReused) } else { Ok(false) }
     }
 
-    /// Removes the author's void receipts once they are old, and its oldest receipts if it has too many. An increment
-    /// calls this with the `run` that it continues, if any.
+    /// Removes the author's void receipts once they are old, and its oldest receipts if it has too many. The counter's
+    /// value stays the same. Every increment calls this; `run` is the author's run that it adds to, or `None` if it
+    /// begins a new one.
     pub(super) fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<RunId>) {
         let author = self.author;
         let is_own = |receipt: &&Receipt<'_>| receipt.entry.dot.actor == author.dot.actor;
         let mut candidates: Vec<_> = counter.receipts.iter().filter(is_own).collect();
         let count_with_new = candidates.len() + 1;
 
-        // Of the receipts of a duplicated request, only a void one can go, and only if it is in the author's `run`. Its
-        // amount is then subtracted from that run below.
+        // A disputed receipt can go only if it is the void one, and its amount is in `run`. That is the only run whose
+        // taken record is updated below.
         candidates.retain(|receipt| !receipt.is_disputed || (receipt.is_void && receipt.counted_in == run));
-        // The receipt of a takeover stands for a whole tally, so it never goes early.
+        // A receipt whose id does not come from an `Idempotency-Key` is that of a takeover. It stands for a whole
+        // tally, so the limit never removes it before `may_forget` allows that.
         candidates.retain(|receipt| Metadata::is_chosen_by_client(receipt.id) || author.may_forget(receipt));
         candidates.sort_unstable_by_key(|receipt| receipt.entry.dot);
 
@@ -173,8 +187,8 @@ impl<'a> Draft<'a> {
             self.discard(&receipt.entry);
         }
 
-        // The amounts of the removed void receipts must still be subtracted, so they are added to the total that resets
-        // have taken from the run.
+        // The void amounts are still in the tally, but their receipts are gone. Record them as taken, so that readers
+        // keep subtracting them.
         if let Some(run) = run
             && void_amount != 0
         {
