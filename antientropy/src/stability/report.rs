@@ -1,8 +1,16 @@
 //! Computes the report that each member gives before deleted objects can be reaped.
 //!
-//! Before the replicas of a partition may reap deleted objects, its first replica asks every member which writes it has
-//! made, which it has seen, and whether any are still waiting to be delivered. The server computes that report, the
-//! member's *standing*, with [`member_report`].
+//! A tombstone may be reaped only when every replica has seen it, and no older write of its key can still arrive. To
+//! establish that, a partition's first replica regularly asks every member for a report, which the server computes with
+//! [`member_report`]. For example, n2 may report:
+//!
+//! ```text
+//! instances, used    my writes have dots of the instance A or B, with counters up to 900
+//! seen               in partition 7, I hold writes of A up to 850, and of C up to 400
+//! hinted             in partition 8, I still have something to deliver, so do not reap there
+//! ```
+//!
+//! The first replica later has all replicas repair each other. They have then all seen what any of them has reported.
 
 use rondo_ring::{ClusterVersion, NodeId, PartitionId};
 use rondo_storage::store::PartitionSyncStatus;
@@ -22,7 +30,8 @@ pub struct MemberReport {
     pub used: u64,
     /// The member's wall clock in µs since 1970.
     pub clock_us: u64,
-    /// The requested partitions for which the member keeps a hint, or whose rows a slow repair may be moving.
+    /// The requested partitions that must not be reaped yet: the member keeps a hint in them, or is in a slow repair
+    /// with one of their replicas.
     pub hinted: Vec<PartitionId>,
     /// For each requested partition whose data is complete on the member: the highest counter of each storage instance
     /// in it.
@@ -36,12 +45,14 @@ impl MemberReport {
     }
 }
 
-/// Computes this member's standing for some partitions.
+/// Computes this member's report on some partitions.
 ///
-/// `pair` has this node's store and view. `counters` becomes the fields `instances` and `used`. The caller must get it
-/// from [`Stability::counters_used`](rondo_storage::store::Stability::counters_used), and then wait until all earlier
-/// writes are done. `slow_repairs` are the nodes with which this member has been exchanging one page of an anti-entropy
-/// repair for a long time.
+/// - Of `pair`, only this node's store and view are used.
+/// - `counters` becomes the fields `instances` and `used`. The caller must get it from
+///   [`Stability::counters_used`](rondo_storage::store::Stability::counters_used), and then wait until all earlier
+///   writes are done, so that the report includes their rows and hints.
+/// - `slow_repairs` are the peers with which a message of anti-entropy has been in flight for over a second, probably
+///   on a slow link.
 pub fn member_report(
     pair: &ReplicaPair<'_>,
     partitions: &[PartitionId],
@@ -50,8 +61,8 @@ pub fn member_report(
     slow_repairs: &[NodeId],
 ) -> MemberReport {
     let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
-    // Before reaping, every two replicas run an anti-entropy round, which would send the same rows as the slow repair.
-    // So a partition is held up if the other node of such a repair is among its replicas.
+    // The repairs that precede reaping would send the rows of a slow repair a second time. So a partition waits if the
+    // peer of such a repair is one of its replicas, before or after a move (`is_in_table`).
     let is_in_slow_repair = |partition| slow_repairs.iter().any(|node| pair.is_in_table(*node, partition));
     let hinted =
         partitions.iter().copied().filter(|&partition| has_hint(partition) || is_in_slow_repair(partition)).collect();
@@ -75,9 +86,10 @@ fn counters_seen(pair: &ReplicaPair<'_>, partition: PartitionId) -> Option<Vec<(
     }
     let mut counters = pair.store.stability().counters_seen(partition)?;
 
-    // Before registers are reaped, they must be sealed, so that no new version gets a counter that the stable context
-    // covers. Sealing begins with the cluster version `UPGRADES` (7). Until then, the counter of the registers, which
-    // all write as the actor `REGISTER`, is left out.
+    // All registers write as one actor, `REGISTER`, and their leaders choose the counters. If a counter were declared
+    // as seen by all, and a leader later used it for a new version, that version would count as already deleted. From
+    // cluster version 7 (`UPGRADES`) on, the replicas rule that out (they *seal* the counter). Before, the actor is
+    // left out, so registers are not reaped.
     if pair.view.cluster_version() < ClusterVersion::UPGRADES {
         counters.retain(|(actor, _)| *actor != ActorId::REGISTER);
     }

@@ -2,12 +2,17 @@
 //!
 //! The listing has a *stream* for each node that it asks: the keys that the node holds of some partitions, page by
 //! page. This file opens the streams, builds the request for each page, and turns to further nodes when a page is late.
-//! `self.cover` chooses the nodes, for each *section*: a set of partitions with the same replicas.
+//! `self.cover` chooses the nodes, so that each *section*, a set of partitions with the same replicas, has R of them.
 //!
 //! A *position* is a place in the order of the listing. Usually it is a key. In a *query* of an index, it is the
-//! indexed values followed by the key, so a write can move a key from a page that is still to come to a page that was
-//! already sent. A replica is therefore asked to *look back*: to name the positions that keys have left since the query
-//! began (X7).
+//! indexed values followed by the key, so a write can move a key while the query runs. In a query by price:
+//!
+//! 1. A replica sends its first page, with the prices up to 10. The key k costs 30, so it is not there.
+//! 2. A write lowers the price of k to 5.
+//! 3. The second page, with the prices above 10, lacks k too, although k has matched all the time.
+//!
+//! So the request for a page asks the replica to *look back*: to also name the keys that have left the page's range
+//! since the query began (X7). The listing then looks those keys up.
 
 use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::index::Search;
@@ -74,8 +79,8 @@ impl List {
         }
     }
 
-    /// Asks further nodes if the listing of a group of keys waits only for late pages. Like a read, such a listing
-    /// tries all nodes that could answer.
+    /// In the listing of one group (the keys with one partition key), asks further nodes once every pending page is
+    /// late. Such a listing covers a single partition, so like a read it tries all nodes that could answer.
     pub(super) fn pass_over_silent(&mut self) {
         if self.streams.iter().any(ReplicaStream::expects_timely_page) || self.request.group().is_none() {
             return;
@@ -121,6 +126,7 @@ impl List {
         let stream = &self.streams[index];
         let timers = Timers::new(&self.options, self.view.distance(stream.node));
         let mut deadline = self.request.deadline;
+        // A node that is believed to be down gets only a short time.
         if self.cover.is_down(stream.node) {
             deadline = deadline.min(now + timers.down_patience());
         }
@@ -132,8 +138,10 @@ impl List {
         {
             must_know_since = self.must_know_since(stream, search);
 
-            // The replica counts `look_back` from the unknown time at which the request arrives. A useful request
-            // arrives before the deadline, so `deadline - since` always reaches back to `since`.
+            // The replica must name the keys that have moved since `since`. It has another clock, so it is given a
+            // duration, which it counts back from the arrival of the request. If `since` is at 1 s and the deadline at
+            // 5 s, that is 4 s, which is enough for any request that arrives in time. With a duration of zero, the
+            // replica names only the keys that move while it reads the page.
             let look_back = match must_know_since {
                 Some(since) => deadline.saturating_sub(since),
                 None => Now::ZERO,
@@ -142,8 +150,9 @@ impl List {
         }
 
         let after = self.page_begins_after(stream);
-        // Unclear keys are those that only other replicas have reported. This replica may have deleted them, so it is
-        // asked for them by name. If there are none, the request is for an ordinary page.
+        // Pages leave out deleted keys. So if other replicas have reported a key that this one has not, it is *unclear*
+        // whether this one has missed the write or holds a later tombstone. Such keys are asked for by name, in place
+        // of the next page. If there are none, the request is for an ordinary page.
         let keys = stream.unclear.clone();
         let range = ListRange {
             bucket: self.request.bucket.clone(),
@@ -170,7 +179,7 @@ impl List {
         skipped.max(stream.reported.clone())
     }
 
-    /// Whether the next request to this replica is for a page that can name the positions which keys have left.
+    /// Whether the next request to this replica can ask it to look back.
     fn can_look_back(&self, stream: &ReplicaStream) -> bool {
         let is_ordinary_page = stream.unclear.is_empty();
         // Replicas can look back from this cluster version on.
@@ -178,8 +187,8 @@ impl List {
         is_ordinary_page && is_understood && !stream.is_fallback
     }
 
-    /// The time since which keys can have moved from the replica's next page to an earlier one. `None` if there can be
-    /// no such key.
+    /// The time to which the replica must look back: when the first page was requested. `None` if no key can have moved
+    /// from the replica's next page to an earlier one.
     fn must_know_since(&self, stream: &ReplicaStream, search: &Search) -> Option<Now> {
         // `terms` is the number of indexed values in a position. It is 0 if the query fixes the value of every field.
         // The positions are then the keys themselves, and cannot move.
@@ -187,8 +196,8 @@ impl List {
             return None;
         }
 
-        // A response such as a count runs several listings, one after the other. Their pages count as earlier pages
-        // too.
+        // `progress` is set if one response, such as a count, runs several listings one after the other. Their pages
+        // count as earlier pages too, so the time is that of the first listing.
         if let Some(progress) = &self.request.progress {
             return Some(progress.began);
         }
@@ -197,11 +206,13 @@ impl List {
         if is_first_page { None } else { Some(stream.first_asked_at) }
     }
 
-    /// The number of rows that probably complete the answer.
+    /// How many rows to request from this stream, so that one more page probably completes the answer.
     fn rows_wanted(&self, stream: &ReplicaStream) -> u32 {
+        // The number of entries that this stream does not have to supply any more.
         let found = match &self.ranking {
             None => self.found.entries(),
-            // The stream is behind the position up to which the ranking is complete, and will report those hits again.
+            // The replica has joined the query late, and has yet to catch up with the others. It will send the hits
+            // that are already known, so those do not shorten its page.
             Some(ranking) if stream.reported < *ranking.through() => 0,
             // The number of hits that are ready for the answer.
             Some(ranking) => ranking.reached(),
@@ -219,7 +230,8 @@ impl List {
             rows = rows * stream.partitions.len() * 5 / 4 / all_partitions;
         }
 
-        // Few keys have siblings, so the pages grow while none is found.
+        // The client wants only keys with siblings, which are rare. So each page is at least as large as all earlier
+        // pages together.
         if self.request.only_siblings {
             rows = rows.max(self.rows_read);
         }
@@ -250,8 +262,8 @@ pub(super) fn selection_for_replicas(request: &ListRequest, view: &View) -> Sele
         selection.end = None;
     }
 
-    // A replica must not skip the rest of a folder. It cannot know which keys have siblings, because other replicas may
-    // have further versions.
+    // With a delimiter, a replica sends only the first key of each folder. But a listing of siblings needs all keys:
+    // only the merged copies of several replicas show which keys have siblings.
     if request.only_siblings {
         selection.delimiter = String::new();
     }

@@ -1,31 +1,27 @@
 //! Forwards a write that this node may not coordinate to a replica, and to a second replica if that is safe.
-//! `forward/attempts.rs` decides what happens after each event, and this file carries out its decisions.
 //!
-//! A replica that could not be reached, or that has refused, has not begun the write. So the next replica is asked at
-//! once (C1). A silent replica may have begun it. But if the client had to wait for that replica, one hung node would
-//! stall all its clients. So after a short time, another replica is asked to carry out the same request under the same
-//! `write_id`. That attempt is marked as a retry, and if both are carried out, they count as one write (V10 to V12).
+//! The *candidates* are the nodes that may coordinate, in order. Each gets an *attempt*: the write, with a short time
+//! limit within which the node must begin it or refuse. For example:
 //!
-//! A replica must not begin the write after the client is answered, because it would replace what the client has
-//! written since. So a replica either begins within a short time or refuses, and the client is answered only once no
-//! other replica can still begin.
+//! 1. This node asks A, which refuses or cannot be reached. A has not begun the write, so B is asked at once (C1).
+//! 2. B stays silent. It may have begun, but waiting for it would let one hung node stall all its clients.
+//! 3. Once B's time limit has passed, C is asked, under the same `write_id` and marked as a retry. If both B and C
+//!    carry out the write, it counts as one (V10 to V12).
+//! 4. C succeeds, and the client is answered. B can no longer begin, so it cannot replace what the client writes next.
 //!
-//! If no node has begun the write, and a disk was too slow or the bucket was fenced, the write begins again after a
-//! pause. That is repeated for as long as the client is certain to be waiting.
+//! `Forwarding` holds the state of these attempts, and returns a `ForwardDecision` for each event. This file connects
+//! it to the `Write` state machine: it passes events in, and carries out the decisions (`advance_forwarding`).
 //!
-//! In a sloppy quorum the fallbacks are asked after the replicas, in the order of the preference list. This node may be
-//! one of them (`sloppy.rs`). Nodes that do not answer a *probe*, a read of the key, are left out
-//! (`forward/probes.rs`).
+//! The special cases are:
 //!
-//! Every node sends a conditional write to the same replica: the first in the preference list that is up. That replica
-//! evaluates the conditions of all clients one after the other (`reading.rs`). If the nodes disagree on the replica,
-//! the replicas that they choose wait for each other (`evaluation.rs`). While a restore runs, all other writes to its
-//! bucket go to that replica too ([`Locality::is_serial`](super::Locality::is_serial)).
-//!
-//! A node that is no longer a replica refuses, and names the current replicas, which are asked instead. A node that
-//! does not know yet that it has become a replica is asked again after a while.
-//!
-//! If no other node carries out the write, this node may *take over* and coordinate it itself.
+//! - If no other node carries out the write, this node may *take over* and coordinate it itself (`coordinate_here`).
+//! - A node may refuse for a reason that soon passes, a `Stall`: its disk is slow, or the bucket is fenced. If no node
+//!   has begun the write, it then starts over after a pause, for as long as the client is certain to be waiting.
+//! - A node that is no longer a replica names the current replicas, which become the candidates.
+//! - In a sloppy quorum, the fallbacks are candidates after the replicas. If that takes long, the candidates get a
+//!   *probe*, a read of the key, and those that do not answer it are left out.
+//! - Every node must send a conditional write to the same replica, the *evaluator*, which takes the conditions of all
+//!   clients one after the other. While a restore runs, that holds for all writes to its bucket.
 
 mod attempts;
 mod candidates;
@@ -65,12 +61,14 @@ impl Write {
             return self.answer(Err(Failure::Moved(replicas)), actions);
         };
         self.identity.write_id = write_id.get();
+        // Reset the backoff for nodes that have to be asked again.
         self.pause_doublings = None;
 
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
-        // A slow candidate is skipped only if the next one can get these `votes` without it. If all nodes must choose
-        // the same candidate, it is given more time.
+        // `nodes` tracks the candidates and their time limits. If all nodes must choose the same candidate, the
+        // evaluator, a slow one is given more time before it is skipped.
         forwarding.nodes.seeks_common_node = self.goes_to_evaluator();
+        // A slow candidate is skipped only if the next one can get these votes, such as W or a majority, without it.
         forwarding.nodes.votes = self.votes_of_coordinator();
         // A brief first attempt gives its node very little time to begin, so that a hung node is left early.
         forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_retries();
@@ -79,9 +77,11 @@ impl Write {
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
 
-    /// Gives a late coordinator more time if the other replicas would be no quicker. `measure` supplies their current
-    /// speeds. The driver calls this before each wake-up, and before each reply that may mean that the coordinator
-    /// lacked time.
+    /// Gives the awaited candidate more time if the other replicas are just as slow, so that asking one of them would
+    /// not help.
+    ///
+    /// `measure` has the replicas' current response times, and may send requests to measure them. The driver calls this
+    /// before each wake-up, and before each reply that may mean that the candidate ran out of time.
     pub fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         if !self.is_answered
             && let Phase::Forwarding(forwarding) = &mut self.phase
@@ -90,11 +90,13 @@ impl Write {
         }
     }
 
-    /// Checks in the newest view whether the nodes that the write waits for have stalled. The driver calls this before
-    /// each wake-up.
+    /// Stops waiting, or shortens the wait, for nodes that the newest view shows as unresponsive. The driver calls this
+    /// before each wake-up.
     pub fn notice_stalls(&mut self, view: &View, now: Now) {
         match &mut self.phase {
             Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(&self.plan, view, now),
+            // This node coordinates. It may be waiting for its own disk, or for a replica that has evaluated the key's
+            // conditions before it.
             Phase::Reading => {
                 self.notice_own_stall(view);
                 self.notice_stalled_evaluators(view);
@@ -146,6 +148,7 @@ impl Write {
             return;
         }
 
+        // A node that has become a replica cannot also be a fallback.
         self.fallbacks.exclude(&self.plan.write_set_nodes());
         let candidates = self.coordinators();
         if let Phase::Forwarding(forwarding) = &mut self.phase {
@@ -163,6 +166,8 @@ impl Write {
         if self.is_answered {
             return;
         }
+        // Whether only the later attempts are marked as retries. If the client is itself retrying, the first one is
+        // marked too.
         let is_first_unmarked = self.marks_retries() && !self.identity.is_repeated;
         let Phase::Forwarding(forwarding) = &mut self.phase else { return };
 
@@ -173,7 +178,10 @@ impl Write {
             fallbacks: self.fallbacks.available(),
             is_repeatable: self.kind.is_repeatable,
             is_first_unmarked,
+            // An attempt can run out of time before it has replaced the versions that other replicas hold. A write that
+            // suits a brief attempt is one that a further attempt can then complete.
             retry_completes: self.kind.suits_brief_attempt(),
+            // Set for a write of a large batch, which may fail as busy to save memory.
             is_extra: self.request.change.attempt.is_extra,
             deadline: self.request.deadline,
             exclusive_until: self.exclusive_until,
@@ -223,6 +231,7 @@ impl Write {
             is_first,
             is_local: self.request.stays_in_site(),
         });
+        // Copy the `write_id`, which all attempts share, the request's series, and whether it is a retry.
         self.identity.apply_to(&mut write.change);
 
         if !is_first {
@@ -252,22 +261,29 @@ impl Write {
             self.identity.is_repeated = true;
         }
         self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
+        // The write may be a retry by now, and must then read a quorum first.
         self.decide_kind();
 
+        // This node is not a replica of the key.
         if !self.plan.owns() {
             return self.coordinate_as_fallback(actions);
         }
 
-        // This node's store may have refused the write before a move. It is asked again now, so its vote counts.
+        // This node's store may have refused the write before a move, which counted as a failed vote. It is asked again
+        // now, so `forgive` takes that back.
         self.plan.quorum.forgive(self.plan.this);
         self.coordinate_unless_stopping(now, actions);
     }
 
     /// Handles a rejection by this node's store while a node that was asked before may have the write.
     ///
-    /// The rejection cannot be passed on yet, because a condition may have failed only as a result of that earlier
-    /// attempt. But if the silent node was only slow, it soon reports that it has not begun, and then the rejection
-    /// holds. So the write returns to forwarding, and processes the replies that have arrived in the meantime.
+    /// The rejection cannot be passed on yet, because the write may have caused it itself:
+    ///
+    /// 1. B is asked to create a key with `If-None-Match: *`. It does so, but its reply is late.
+    /// 2. This node takes over, finds B's version, and rejects the write for its condition.
+    ///
+    /// If B instead reports that it has not begun, the rejection holds. So the write returns to forwarding to wait for
+    /// B, and processes the replies that have arrived in the meantime.
     pub(super) fn await_earlier_attempts(&mut self, rejection: Failure, now: Now, actions: &mut Actions) {
         let Some(EarlierAttempts { forwarding, replies }) = self.earlier_attempts.take() else {
             return self.answer_unavailable(actions);

@@ -1,15 +1,26 @@
 //! Classifies a write: whether it reads a quorum first, what it does with concurrent versions, and whether it is safe
-//! to send to a second coordinator. The table at the top of `put.rs` summarises the result.
+//! to send to a second coordinator.
 //!
-//! The kind follows from the request and the replicas. It is decided when the write starts, and again only if the write
-//! comes back from forwarding or its replicas change.
+//! A *concurrent version* is one that another replica holds and that the coordinator lacks. Say n2 has x, which n1 has
+//! missed, and n1 coordinates a blind PUT of y. The PUT must replace x, and has two ways to learn of it:
 //!
-//! A *concurrent version* is a version that another replica holds and that the coordinator lacks. An *attempt* is one
-//! coordinator's try at a request. A request has several attempts if its client retries, or if it is forwarded to a
-//! second replica because the first one is silent.
+//! - n1 reads a quorum first, and so finds x before it writes.
+//! - n1 writes at once, and n2 reports x with its acknowledgement. n1 then sends y again, this time so that it replaces
+//!   x. That is the *second round*. Most writes meet no concurrent version, so this way is usually quicker.
 //!
-//! In a *second round*, the coordinator sends the write to the replicas again, this time so that it replaces the
-//! concurrent versions that they have reported. An *edit* is a change to a document, such as a PATCH or an increment.
+//! ```text
+//! the write                        reads a quorum first         concurrent versions
+//! edits a document (PATCH, add)    unless W is 1                merge with it
+//! is blind, or last writer wins    if it may be a duplicate     are replaced
+//! has a context                    if it may be a duplicate     stay as siblings
+//! has a condition                  always                       stay as siblings, or merge with an edit
+//! ```
+//!
+//! An *attempt* is one coordinator's try at a request. A request has several attempts if its client retries, or if it
+//! is forwarded to a second replica because the first one is silent. So a write may be a duplicate of an earlier
+//! attempt. It then reads to find that attempt's receipt, unless W is 1.
+//!
+//! The kind is decided when the write starts, and again only if it comes back from forwarding or its replicas change.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
@@ -37,7 +48,9 @@ pub(super) struct WriteKind {
     pub(super) mark: OverwriteMark,
     /// Whether two replicas may both carry out the write.
     pub(super) is_repeatable: bool,
-    /// Whether a forwarded write may still begin after its sender has turned to another replica.
+    /// Whether a forwarded write may begin at any time before its deadline. Usually it has a much shorter limit, after
+    /// which its sender asks another replica. The limit is not needed if the write is sure to find the receipt of that
+    /// other attempt, and then does nothing.
     pub(super) may_begin_late: bool,
 }
 
@@ -55,9 +68,9 @@ pub(super) enum QuorumSize {
 /// What the coordinator reads before it writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FirstRead {
-    /// Nothing, unless its store asks for a read.
+    /// Nothing. The store can still ask for a read, if its own row is not enough to decide the write.
     None,
-    /// A quorum. The store gets the result together with the write.
+    /// A quorum, to find an earlier attempt or the current document. The store gets the result together with the write.
     Quorum,
     /// A quorum. The store merges the result, and then evaluates the condition. All nodes choose the same coordinator
     /// for such a write (C13).
@@ -77,8 +90,8 @@ pub(super) enum ConcurrentVersions {
     ReplacedInSecondRound,
 }
 
-/// Whether the version is marked as a plain overwrite. Of concurrent versions with the same mark, readers see only the
-/// latest, so that blind PUTs do not conflict (C16).
+/// Whether the version is marked as a *plain overwrite*: an unconditional blind PUT to a strict majority. Two such PUTs
+/// that race are both stored, but readers see only the later one, so that blind PUTs do not conflict (C16).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OverwriteMark {
     None,
@@ -135,6 +148,7 @@ impl WriteKind {
     }
 
     /// Whether the write can be forwarded as a *brief attempt*, which gives its coordinator very little time to begin.
+    /// A hung coordinator is then left early, but the next one may repeat the write.
     pub(super) fn suits_brief_attempt(&self) -> bool {
         // Without a majority, a write that has run out of time would skip its second round and leave siblings.
         let would_leave_siblings =
@@ -175,6 +189,7 @@ impl ConcurrentVersions {
         match first_read {
             FirstRead::Quorum => Self::ReplacedAfterRead,
             FirstRead::None => Self::ReplacedInSecondRound,
+            // The write replaces the versions against which its condition was evaluated, and no others.
             FirstRead::ForCondition => Self::Siblings,
         }
     }
@@ -275,8 +290,9 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
     }
 
     match origin {
-        // `exclusive_until` is the time until which no other node carries out the request. It is zero if the sender has
-        // asked another replica before. Below cluster version 8, there is no other sign of that.
+        // Another node has forwarded the write, and promises that no other replica carries it out before
+        // `exclusive_until`. Zero means that it has asked another replica before. Below cluster version 8, that is the
+        // only sign of an earlier attempt, because `is_repeated` cannot be sent.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
         // This is the first attempt, and its time limit ensures that no other attempt overtakes it. Skipping the read
         // saves a round trip.

@@ -1,11 +1,17 @@
 //! Reads a linearizable key from a majority, before a leader's first request on that key in its round (term) (L2).
 //!
-//! An earlier leader may have left a write that this node lacks, or that only a minority has. So this node's store
-//! refuses to evaluate that first request, and the leader *consults* the other replicas. It then *proposes* the request
-//! to its store again, together with the latest version that they hold and whether all copies were the same.
+//! An earlier leader may have left a write that this node lacks, or that only a minority has. For example:
 //!
-//! While the partition moves, a new replica may yet copy an unseen version from another node, its *source*. So its
-//! reply counts only once its sources have replied too (L5).
+//! 1. n1 stores version 8 on itself and n2, and crashes. n3, which has version 7, becomes the leader.
+//! 2. n3 *proposes* a request: it passes it to its own store to be evaluated. The store refuses, because this is the
+//!    key's first request in the round.
+//! 3. n3 *consults* the other replicas, which is what this file does. n2 sends version 8.
+//! 4. n3 proposes again, together with version 8 and the fact that the copies differ. Its store builds on version 8.
+//!
+//! While the partition moves, a new replica copies it from another node, its *source*. After it has replied, it could
+//! still copy a version that the leader has not seen. So its reply counts only once its sources have replied too (L5).
+//!
+//! The methods belong to `Register`, the state machine of one request.
 
 use rondo_ring::NodeId;
 use rondo_storage::store::{MajorityRead, Operation};
@@ -23,9 +29,11 @@ const PAUSES_FOR_A_SOURCE: u32 = 9;
 /// What the replicas have reported of the key so far.
 #[derive(Debug)]
 pub(super) struct Consultation {
-    /// The replicas to ask, and the rule that decides when their replies suffice.
+    /// The replicas to ask, and the rule that decides when their replies suffice: a majority, and during a move also
+    /// the sources.
     witnesses: Box<Witnesses>,
-    /// Which replicas were asked, have replied or have failed.
+    /// Which replicas were asked, have replied or have failed. Its own `decision` counts a plain majority, without
+    /// regard to sources.
     pub(super) quorum: Quorum,
     /// The leader's round.
     pub(super) round: Round,
@@ -48,6 +56,7 @@ impl Consultation {
             Ok(ReplicaReply::Value(ReplicaValue::Object(envelope))) => {
                 let Ok(object) = Object::decode(&envelope) else { return self.quorum.fail(from) };
                 match &mut self.greatest {
+                    // Merging two copies of a register keeps the later version.
                     Some(greatest) => greatest.merge(object),
                     None => self.greatest = Some(object),
                 }
@@ -74,6 +83,7 @@ impl Consultation {
 impl Register {
     /// Asks the other replicas what they hold of the key.
     pub(super) fn consult(&mut self, round: Round, own_digest: Option<u64>, now: Now, actions: &mut RegisterActions) {
+        // If the request needs an election later, it must get a higher round than this one.
         self.tried_in = self.tried_in.max(round);
 
         let witnesses = Box::new(Witnesses::of(&self.plan));
@@ -141,11 +151,13 @@ impl Register {
                 // If the replies could still make a plain majority, only a source is missing (L5). A new election would
                 // not help. The leader waits instead, because the cluster soon cancels a move whose source is down.
                 let lacks_only_a_source = consultation.quorum.decision() != Decision::Impossible;
-                // `outvoted_by` is the highest round that a replica has promised to another leader.
+                // `outvoted_by` is the highest round that a replica has promised to another leader. If it is not above
+                // the consultation's round, this node still leads.
                 if lacks_only_a_source && self.outvoted_by <= consultation.round {
                     return self.pause(now, PAUSES_FOR_A_SOURCE, actions);
                 }
 
+                // This round has failed to get a majority, so it is treated as outvoted, and is not used again.
                 self.outvoted_by = self.outvoted_by.max(consultation.round);
                 // Seek a higher round, or leave the lead to another replica.
                 self.take_over(now, actions);
@@ -153,7 +165,8 @@ impl Register {
         }
     }
 
-    /// A request that settles the key is meant for every replica, so it waits for all of them until they are late.
+    /// Whether to go on waiting although a majority has replied. A request that settles the key is meant for every
+    /// replica, so it waits for those that have not replied (`is_asked`) until they are late.
     fn waits_for_all_copies(&self, consultation: &Consultation) -> bool {
         if !self.is_settling() || consultation.is_late {
             return false;

@@ -1,20 +1,24 @@
 //! Reads and checks the keys of a transaction without locking them (N10).
 //!
-//! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). The unlocked keys are read in two *passes*: the
-//! first before the transaction locks its other keys with intents, and the second, the *validation*, after all intents
-//! are laid. If a key appears the same in both passes, it had that value when the second pass began. The transaction
-//! held all its locks at that instant, and so takes effect there. Keys that do not change in between cost two reads,
-//! and no sync.
+//! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). Say a transaction writes the key a, on
+//! conditions about b and c:
 //!
-//! If a key has changed, the validation is repeated a few times. After that, the next attempt locks the keys that
-//! changed.
+//! 1. The first *pass* reads b and c.
+//! 2. `lock_keys` lays an intent on a. It goes on to step 3 when all intents are laid, or at once if none is needed.
+//! 3. The second pass, the *validation*, reads b and c again.
+//! 4. If both are unchanged, they had these values when step 3 began. The transaction held all its locks at that
+//!    instant, and so takes effect there. It commits.
 //!
-//! A *reader* is a transaction that only reads or checks. If another reader already holds the locks that it needs, it
-//! relies on those instead of waiting for them.
+//! Keys that do not change cost two reads, and no sync. If a key has changed, the validation is repeated a few times.
+//! After that, the transaction begins a new attempt, which locks the keys that changed.
+//!
+//! A *reader* is a transaction that only reads or checks. It needs locks only after such a failure. If it then finds
+//! its lowest key locked, it *probes* the key to see who holds it. If that is another reader, the writers are already
+//! kept out, so it tries once more without locks of its own.
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Its field
-//! `locks` says whether it gets an intent. Most methods return a `TransactionStep`, the calls that the driver makes
-//! next.
+//! `locks` says whether it gets an intent. `primary` is the lowest such entry, which is locked first. Most methods
+//! return a `TransactionStep`, the calls that the driver makes next.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -82,7 +86,7 @@ enum PassKind {
     Validation,
 }
 
-/// One read of each unlocked key, and of every key whose value the client wants.
+/// One pass: a read of each unlocked key, and of every key whose value the client wants.
 #[derive(Clone, Debug)]
 pub(super) struct ReadPass {
     kind: PassKind,
@@ -126,8 +130,8 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    /// Finds out which transaction holds the lowest key that a reader wants to lock (`primary`). `is_held` makes the
-    /// driver return the key's intent, instead of waiting for it or removing it.
+    /// Reads the lowest key that a reader wants to lock, after it has found that key locked. `is_held` makes the driver
+    /// return the key's intent, instead of waiting for it or removing it.
     pub(super) fn probe(&mut self) -> TransactionStep {
         self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| RegisterCall {
             is_held: true,
@@ -135,6 +139,7 @@ impl Transaction {
         })
     }
 
+    /// Relies on the holder's locks if it is another reader. Otherwise tries to lock the key again.
     pub(super) fn on_probed(&mut self, reply: Reply, moment: ClockReading) -> TransactionStep {
         let Ok(RegisterAnswer::Read(read)) = reply else {
             return self.fail_at(self.primary, reply);
@@ -222,6 +227,7 @@ impl Transaction {
 
     fn read_call(&self, entry: usize) -> RegisterCall {
         let mut call = RegisterCall::read(&self.entries[entry].key);
+        // The driver must not wait for, or resolve, the transaction's own intent.
         call.is_held = self.entries[entry].intent.is_some();
 
         // To avoid deadlocks, a transaction waits for a key only while it holds no higher key (N7).
@@ -257,8 +263,9 @@ impl Transaction {
                 failed => return self.fail_at(entry, failed),
             };
 
-            // If this node's clock cannot be trusted, it cannot tell whether a value with a TTL has expired. It then
-            // locks the key, so that the key's leader evaluates the check.
+            // If this node's clock cannot be trusted (`terms` has the settings that the driver gave the transaction),
+            // it cannot tell whether a value with a TTL has expired. It then locks the key, so that the key's leader
+            // evaluates the check.
             let leaves_ttl_to_leader = !returns_values && !self.terms.knows_time;
             if leaves_ttl_to_leader && read.object.expiries_us().next().is_some() {
                 pass.must_lock.push(entry);
@@ -322,8 +329,8 @@ impl Transaction {
             return self.on_failed_validation(pass, moment);
         }
 
-        // All unlocked keys are unchanged. A reader has nothing to commit, so it releases any locks by aborting, and
-        // then answers.
+        // All unlocked keys are unchanged. A reader has nothing to commit, so even its success is an `abort`: that
+        // releases any locks, and then sends the answer. A transaction of checks answers like one that has written.
         match self.kind {
             TransactionKind::Reads => {
                 let answer = self.snapshot(pass.reads, pass.began.wall_us);
@@ -361,6 +368,7 @@ impl Transaction {
             }
         }
 
+        // This releases the locks, and then begins the next attempt.
         self.abort(AbortReason::Invalidated, moment)
     }
 

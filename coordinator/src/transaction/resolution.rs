@@ -1,21 +1,26 @@
 //! What a request does when it meets the intent of another transaction on its key (N4 to N6).
 //!
-//! An intent locks its key, and the transaction's coordinator may have crashed. So any request can *resolve* the
-//! intent: it reads the transaction's *primary*, the intent that records whether it has committed, and then applies or
-//! removes the intent. If the primary stays undecided for too long, the request aborts it. Each node's sweeper does the
-//! same for intents that no request meets.
+//! A transaction *lays* an intent on each key that it writes. The intent holds the new value beside the old one, and
+//! locks the key. One intent, the *primary*, records whether the transaction has committed. The others, the
+//! *secondaries*, point to it. The transaction's coordinator may crash, so any request can *resolve* an intent that is
+//! in its way. Say a PUT finds a secondary on key b, and reads its primary on key a:
 //!
-//! The driver uses three types for this:
+//! ```text
+//! the primary on a is          the PUT
+//! committed, and lists b       applies the intent: b gets the transaction's value
+//! gone, or does not list b     removes the intent: b keeps its old value
+//! undecided                    waits, and asks again
+//! undecided for too long       aborts the transaction by removing the primary, and then removes the intent
+//! ```
+//!
+//! Each node's sweeper does the same for intents that no request meets. The driver uses three types for this:
 //!
 //! - [`Obstacles`] tells whether a reply shows an intent that must be resolved.
 //! - [`IntentWaiter`] decides how long to leave the intent to its coordinator.
 //! - [`Resolution`] makes the calls that resolve it.
 //!
-//! An intent's `Lock` holds its *serial*, which tells it from all other intents of the key, and its `Role`: an
-//! undecided primary, a committed primary with the list of its secondaries, or a secondary with the id of its primary.
-//!
-//! A transaction with many keys can have *precedence*, and then aborts undecided transactions of a lower *rank* without
-//! waiting (N13). The rank is in the fields named `attempt`. It is higher for a transaction that was aborted before,
+//! A transaction with many keys would never find them all free. So it can get *precedence*, and then aborts undecided
+//! transactions of a lower *rank* without waiting (N13). The rank is higher for a transaction that was aborted before,
 //! and otherwise for one with more keys.
 
 use std::time::Duration;
@@ -33,13 +38,16 @@ use crate::register::RegisterAnswer;
 /// An intent that must be resolved before a reply can go to a client.
 #[derive(Clone, Debug)]
 pub struct BlockingIntent {
-    /// The intent.
+    /// The intent's `serial`, which tells it from all other intents of the key, and its `role`: an undecided primary, a
+    /// committed primary with the list of its secondaries, or a secondary with the id of its primary.
     pub lock: Lock,
-    /// Whether the reply stands if the transaction turns out to be undecided. Otherwise the request must wait for it.
+    /// Whether the reply, which has the key's old value, may go to the client if the primary turns out to be undecided.
+    /// If false, the request must wait until the transaction is decided.
     pub may_pass: bool,
 }
 
-/// Finds the blocking intents in the successive replies to one request.
+/// Finds the blocking intents in the replies to one request. The request is repeated after each resolution, so it can
+/// meet several intents in turn.
 #[derive(Clone, Debug, Default)]
 pub struct Obstacles {
     /// The first intent that a read has met.
@@ -50,7 +58,8 @@ pub struct Obstacles {
 enum ReadRule {
     /// The value that was read is valid, whatever becomes of the intent.
     Ignore,
-    /// The value is valid if the primary is still undecided.
+    /// The transaction may have committed without having applied this secondary yet. So the value is valid only if the
+    /// primary is still undecided.
     AskPrimary,
     /// The read must wait until the transaction is decided.
     Wait,
@@ -66,7 +75,7 @@ impl Obstacles {
             _ => return None,
         };
 
-        // The commit of a primary has already applied its version.
+        // A commit gives the primary's key its new value, so the reply is up to date.
         let intent = read.object.intent()?;
         if intent.is_committed() {
             return None;
@@ -120,7 +129,8 @@ impl Obstacles {
 
         match intent.lock.role {
             Role::Secondary(_) => ReadRule::AskPrimary,
-            // The intent is the undecided primary itself, which shows that the old value still counts.
+            // The intent is the undecided primary itself, which shows that the old value still counts. `find` has
+            // already dealt with a committed one.
             Role::Undecided | Role::Committed(_) => ReadRule::Ignore,
         }
     }
@@ -135,7 +145,7 @@ pub enum AbortPolicy {
     AbortingBelow {
         /// A primary that was laid before this time is overdue. In µs since 1970.
         laid_us: u64,
-        /// The lowest rank that is spared. 0 spares all.
+        /// A primary with a lower rank than this is aborted whatever its age. 0 if the request has no precedence.
         attempt: u64,
     },
     /// Abort it.
@@ -150,7 +160,7 @@ pub enum Progress {
     Ask(Vec<RegisterCall>),
     /// The transaction had not committed when its primary was asked.
     Undecided,
-    /// The key no longer has the intent as it was met.
+    /// The intent was applied, removed or committed, so the request can try again.
     Resolved,
     /// A call has failed, so the intent may still be there.
     Failed,
@@ -314,6 +324,7 @@ impl Resolution {
     fn on_undecided_primary(&mut self, primary: &IntentId, intent: &Intent) -> Progress {
         let AbortPolicy::AbortingBelow { laid_us, attempt } = self.abort_policy else { return Progress::Undecided };
         let is_overdue = intent.receipt.at_us < laid_us;
+        // An intent stores the rank of its transaction in `attempt`.
         let has_lower_rank = intent.attempt < attempt;
         if !is_overdue && !has_lower_rank {
             return Progress::Undecided;
@@ -383,8 +394,8 @@ impl IntentWaiter {
         Self { patience, precedence, watched: None, pauses: 0 }
     }
 
-    /// Whether a request that began at `began` has waited long enough to resolve intents itself, instead of leaving
-    /// them to their coordinators. Always true for a request with precedence.
+    /// Whether a request that has waited since `began` should resolve intents itself, instead of leaving them to their
+    /// coordinators. That takes a twentieth of the patience, or no time if the request has precedence.
     pub fn is_late(&self, began: Now, now: Now) -> bool {
         self.precedence.is_some() || now.saturating_sub(began) >= self.patience / Self::LATE_DIVISOR
     }
@@ -400,8 +411,12 @@ impl IntentWaiter {
         AbortPolicy::AbortingBelow { laid_us, attempt: self.precedence.unwrap_or(0) }
     }
 
-    /// How to resolve an intent that was met now. Returns `None` if the request should only wait, because the intent's
-    /// coordinator is most likely about to resolve it.
+    /// Notes that the request has met this intent, and returns how to resolve it. That depends on how long the request
+    /// has waited for the intent's transaction. With a patience of 1 s:
+    ///
+    /// - For the first 50 ms, it gets `None` and only pauses, because the coordinator is most likely about to finish.
+    /// - Then it resolves the intent, and aborts the primary if that was laid more than 1 s ago.
+    /// - After 1 s, it aborts an undecided primary whatever the clocks say.
     pub fn meet(&mut self, key: &Key, lock: &Lock, now: Now, wall_us: u64) -> Option<AbortPolicy> {
         let primary = match &lock.role {
             Role::Secondary(primary) => primary.clone(),

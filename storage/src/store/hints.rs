@@ -17,8 +17,8 @@
 //! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may exist, including hints that are
 //!   being removed. A tombstone may be removed only if no older hint exists.
 //!
-//! A new hint is first *admitted*, which counts it in the ledger, and then queued for the engine. A write for which no
-//! hint can be kept is noted as an *omission*, and left to anti-entropy.
+//! A new hint is first *admitted*, which counts it in the ledger, and then queued for the engine. If no hint can be
+//! kept, the store notes an *omission* for the target, so that anti-entropy sends it the write instead.
 
 mod account;
 mod ledger;
@@ -100,9 +100,11 @@ pub(super) fn parts_of(row: &Bytes, value: &Bytes) -> Option<(NodeId, Key, Bytes
 
 impl Hints<'_> {
     /// Coordinates a write as a fallback while no replica can be reached. The write is stored only as a hint for each
-    /// node in `targets`. A write with a condition is refused, because a condition refers to the data of the replicas.
-    /// `planned` is the epoch of the topology with which the coordinator chose the replicas. `claim` is called before
-    /// anything is written. It returns the callback for the result, or `None` if the caller has given up.
+    /// node in `targets`.
+    ///
+    /// `planned` is the epoch of the topology with which the coordinator chose the replicas. `claim` is called just
+    /// before the write is evaluated. It returns the callback for the result, or `None` if the caller has given up, in
+    /// which case the write is not stored.
     pub fn update(
         &self,
         key: &Key,
@@ -112,19 +114,23 @@ impl Hints<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
         let core = self.core;
+        // `room` says how full the disk may be for this write: a delete may use its reserve, and a value may not.
         let room = AllowedWrites::for_values([&change.value]);
         core.check_space(room)?;
+        // A condition refers to the data of the replicas. `Distrusted` says that this node may lack some of it.
         if change.condition.is_some() {
             return Err(StoreError::Distrusted);
         }
 
-        // `access` holds the key's lock, which the keys of one *stripe* share. `room` tells the engine whether the
-        // write may use the disk's reserve, as a delete may. The three checks of `gate` refuse a value of the wrong
-        // kind (plain or document), a client's write during a conversion, and a bucket that is not eventual.
+        // `access` holds the key's lock, which the keys of one *stripe* share. Its `gate` checks the write against the
+        // bucket's mode.
         let access = core.access(key, planned, IoMode::Blocking)?;
         access.room.set(room);
+        // The write must be a plain value or a document, whichever the bucket holds.
         access.gate.check_kind(change)?;
+        // Clients may not write while the bucket is being converted.
         access.gate.check_author(&change.metadata)?;
+        // A linearizable bucket has no hints.
         access.gate.check(Writer::Eventual, None)?;
 
         let stored = core.stored_hints(&access, key, &core.with_known_targets(targets), IoMode::Blocking)?;
@@ -136,14 +142,17 @@ impl Hints<'_> {
             hinted.merge(hint.object.clone());
         }
 
-        // No replica can be asked for what the hints lack. `is_final` tells the row rules to decide the write anyway.
+        // A write can normally ask its coordinator to read a quorum first, for example to recognise a retry. No replica
+        // can be reached, so `is_final` makes it go on with what the hints hold.
         let findings = ReadFindings { is_final: true, ..change.findings.clone() };
         let change = &Change { findings, ..change.clone() };
 
-        // A fallback makes dots under a separate storage instance. It removes its writes once they are delivered, so
-        // the hints may lack those with a counter up to `hints_forgotten_upto`.
+        // A new dot normally implies that its instance's earlier writes to the key are in the row or replaced. That is
+        // not so here, because a fallback removes its writes once they are delivered. So the session gets a separate
+        // storage instance, and the counter up to which its writes may be missing (`hints_forgotten_upto`).
         let fallback_session = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         let knowledge = KeyKnowledge::of(core, key)?;
+        // `facts` is all that the write needs besides the object, such as that session and the time.
         let facts = knowledge.facts(fallback_session, core.clock.now_us());
         let mut updated =
             apply_to_hints(hinted.clone(), change, &facts).map_err(|refusal| core.counters.refused(refusal))?;
@@ -217,10 +226,12 @@ impl Hints<'_> {
             }
         };
 
-        // A later write that this node coordinates as a fallback can no longer build on the writes in this hint.
+        // This hint may hold writes that this node coordinated as a fallback, with any counter so far. Record that they
+        // are gone, so that a later `update` does not claim to replace them.
         access.stripe.forget_hint(core.dots.last_counter());
 
         let removes = Some(ledger_entry(target, key, row.len() + hint.value_bytes(), hint.since_us));
+        // An empty value deletes the row. `adds` and `removes` are the changes to the ledger.
         let removal = HintRow { row, value: Bytes::new(), adds: None, removes };
         core.queue_hints(access, key, SmallVec::from([removal]), Durability::Fsync, done)?;
         Ok(true)
@@ -313,7 +324,8 @@ impl StoreCore {
         false
     }
 
-    /// The stored hints of the key for these nodes.
+    /// Reads the stored hints of the key for these nodes. This can also write: it saves a copy of any hint that is from
+    /// before a change of the bucket's mode.
     pub(super) fn stored_hints(
         &self,
         access: &KeyAccess<'_>,
@@ -389,8 +401,9 @@ impl StoreCore {
     }
 
     /// Reads the stored hint in a row, or the write of it that is still queued. An unreadable hint counts as none,
-    /// since it could never be delivered.
+    /// since it could never be delivered. Its loss is recorded like a removal (`forget_hint`).
     fn stored_hint(&self, access: &KeyAccess<'_>, row: &Bytes, mode: IoMode) -> Result<Option<StoredHint>, StoreError> {
+        // `latest_row` finds a write that is queued but not yet in the engine.
         let found = match (access.stripe.latest_row(row, access.session.generation), mode) {
             (Some(latest), _) => Ok(Some(latest.object)),
             (None, IoMode::NonBlocking) => {

@@ -1,8 +1,9 @@
 //! Installs a topology on this node, after the voters have decided it. The steps are:
 //!
 //! 1. The topology is stored on this node's disk (`topology.rs`).
-//! 2. The node *prepares*: it removes any leftover rows of the partitions that it begins to receive. It records on disk
-//!    that it has done so, because a second removal after a restart would delete writes that it has acknowledged (A7).
+//! 2. The node *prepares*: it removes any leftover rows of the partitions that it begins to receive. They are from an
+//!    earlier time as a replica, and would bring back keys that were deleted since. It records on disk that it has done
+//!    so, because a second removal after a restart would delete writes that it has acknowledged (A7).
 //! 3. The topology is put *in force*. Coordinators get a new view, and the store raises its fences, so that it rejects
 //!    operations that were planned for other replicas.
 //! 4. All operations that the store accepted before step 3 finish. The topology is now *installed*, and the node
@@ -84,6 +85,7 @@ impl Member {
         let has_topology = self.chain.is_informed(self.task.this.id, now);
         let has_catalogue =
             self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for_catalogue(catalogue, now));
+        // A starting node may want to compare its clock with those of the other members first.
         let has_time = !self.seeks_time() || self.chain.has_waited_for_responses(now);
         if !(has_topology && has_catalogue && has_time) {
             return false;
@@ -114,7 +116,9 @@ impl Member {
     fn prepare(&self, topology: Arc<Topology>) {
         let transfers = self.task.transfers.clone();
         let events = self.task.events.clone();
-        // `prepare` needs the smallest N of the buckets whose N has never changed.
+        // Which rows are leftovers depends on their bucket's N: a node in the fourth replica slot keeps the rows of
+        // buckets with N = 5, but not of those with N = 3. The topology has the N only of buckets that were resized, so
+        // `n_min` is the smallest N of all others.
         let n_min = self.task.buckets.never_resized().pop_first().unwrap_or(topology.n());
 
         rondo_host::spawn(async move {

@@ -1,12 +1,16 @@
 //! Remembers how far the disks of other nodes have come. A node that starts on an old copy of its disk cannot tell so
 //! by itself, and depends on this memory of its peers (`docs/decisions/0004-storage-instances.md`).
 //!
-//! Every message between nodes carries a [`DiskReport`]. For each peer, this node keeps the last reported *start* (one
-//! run of a node) and the *sequence number* of the last write that the peer's engine has made durable. A disk is
-//! *stale*, an old copy, if a peer remembers a start or a write that it lacks. It also keeps the *unconfirmed* writes:
-//! those that the peer has sent here, but has not yet reported as being on its own disk.
+//! Every message between nodes carries a [`DiskReport`]. From the reports of a peer, say n1, this node learns two
+//! things:
 //!
-//! When a node starts:
+//! - How far n1's disk has come: its current *start* (one run of the node), and the sequence number of its last durable
+//!   write. If n1 has reported write 70, and later starts on a disk that ends at 60, that disk is *stale*: an old copy.
+//! - Which of n1's writes are *unconfirmed*. A coordinator sends a write before it has synced it, so a crash can take
+//!   the write from n1's disk while it survives here. Reports are numbered, and a write that arrives with report 7 is
+//!   unconfirmed until n1 reports that everything sent before report 8 is synced.
+//!
+//! Each node plays both parts: it remembers its peers, and asks them about itself when it starts:
 //!
 //! 1. It asks each peer what the peer remembers of it ([`DiskRecords::record_of`]).
 //! 2. It merges the rows of its unconfirmed writes, which its disk may lack.
@@ -54,11 +58,12 @@ pub struct DiskRecord {
 #[derive(Debug, Default)]
 struct PeerDisk {
     reported: Option<ReportedDisk>,
-    /// The number of its last report ([`DiskProgress::turn`]).
+    /// The number of the peer's last report ([`DiskProgress::turn`]).
     turn: u64,
     /// Writes that it coordinated and sent here, but has not reported as durable. Oldest first.
     unconfirmed: VecDeque<UnconfirmedWrite>,
-    /// The peer has reported all that it remembers of this node, and this node has fetched the writes that it lacked.
+    /// Whether this node has finished the steps of its own start with this peer. Unlike the other fields, this is about
+    /// this node's disk.
     has_reported_all: bool,
 }
 
@@ -66,14 +71,17 @@ struct PeerDisk {
 struct UnconfirmedWrite {
     /// The number of the peer's last report when the write arrived.
     turn: u64,
+    /// The hash of the write's key. The row is read when the peer asks for it.
     token: Token,
 }
 
 impl PeerDisk {
+    /// Records a report of the peer, and drops the writes that it confirms.
     fn on_progress(&mut self, progress: DiskProgress) {
         match &mut self.reported {
             // The report comes from an earlier process and arrived after a report of its successor.
             Some(known) if known.start.counter > progress.start.counter => return,
+            // Reports can arrive out of order, so the highest numbers count.
             Some(known) if known.start == progress.start => {
                 self.turn = self.turn.max(progress.turn);
                 known.durable = known.durable.max(progress.durable);
@@ -90,7 +98,7 @@ impl PeerDisk {
             }
         }
 
-        // `over` says that the peer has synced all writes that it sent with a report numbered below `over`.
+        // The peer has synced all writes that it sent with a report whose number is below `over`.
         while self.unconfirmed.front().is_some_and(|write| write.turn < progress.over) {
             self.unconfirmed.pop_front();
         }
@@ -135,14 +143,14 @@ impl KnownDisks {
             return None;
         }
 
-        // Records the verdict for the current start.
+        // `serve` records the verdict for the current start, and raises its number above what the peer has seen.
         self.own_starts.serve(verdict, instance);
         Some(verdict)
     }
 }
 
-/// Everything that this node remembers of other nodes' disks. It is saved about once a second, except while the node's
-/// only writes are copies of partitions.
+/// Everything that this node remembers of other nodes' disks. The last reports are saved about once a second, except
+/// while the node's only writes are copies of partitions. The unconfirmed writes are only in memory.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PeerDisks {
     state: Mutex<KnownDisks>,
@@ -215,9 +223,12 @@ impl DiskRecords<'_> {
         DiskReport { sender, receiver: peer.reported }
     }
 
-    /// Processes the disk report of a message. Returns `false` if it shows that this disk lacks writes that it once
-    /// had. From then on no read from this node counts, and the content of the message must not be combined with
-    /// earlier reads from this disk.
+    /// Processes the disk report of a message: records the sender's progress, and compares this node's disk with what
+    /// the sender remembers of it.
+    ///
+    /// Returns `false` if that reveals this disk as an old copy. All partitions are then untrusted, so this node's
+    /// reads do not count until it is refilled. The caller must not combine the message with anything that it has read
+    /// from this disk before.
     pub fn on_report(&self, from: NodeId, report: &DiskReport) -> bool {
         let mut state = self.disks.state.lock();
         let stale_verdict = state.detect_old_copy(from, report.receiver);
@@ -245,7 +256,8 @@ impl DiskRecords<'_> {
 
             // This changes only the memory. `note_all_reported` makes it durable.
             self.core.recovery.eligibility.distrust_all(serving.trees.partitions());
-            // With the stable contexts in force, the missing writes would count as deleted or replaced.
+            // A stable context lists the writes that every replica has seen, so a write that is in it but not on this
+            // disk counts as deleted or replaced. That is wrong for the writes that this old copy lacks.
             serving.stable.suspend_all();
         }
         false
@@ -294,6 +306,7 @@ impl DiskRecords<'_> {
             && lifecycle.directory.starts() != own_starts
         {
             let untrusted = self.core.recovery.eligibility.current();
+            // `identity` is the file in the data directory with the disk's starts and untrusted partitions.
             lifecycle.directory.change(|identity| {
                 identity.starts = own_starts;
                 identity.distrust = untrusted;

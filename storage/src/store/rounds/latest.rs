@@ -1,10 +1,16 @@
 //! Remembers, for the most used registers, the latest version that a majority of the replicas is known to have.
 //!
-//! The node's own row does not show that, because it may be a version that no majority accepts. A leader with a
-//! *lease*, a time in which no other leader can be elected, serves a read alone only if its row is the version that is
-//! noted here (`leases.rs`). The cache is in memory, and may forget any key.
+//! The node's own row does not show that, because it may hold a write that no majority ever accepts. So the coordinator
+//! notes a version here when it answers a request. The notes have two uses:
 //!
-//! A version's *counter* is the number in its dot, and is higher for each later version.
+//! - A leader with a *lease*, a time in which no other leader can be elected, can serve a read without the other
+//!   replicas. It does so only if its row is exactly the version that it has confirmed in its current round (term). Say
+//!   it has confirmed version 7 in round 3. Once its row holds version 8, or it leads round 4, reads need a majority
+//!   until a new confirmation is noted.
+//! - A new write can only get a higher dot counter than the noted version. If the write is retried, the leader
+//!   therefore looks for its earlier attempts only above that counter.
+//!
+//! The cache is in memory, and may forget any key.
 
 use std::sync::OnceLock;
 
@@ -22,8 +28,8 @@ const KEYS_MAX: usize = 50_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KnownVersion {
     pub(super) dot: Dot,
-    /// The round in which it was certain that a majority has this version, and that there was no later one. 0 if it was
-    /// not certain.
+    /// The round in which this node, as the leader, has confirmed with a majority that this is the latest version. 0 if
+    /// it only knows that a majority has had the version, for example from another leader's response.
     pub(super) confirmed_in: Round,
 }
 
@@ -42,6 +48,8 @@ impl LatestVersions {
         }
     }
 
+    /// Replaces the key's note if the new one has a higher counter or a higher round. Later versions of a register have
+    /// higher counters.
     fn note(&self, key: &Key, version: KnownVersion) {
         if let Some(known) = self.get(key) {
             let is_later = version.dot.counter > known.dot.counter;
@@ -66,8 +74,7 @@ impl Registers<'_> {
         self.latest.note(key, KnownVersion { dot, confirmed_in });
     }
 
-    /// A counter that the register has reached. 0 if this node has not heard of it lately. Its own copy does not count:
-    /// the version may be one that no majority accepts.
+    /// The dot counter of the noted version, or 0 if there is none. A write that begins now gets a higher counter.
     pub fn counter_reached(&self, key: &Key) -> u64 {
         self.latest.get(key).map_or(0, |known| known.dot.counter)
     }

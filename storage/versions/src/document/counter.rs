@@ -1,23 +1,28 @@
-//! Counters: fields whose concurrent increments add up.
+//! Computes the value of a counter: a field of a document whose concurrent increments add up.
 //!
-//! Every increment counts once, until a write that has seen it sets or removes the counter (D2). The number at a path
-//! is its plain value, if it has one, plus what is left of its tallies. This file computes that number from the
-//! document's stored *entries*, each of which has a path, a `Kind`, a dot and a few numbers. `counter/updates.rs`
-//! changes the entries.
-//!
-//! - A **tally** is the sum of a **run** of increments by one storage instance. Each increment replaces the tally of
-//!   its own instance, never that of another.
-//! - A write that removes a tally leaves a **note** of how much it has **taken** (`Kind::Taken`). The instance may have
-//!   added more in the meantime, and then only the rest counts.
-//! - An increment that two instances have carried out is **void** in one of the tallies (`voids.rs`).
-//! - The tallies of runs that have ended are replaced by one entry with their sum, the **carry** (`fold.rs`).
-//!
-//! For example:
+//! Every increment counts once, until a write that has seen it sets or removes the counter (D2). Each storage instance
+//! keeps the sum of its own increments in a **tally**, and the increments in one tally are a **run**. A write that
+//! removes a tally leaves a **note** of how much it has **taken**, because the instance may have added more in the
+//! meantime:
 //!
 //! 1. Node n1 adds 10, so its tally is 10.
 //! 2. Ann reads 10, and sets the counter to 0 at n2. Her write removes the tally, and notes that it has taken 10.
 //! 3. Concurrently, n1 adds 1, so its tally is 11.
-//! 4. After the merge, readers get 0 + (11 - 10) = 1.
+//! 4. After the merge, readers get her 0, plus what is left of the tally: 11 - 10 = 1.
+//!
+//! Two more things adjust a tally:
+//!
+//! - A retried increment can be carried out by two instances. It is then **void** in one of the two tallies, and is
+//!   subtracted from it.
+//! - Every crash can leave another tally behind. So the tallies of ended runs are *folded*: the oldest stays, and the
+//!   others are replaced by their sum, a **carry** that is added to it.
+//!
+//! ```text
+//! what is left of a tally = its total + its carry - what was taken - its void increments
+//! ```
+//!
+//! All four are stored as *entries* of the document, each with a path, a `Kind`, a dot and a few numbers. This file
+//! decodes them, sums them, and tells when one is no longer needed. `counter/updates.rs` changes them.
 //!
 //! A field called `counter`, `origin` or `upto` holds the counter of a dot, which tells when an increment was made.
 
@@ -38,7 +43,7 @@ use fold::Carry;
 use voids::Increment;
 pub(super) use voids::voids;
 
-/// Whether some run has a note of what was taken, but no tally.
+/// Whether a write has removed some run completely: the run has a note of what was taken, but no tally.
 pub(super) fn has_removed_runs(entries: &[Entry<'_>]) -> bool {
     let mut notes = entries.iter().filter(|entry| entry.kind == Kind::Taken);
     notes.any(|note| {
@@ -55,12 +60,16 @@ impl Object {
         entries.iter().any(|entry| matches!(entry.kind, Kind::Tally | Kind::Taken)) && self.has_lineage()
     }
 
-    /// Whether the receipt of an increment that came after the context `seen` may be gone, or may go before the next
-    /// write is done. A retry of such an increment is refused, because it could count twice.
+    /// Whether the retry of an increment must be refused, because it could count twice.
+    ///
+    /// `seen` is the context that the client had before its first attempt, so that attempt has a later dot. The retry
+    /// is recognised by the attempt's receipt. This returns true if a receipt with a later dot may be gone, or may go
+    /// before the retry is written.
     pub fn may_forget_increments_after(&self, seen: &CausalContext) -> bool {
         let receipts = self.receipts();
         let latest_seen = seen.actors().map(|(_, counter)| counter).max().unwrap_or(0);
-        // This id has the top bit set, so it stands for any request with an `Idempotency-Key`.
+        // The row tracks forgotten receipts separately for requests with an `Idempotency-Key`. Their ids have the top
+        // bit set, so this id stands for any of them.
         let any_key = u64::MAX;
         if receipts.may_lack_after(any_key, latest_seen) {
             return true;
@@ -187,7 +196,8 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// The amounts of the void increments in a run that have not been taken.
+    /// The amounts to subtract for the void increments of a run. `has` leaves out those that a write has taken, which
+    /// are already subtracted as a part of its note.
     fn void_amounts(&self, run: RunId) -> impl Iterator<Item = i64> {
         self.voids.iter().filter(move |void| void.run == run && self.has(void)).map(|void| void.amount)
     }
@@ -195,6 +205,7 @@ impl<'a> Counter<'a> {
     /// What a tally contributes to the counter.
     fn left_of(&self, tally: &Tally<'_>) -> i128 {
         let taken = self.taken_of(tally.run);
+        // A write has taken even the latest increment of this tally.
         if taken.upto >= tally.entry.dot.counter {
             return 0;
         }
@@ -205,7 +216,7 @@ impl<'a> Counter<'a> {
         i128::from(tally.total) + i128::from(carried) - i128::from(taken.total) - void
     }
 
-    /// The sum of what is left of the tallies for which `counts` holds.
+    /// The sum of what is left of the tallies. `counts` selects them by their entries.
     pub(super) fn sum(&self, counts: impl Fn(&Entry<'_>) -> bool) -> i128 {
         self.tallies.iter().filter(|tally| counts(&tally.entry)).map(|tally| self.left_of(tally)).sum()
     }
@@ -220,8 +231,9 @@ impl<'a> Counter<'a> {
             return false;
         }
 
-        // Release 0.2 could *take over* a run: it moved the tally into that of another instance. The note shows that
-        // such a takeover is void, so it has to stay.
+        // The note is needed while its tally is here. The second case is for release 0.2, in which an instance could
+        // *take over* a run by moving its total into its own tally. If a write has also removed that run, the moved
+        // total must be subtracted again, and only the note shows that.
         let is_still_subtracted = self.has_run(taken.run) || self.has_void_takeover(taken.run);
         !is_still_subtracted
     }
@@ -236,13 +248,16 @@ impl<'a> Counter<'a> {
                     return false;
                 }
 
-                // A removed tally can come back as long as the note of its removal is there. If that note ends before
-                // the void increment, the increment would come back with the tally.
+                // A write has removed the tally, but a later state of it can still arrive as long as the note is here.
+                // Say the note reaches up to the dot counter 20, and the void increment has 30. The note would not
+                // subtract that increment, so this entry has to. An `upto` of 0 means that there is no note.
                 let may_come_back = (1..void.counter).contains(&self.taken_of(void.run).upto);
                 !may_come_back
             }
             Kind::Carry => {
                 let run = Carry::of(*entry).run;
+                // Concurrent folds can leave several carries for one run. Only the one that includes the most runs
+                // counts.
                 let is_superseded = self.carry_of(run).is_some_and(|best| best.entry != *entry);
                 !self.has_run(run) || is_superseded
             }

@@ -1,18 +1,25 @@
 //! Lets a search skip the further index entries of a key without reading its row (X6). Bytes:
 //! `docs/internals/formats.md`.
 //!
-//! An index entry is one *term* (an encoded value) for each indexed field, followed by the key. An array gives a key
-//! many entries, one for each item. Only the first of them in the searched range is the key's *position*, at which it
-//! appears in the results. If a search read the row for each entry to find that out, its cost would grow with the
-//! square of the array's length.
+//! An array gives a key one index entry for each item, but a search must return the key only once: at the first of its
+//! entries in the searched range. Say the key k has the tags `["peach","pear","plum"]`:
 //!
-//! So each entry stores where its *neighbours* are: the previous and the next entry of the same version. If an
-//! ascending search also has the previous entry in its range, it can skip this one. A descending search tests the next
-//! entry instead.
+//! ```text
+//! entry      previous entry begins with    a search from "pe"    a search from "pear"
+//! peach k    (none)                        returns k             not in the range
+//! pear k     "peac"                        skips the entry       returns k
+//! plum k     "pe"                          skips the entry       reads the row to find out
+//! ```
 //!
-//! An entry stores only the beginning of each neighbour. If the entry is `tpear` and the one before it is `tpeach`, it
-//! stores that they share 4 bytes and that `c` follows. A search from `tp` can then tell that the neighbour is in its
-//! range.
+//! If a search read the row for every entry, its cost would grow with the square of the array's length.
+//!
+//! So each entry stores where its *neighbours* are: the previous and the next entry of the same version of the key. An
+//! ascending search skips an entry if the previous one is certainly in its range too. A descending search tests the
+//! next entry instead.
+//!
+//! To save space, an entry stores only the beginning of each neighbour, up to the first byte that differs from its own.
+//! The example is simplified: an entry really consists of one *term*, an encoded value, for each indexed field,
+//! followed by the key.
 
 use std::cmp::{Reverse, min_by_key};
 
@@ -74,8 +81,8 @@ impl Neighbours {
         neighbours
     }
 
-    /// The neighbours of an entry that two versions share. A search may skip the entry only if both versions have an
-    /// earlier one in its range, so the farther neighbour on each side counts.
+    /// The neighbours of an entry that two siblings of a key both have. A search may skip the entry only if both have
+    /// an earlier one in its range, so the farther neighbour on each side counts.
     pub(super) fn farthest(self, other: Self) -> Self {
         // A neighbour is farther away if it shares fewer bytes, or else if its next byte is farther from the entry's.
         let before = min_by_key(self.before, other.before, |prefix| (prefix.shared, prefix.next));
@@ -83,10 +90,10 @@ impl Neighbours {
         Self { before, after }
     }
 
-    /// Whether every version with this entry is sure to have another entry that a scan of the range meets earlier.
+    /// Whether a search can skip this entry, because it is sure to meet another entry of the same key first.
     ///
-    /// `name` is the entry's key in the storage engine, and its terms begin at the offset `terms_at`. The range of
-    /// engine keys includes `from` and excludes `to`, and the entry is in it.
+    /// `name` is the entry's key in the storage engine. Its first `terms_at` bytes are the same for all entries of the
+    /// index, and are not counted in `shared`. The search covers the engine keys in `from..to`, which include `name`.
     pub fn precede(self, (name, terms_at): (&[u8], usize), [from, to]: [&[u8]; 2], order: Order) -> bool {
         if self == Self::NONE {
             return false;
@@ -97,7 +104,8 @@ impl Neighbours {
             shared.chain([neighbour.next])
         };
 
-        // Only a prefix of the neighbour is known, so the test must hold for every name that begins with it.
+        // Only a prefix of the neighbour is known, so the test must hold for every name that begins with it. The lowest
+        // such name is the prefix itself, and all of them are below the prefix followed by `ABOVE_ALL`.
         match order {
             Order::Ascending => name_prefix(self.before).ge(from.iter().copied()),
             Order::Descending => name_prefix(self.after).chain([ABOVE_ALL]).lt(to.iter().copied()),

@@ -1,14 +1,29 @@
 //! What a write does to the counters of a document: it increments them, resets them, and removes spent bookkeeping.
 //!
 //! Each storage instance adds its increments to a *tally* of its own, and the increments in one tally are a *run*. A
-//! write that sets or removes a counter *takes* the increments that its client has seen, and no others (D2). It leaves
-//! a note of how much it took, because the instance may have added more to the same tally in the meantime.
-//! [`counter`](super) has an example.
+//! *reset*, a write that sets or removes the counter, must *take* the increments that its client has seen, and no
+//! others (D2). But a tally stores only a sum. So a read puts the total of each run into the client's context, and the
+//! reset stores that total in a *note* (`Kind::Taken`), which readers subtract. Say Ann has read a tally of 10, and
+//! resets:
 //!
-//! These are methods of `Draft`, a document while a write changes it. `held` has its entries from before the write, and
-//! `author` is the instance that writes. `seen_fields` comes with the client's context: `note(id)` returns the total
-//! that the client has read of a run, and `runs()` lists the runs that have such a total. Space is limited, so
-//! `has_all_runs()` says whether that list is complete.
+//! ```text
+//! the tally here is    Ann has seen     her reset                                    left of the tally
+//! still 10             all of it        removes the tally, and notes 10 as taken     0
+//! 11 by now            its beginning    keeps the tally, and notes 10 as taken       1
+//! of a later run       nothing          leaves it alone                              all
+//! ```
+//!
+//! The note is needed in the first case too: the tally's instance may be adding 1 concurrently, and its 11 would bring
+//! the 10 back. A reset that cannot tell how much to take is refused (`can_take_exactly`).
+//!
+//! These are methods of `Draft`, a document while a write changes it. They use these fields:
+//!
+//! - `held`: the entries from before the write. `life.has` is false for those that have expired.
+//! - `author`: the instance that writes, with its dot and its client's context (`seen`).
+//! - `seen_fields`: the totals that came with that context. `note(id)` is the total of one run, and `runs()` lists
+//!   their ids. Space is limited, so `has_all_runs()` says whether that list is complete. The context in the response
+//!   to a write has no totals.
+//! - `footing.is_exact`: whether the cluster version is 8 or later.
 
 use rondo_simulation::mutant;
 
@@ -37,7 +52,8 @@ enum SeenPart {
 impl Author<'_> {
     /// Whether the author is the instance that adds to this tally, and is sure to hold its latest state.
     pub(super) fn continues(&self, tally: &Tally<'_>) -> bool {
-        // The row has all writes of this instance above `knows_after`. A fallback may have removed earlier ones.
+        // The row has all writes of this instance above the counter `knows_after`. A fallback removes its writes once
+        // they are delivered, so an older tally may have a later state that is no longer here.
         let is_latest = tally.entry.dot.counter > self.knows_after;
         if mutant("continues the tallies of others") {
             return is_latest;
@@ -63,7 +79,8 @@ impl<'a> Draft<'a> {
         let counter = self.counter_at(path);
         let own = counter.tallies.iter().find(|tally| self.may_add_to(tally, &counter));
 
-        // A tally stores the start of its run as the distance from its own dot.
+        // The new tally replaces the old one. It stores the start of its run (`origin`) as `age`, the distance from its
+        // own dot counter. `zigzag` encodes a signed number.
         let mut total = amount;
         let mut age = 0;
         if let Some(own) = own {
@@ -76,11 +93,12 @@ impl<'a> Draft<'a> {
         // run.
         self.trace.extent = age;
 
-        // From cluster version 8 on (`is_exact`), an increment *folds* the tallies of ended runs into one sum, the
-        // *carry*. Before that version, it stores its receipt among the entries.
+        // From cluster version 8 on, an increment *folds* the tallies of ended runs if there are many: it replaces all
+        // but the oldest with their sum, the *carry*.
         if self.footing.is_exact {
             self.fold(&counter);
         } else if let Some(id) = id {
+            // Before that version, the receipt by which a retry is recognised is one of the entries.
             self.add_numbers(path, Kind::Receipt, [id, zigzag(amount)]);
         }
         // Removes old receipts of the kind that is stored among the entries.
@@ -104,7 +122,8 @@ impl<'a> Draft<'a> {
         !has_run_ended
     }
 
-    /// Whether the entry is a tally that has grown since the client saw it, and still has increments from before.
+    /// Whether the entry is a tally of which the client has seen only the beginning, and no earlier reset has taken all
+    /// of that beginning.
     pub(in crate::document) fn has_seen_part_of(&self, entry: &Entry<'_>) -> bool {
         if entry.kind != Kind::Tally || self.has_seen(entry) {
             return false;
@@ -113,7 +132,8 @@ impl<'a> Draft<'a> {
         let run = Tally::of(*entry).run;
         let taken = self.counter_at(entry.path).taken_of(run);
 
-        // If the client has read exactly the total that was taken, all increments that it has seen are gone already.
+        // If the client has read 10 and an earlier reset has taken 10, nothing that it has seen is left. Without a
+        // total, it has not seen the run at all, unless its list of totals is incomplete.
         let may_have_seen_untaken = match self.seen_fields.note(run.id()) {
             Some(seen_total) => seen_total != taken.total,
             None => !self.seen_fields.has_all_runs(),
@@ -122,9 +142,9 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // The client's context must cover some increment that is not yet taken. That need not be the first one, because
-        // the response to an increment may cover that increment alone. A write uses two dots, so the next increment is
-        // at least two counters after `taken.upto`.
+        // The client's context must cover some increment that is not yet taken (`has_any` tests a range of dots). That
+        // need not be the first one, because the response to an increment may cover that increment alone. Every write
+        // uses two consecutive dot counters, so the increment after `taken.upto` has at least `taken.upto + 2`.
         let first_untaken = run.origin.max(taken.upto.saturating_add(2));
         self.author.seen.is_none_or(|seen| seen.has_any(first_untaken, entry.dot))
     }
@@ -143,7 +163,8 @@ impl<'a> Draft<'a> {
         self.seen_fields.runs().any(|id| !is_held(id))
     }
 
-    /// Removes those increments of a tally that a client with the context `seen` has seen.
+    /// Resets one tally: takes those of its increments that a client with the context `seen` has seen. Fails if it
+    /// cannot tell which those are.
     pub(in crate::document) fn take_seen(
         &mut self,
         tally: &Tally<'_>,
@@ -169,9 +190,11 @@ impl<'a> Draft<'a> {
             self.discard(&entry);
         }
 
-        // Take the total that the client has read if it can differ from the stored total: either the tally has grown
-        // since, or this node is behind and the client has seen more of the run than the tally has.
+        // This node can also be behind the client: Ann has read 12 from another replica, and the tally here is still
+        // 10.
         let may_have_seen_more = self.footing.is_exact && self.is_behind && seen.contains(entry.dot);
+        // If the client's total can differ from the stored one, in either direction, the client's total is taken.
+        // Otherwise the stored total is, provided that the client has seen the whole tally.
         if (!has_seen_all || may_have_seen_more)
             && let Some(seen_total) = self.seen_fields.note(tally.run.id())
         {
@@ -184,22 +207,26 @@ impl<'a> Draft<'a> {
 
     /// Whether the write can remove the increments of a tally that its client has seen, and no others (D2).
     fn can_take_exactly(&self, tally: &Tally<'_>, part: SeenPart, seen: &CausalContext) -> bool {
-        // Ann resets the counter with the context of her last increment, which has no totals, and Bob has added to the
-        // same tally. Either his increments would be lost, or hers would stay.
+        // Ann adds 1, and Bob adds 5 to the same tally. She resets the counter with the context from her increment,
+        // which has no totals. Nothing tells how much of the 6 is hers.
         if part == SeenPart::Beginning && self.seen_fields.note(tally.run.id()).is_none() {
             return false;
         }
 
-        // Ann has seen a run that a node of release 0.2 has since added to a tally of its own. That part would outlast
-        // her reset.
+        // In release 0.2, an instance could move the total of another run into its own tally, and left a receipt with
+        // the id of that run. If Ann has seen that run, but not all of this tally, the moved total would outlast her
+        // reset.
         let counter = self.counter_at(tally.entry.path);
         if part != SeenPart::All && self.seen_fields.runs().any(|id| counter.has_receipt(id)) {
             return false;
         }
 
-        // Tallies that were folded into a carry can only be removed together. The same holds for those that are due for
-        // a fold, because another replica may be folding them. If Ann has seen only some of them, her reset would take
-        // too much or too little. So she must have seen all, or none.
+        // A fold replaces several tallies with one sum, the carry, from which no single run can be taken. Say runs of 3
+        // and 4 are folded into 7, and Ann has seen only the 3: her reset could take 0 or 7, but not 3. Tallies that
+        // are due for a fold count too, because another replica may be folding them.
+        //
+        // So she must have seen either all of the fold or none of it. The first test also passes if there is no fold,
+        // which is the usual case.
         let has_seen_whole_fold = self.due_for_fold(&counter).iter().all(|due| self.has_seen(&due.entry))
             && counter.carries.iter().all(|carry| self.has_seen(&carry.entry));
         if has_seen_whole_fold {
@@ -215,7 +242,8 @@ impl<'a> Draft<'a> {
         !may_have_seen_folded
     }
 
-    /// Notes that the write removes a tally's increments up to the dot counter `upto`, at which it had this total.
+    /// Stores a note that the write takes a run's increments up to the dot counter `upto`, which add up to `total`,
+    /// unless no note is needed. The tally itself is left to the caller.
     pub(in crate::document) fn take(&mut self, tally: &Tally<'_>, upto: u64, total: i64) {
         // An instance that removes its own tally begins a new run, so the old total cannot come back.
         let ends_run = self.author.continues(tally) && !self.keeps(&tally.entry);
@@ -248,7 +276,8 @@ impl<'a> Draft<'a> {
         let mut notes_without_tally = Vec::new();
 
         for at_path in self.held.chunk_by(|one, other| one.path == other.path) {
-            // The bookkeeping of a counter sorts after its tallies.
+            // The entries at a path are sorted by kind, and notes, receipts, void increments and carries come after
+            // tallies. So the last entry tells whether there are any.
             let may_have_bookkeeping = at_path[at_path.len() - 1].kind > Kind::Tally;
             if !may_have_bookkeeping {
                 continue;
