@@ -7,8 +7,9 @@
 //! 3. runs the route's handler, and turns a [`Problem`] or a panic into an error response;
 //! 4. adds the common response headers, and records the request in the logs and metrics.
 //!
-//! [`RareHeaders`] is an optimisation: one pass tells whether a request has any of the rarely used headers. Most
-//! requests have none, and `rare.among(headers)` then returns an empty map, in which a lookup is cheaper.
+//! Most requests have only a few usual headers, such as `Host`, `Content-Type` and `Rondo-Context`. Every other header
+//! is *rare*. To save look-ups, [`RareHeaders`] checks once whether a request has any rare header. If it has none,
+//! `rare.are_sent()` is false and `rare.among(headers)` returns an empty map. Otherwise that returns `headers` itself.
 
 use std::io;
 use std::net::SocketAddr;
@@ -86,6 +87,8 @@ impl Http {
         mut request: Request<Incoming>,
         client: Option<SocketAddr>,
     ) -> BoxFuture<'_, Response<Body>> {
+        // Removes a trailing slash from the path of a read. `/v1/kv/fruit/` then lists the bucket, and counts as a
+        // likely mistake, because the client may have meant to append a key.
         if let Some(mistake) = path::drop_last_slash(&mut request) {
             Mistakes::add(request.extensions_mut(), mistake);
         }
@@ -123,6 +126,7 @@ impl Http {
         })
     }
 
+    /// Handles a request from its id to its metrics, which is everything but CORS and compression.
     async fn answer_uncompressed(&self, request: Request<Incoming>, found: RouteMatch) -> Response<Body> {
         let began = Instant::now();
         let rare = RareHeaders::of(request.headers());
@@ -131,8 +135,8 @@ impl Http {
         // Identify the request, and continue the client's trace if it has sent one.
         let parent = TraceParent::read(rare.among(request.headers()));
         let id = self.state.ids().request_id_for(rare.among(request.headers()), parent);
-        // `trace_position` names the span that further work belongs to: this node's if it records one, and otherwise
-        // the client's.
+        // `trace_position` identifies the parent for the spans of further work: this node's span if it records one, and
+        // otherwise the client's.
         let mut span = begin_span(operation, parent);
         let trace_position = span.as_deref().map(Span::place).or(parent.map(TraceParent::place));
         let mut timing = RequestTiming::new(trace_position, &id);
@@ -170,6 +174,7 @@ impl Http {
                 warnings = mistakes.check(bucket.as_deref())?;
             }
 
+            // This route's handler would ignore a body, so `body::refuse` fails unless the body turns out to be empty.
             if route.refuses_body() && !incoming.is_end_stream() {
                 let checked = Box::pin(body::refuse(&mut incoming, self.state.limits().body_stall())).await;
                 checked.map_err(|refusal| route.explain_body(refusal))?;
@@ -193,8 +198,8 @@ impl Http {
         drop(incoming);
 
         let mut result = handled.unwrap_or_else(|panicked| Err(panicked.into()));
-        // If the client retries a transaction, an earlier attempt may have been applied. So an inconclusive error must
-        // not claim that nothing was written.
+        // A retry that is turned away or times out has not found out whether an earlier attempt has committed. So
+        // `of_retry` changes the outcome in such an error from "not applied" to "unknown".
         if matches!(operation, Operation::Transaction) && IdempotencyKey::marks_retry(&parts.headers) {
             result = result.map_err(Problem::of_retry);
         }
@@ -242,7 +247,8 @@ impl Http {
         response
     }
 
-    /// Runs the checks that all routes have in common, and returns the route with its admission permit.
+    /// Runs the checks that all routes have in common. Returns the route, and a permit that counts the request towards
+    /// the node's limits until it is dropped.
     fn admit(
         &self,
         parts: &mut Parts,
@@ -262,7 +268,8 @@ impl Http {
         // Checks the access token, and that it permits this route.
         let client = access::check(state, parts, found)?;
 
-        // A node that is not in a cluster yet has an empty catalogue, which no handler may see (Y5).
+        // A node that is not in a cluster yet has no `view` of the ring, and an empty catalogue. A handler would take
+        // that to mean that no bucket has properties of its own, so none may run (Y5).
         if found.needs_cluster() && state.service().view().is_none() {
             let problem = state.not_ready();
             return Err(if parts.method.is_safe() { problem } else { problem.outcome(Outcome::NotApplied) });
@@ -275,7 +282,7 @@ impl Http {
             write_headers::check(parts, body)?;
             // Refuses the request if the cluster version is below `Rondo-Min-Version`.
             min_version::check(state, &mut parts.headers)?;
-            // Notes `Rondo-Restoring`, which marks a restore from a backup.
+            // Moves `Rondo-Restoring`, which marks a restore from a backup, into the request's extensions.
             restoring::take(parts)?;
         }
 

@@ -7,7 +7,7 @@
 //! # Life of a batch
 //! 1. [`DiskEngine::submit`](Engine::submit) claims disk space for the batch (`space`) and queues it.
 //! 2. The `writer` thread takes a *group* of batches from the queue. The `log` appends the group as one `record` to its
-//!    current file, a `segment`, and syncs it. Only long runs of `copies` from other nodes bypass the log.
+//!    current file, a `segment`, and syncs it. Only a bulk transfer from another node may bypass the log (`copies`).
 //! 3. The writer inserts the batches into the `memtable`s, makes them visible to readers, and calls `done`.
 //! 4. The flush thread writes full memtables as `table`s (`background`). Large `values` get tables of their own.
 //! 5. The `table_set` writes a new `manifest`, the file that lists all tables. Log segments whose batches are all in
@@ -21,7 +21,8 @@
 //!   readers can see it. Its callback, `done`, receives the result.
 //! - A *keyspace* is one of four separate maps: objects, names, hints and metadata.
 //! - The *table set* is the engine's record of its memtables and tables, which `table_set.now()` returns.
-//! - The *generation* counts write failures. A batch that was built before the last failure is rejected.
+//! - The *generation* counts write failures. A batch that was built before the last failure is rejected, because it
+//!   may depend on the failed write.
 //! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
 //!
 //! # When a file call fails
@@ -101,8 +102,8 @@ pub struct DiskEngine {
     /// The erasure in progress, between two calls of [`Engine::erase`]. An erasure rewrites files until they no longer
     /// contain replaced or removed rows.
     erasure: Mutex<Option<Erasure>>,
-    /// The objects that were read back from the log at the start, from which the store updates its Merkle trees. Kept
-    /// until [`Engine::take_replay`] is called.
+    /// The objects that were read back from the log at the start, with their old values in the tables. The engine's
+    /// caller, the *store*, [takes](Engine::take_replay) them to update its Merkle trees.
     replay: Mutex<Option<Replay>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -123,7 +124,7 @@ impl DiskEngine {
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
         let engine = Self::open_with_summaries(dir, options, |_, _| None)?;
 
-        // The replay would keep the current table files on disk.
+        // The replay reads old values from the current tables, so their files could not be removed while it exists.
         drop(engine.take_replay());
         Ok(engine)
     }
@@ -147,6 +148,7 @@ impl DiskEngine {
         let insert = |sequence, write| memtables.insert(sequence, write, &[]);
         let recovered = recovery::recover(&log_dir(dir), flushed, insert)?;
         if recovered.is_damaged {
+            // The lost batches may have had any key, so this lists all keys as damaged.
             table_set.shared.damages.note_log();
         }
 
@@ -157,7 +159,7 @@ impl DiskEngine {
 
         let core = Arc::new(Core::new(options, table_set, log.shared(), published, summarize));
         core.measure_space();
-        // Notes whether the recovered memtables are larger than the free space.
+        // Notes whether a flush of the recovered memtables would fit on the disk.
         core.space.check_overdraft();
 
         Self::start(core, log, syncer_wakeups, replay).map_err(|error| unopenable(dir, &error))
@@ -331,7 +333,8 @@ impl Engine for DiskEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
-        // The claim is the disk space to set aside. `Upkeep` may use the reserve. `Values` must leave most of it.
+        // The claim is the disk space to set aside. This method's batches, such as deletes, may use the reserve
+        // (`Upkeep`). Those of the next two methods must leave most of it free (`Values`).
         let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Upkeep);
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
@@ -352,8 +355,8 @@ impl Engine for DiskEngine {
         let bytes = super::check_batch(&batch)?;
         let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Values);
 
-        // A copy may bypass the log. An empty batch must not: it leaves no trace in a table, so only the log can
-        // account for its sequence number.
+        // A *copy*, a batch of rows from another node, may bypass the log. An empty batch must not: it leaves no trace
+        // in a table, so only the log can account for its sequence number.
         let is_copy = !batch.is_empty();
         let durability = Durability::Interval;
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy, bytes, claim, done })
@@ -403,6 +406,7 @@ impl Engine for DiskEngine {
     fn status(&self) -> EngineStatus {
         let core = &self.core;
         let contents = core.table_set.now();
+        // A message for the operator, if tables cannot be written or damage awaits repair.
         let trouble = core.trouble();
         let syncs = core.log.syncs.read();
 
@@ -448,8 +452,8 @@ impl Engine for DiskEngine {
             return Err(EngineError::Closed);
         }
 
-        // Some callers may have found the engine open, and are about to queue a command. A command behind `Close` would
-        // never get a response, so wait for them.
+        // `entering` counts the callers that may have found the engine open, and are about to queue a command. A
+        // command behind `Close` would never get a response, so wait for them.
         while self.core.entering.load(Ordering::SeqCst) > 0 {
             thread::yield_now();
         }

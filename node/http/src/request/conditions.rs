@@ -46,7 +46,7 @@ impl<'a> Preconditions<'a> {
         self.if_match.is_empty() && self.if_none_match.is_empty()
     }
 
-    /// The condition of a PUT. It can have only one.
+    /// The condition of a PUT, or of another write that can create the key. It may have either header, but not both.
     pub(crate) fn of_put(&self) -> Result<Option<Condition>, Problem> {
         let if_match = self.if_match()?;
         let if_none_match = self.if_none_match()?;
@@ -57,8 +57,8 @@ impl<'a> Preconditions<'a> {
         Ok(if_match.or(if_none_match))
     }
 
-    /// The condition of a DELETE or a PATCH. `If-None-Match` is refused, because neither has an effect on a key that
-    /// must be absent.
+    /// The condition of a DELETE or a renewal, which is a PATCH that only sets a TTL. `If-None-Match` is refused,
+    /// because neither request has an effect on a key that must be absent.
     pub(crate) fn of_change(&self) -> Result<Option<Condition>, Problem> {
         refuse(
             &IF_NONE_MATCH,
@@ -68,8 +68,8 @@ impl<'a> Preconditions<'a> {
         self.if_match()
     }
 
-    /// The `If-Match` of a read. A weak ETag never matches: a client that continues a download needs the same bytes, and
-    /// not only the same version.
+    /// The `If-Match` of a read. A weak ETag never matches: a client that continues a download needs the same bytes,
+    /// and not only the same version.
     pub(crate) fn of_read(&self) -> Result<Option<Condition>, Problem> {
         self.if_match_among(|etag| !etag.starts_with("W/"))
     }

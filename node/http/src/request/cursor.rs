@@ -8,11 +8,13 @@
 //! FLAGGED  flags  [watch id]  [time]   text  checksum
 //! ```
 //!
-//! The text is a key, a position in an index, or a *folder*. A listing with a delimiter shows the keys that are the
-//! same up to that delimiter as one folder, such as `a/` for `a/1` and `a/2`.
+//! The first byte is the format. `Selection` describes the listing: its prefix, delimiter and order, and the `Search`
+//! of an index query. The text depends on it:
 //!
-//! A `Selection` describes which keys a listing covers: its prefix, delimiter and order, and for an index query its
-//! `Search`. A *position* in an index is a text made of the indexed values and the key.
+//! - Normally, it is the last key of the page.
+//! - In an index query, it is that key's *position* in the index: the indexed values, followed by the key.
+//! - With the delimiter `/`, the keys `a/1` and `a/2` are listed as one *folder*, `a/`. If the page ends with that, the
+//!   text is `a/`, and `AFTER_FOLDER` makes the next page skip all keys in the folder.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +24,7 @@ use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The format with only a key. Earlier releases accept it too.
+/// The format with only a text, which is used wherever it is enough, because earlier releases accept it too.
 const PLAIN: u8 = 1;
 /// The format with flags.
 const FLAGGED: u8 = 2;
@@ -43,20 +45,21 @@ const CHARS_MAX: usize = BYTES_MAX * 4 / 3 + 4;
 /// Where a listing continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// The key after which it continues.
+    /// The key after which it continues or, in an index query, the position.
     pub(crate) after: String,
     /// The id from the first page, with which the client can start a watch once it has finished the listing.
     pub(crate) watch_id: Option<u64>,
-    /// In a query: the [time of the first page](Search::began_us). Later pages use the versions that were alive then,
-    /// so that a key does not appear again when one of its siblings expires.
+    /// In an index query: the [time of the first page](Search::began_us). A key's position depends on its siblings, so
+    /// it could move to a later page and appear again when one of them expires. All pages therefore go by the siblings
+    /// that were alive at this time.
     pub(crate) began_us: Option<u64>,
 }
 
 impl Cursor {
     /// Encodes the cursor for the client. Its checksum ties it to this bucket and selection.
     pub(crate) fn seal(&self, bucket: &str, selection: &Selection) -> String {
-        // A listing skips a whole folder by continuing after `last_in`, the last key that the folder can possibly have.
-        // The cursor then stores only the folder's name.
+        // If the page has ended with a folder, `after` is `last_in(folder)`: a made-up key, the last that the folder
+        // can possibly have. That key can be very long, so the cursor stores only the folder, and `open` rebuilds it.
         let folder = selection.folder_of(&self.after).filter(|folder| selection.last_in(folder) == self.after);
 
         let mut flags = 0;
@@ -127,7 +130,7 @@ fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*number))
 }
 
-/// Whether a key alone says where the listing continues.
+/// Whether the listing may use the format `PLAIN`, whose checksum covers neither a delimiter nor the order.
 fn is_plain(selection: &Selection) -> bool {
     selection.delimiter.is_empty() && selection.order == Order::Ascending
 }

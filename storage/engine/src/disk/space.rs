@@ -8,14 +8,19 @@
 //! 1. The thread that submits the batch [claims](Space::claim) the space. It is subtracted from the last measurement of
 //!    the free space.
 //! 2. The writer [settles](Space::settle) the claim when the batch is in the log and a memtable, or has failed.
-//! 3. The next [measurement](Space::measure) sees what the batch has really used, and the claim no longer counts.
+//! 3. The next [measurement](Space::measure) ends the claim. The batch's log record is then missing from the free space
+//!    itself, and its future table is covered by subtracting the size of the memtables.
 //!
 //! How much space a batch must leave free depends on its [`BatchPurpose`]. New values are refused first, so that
-//! deletes still fit. Before that, the engine's caller, the store, normally stops accepting values by itself: it does
-//! so when the free space falls below the *reserve*.
+//! deletes still fit. With a *reserve* (a configured amount of free space) of 1,000 MB and tables of 50 MB:
 //!
-//! There is one exception, for a disk so full that not even a merge of tables fits. Deletes may then take half of what
-//! is left, the *last half*, because only they can free space.
+//! ```text
+//! free space
+//! 1,000 MB   the reserve       the engine's caller, the store, stops accepting values by itself
+//!   750 MB   3/4 of it         this file refuses values too
+//!   150 MB   room for a merge  deletes, which alone can free space, may take half of what is left (the "last half")
+//!    75 MB                     deletes are refused; the rest is for the merges that free the deleted rows
+//! ```
 
 use std::path::{Path, PathBuf};
 
@@ -137,7 +142,7 @@ impl Space {
     }
 
     /// Notes whether the memtables were larger than the free space at the last measurement. Call this only while no
-    /// flush runs, because a running flush has already taken a part of the space that it needs.
+    /// flush runs. What a running flush has written would count twice: as used space, and as part of the memtables.
     pub(super) fn check_overdraft(&self) {
         let mut ledger = self.ledger.lock();
         ledger.is_overdrawn = ledger.measured.available < ledger.measured.memtable_bytes;
@@ -210,7 +215,7 @@ impl Ledger {
         self.spare() >= kept_free.saturating_add(claim.bytes)
     }
 
-    /// Returns the space that new values must leave free.
+    /// Returns the space that a batch of new values must leave free.
     fn kept_from_values(&self) -> u64 {
         // The store stops accepting values at the reserve. The values that are under way by then may take a quarter of
         // it.
@@ -227,8 +232,8 @@ impl Ledger {
     /// Deletes may take about half of the remaining space: they are admitted until they have taken as much as is still
     /// left. The other half is for rewriting the tables, which is what frees the space of the deleted rows.
     fn fits_last_half(&self, bytes: u64) -> bool {
-        // If the memtables do not fit, no space is set aside for them here. Deleting their keys makes the flush
-        // smaller, so deletes need not wait until the flush fits.
+        // If the memtables do not fit on the disk, `spare` is zero, and every delete would be refused for good. But
+        // deleting keys of the memtables makes their flush smaller. So in that case, no space is set aside for them.
         let left = if self.is_overdrawn { self.unclaimed() } else { self.spare() };
         // `left` shrinks as `last_half_bytes` grows. Starting from 10 MiB, they meet when deletes have claimed 5 MiB.
         self.last_half_bytes + bytes <= left

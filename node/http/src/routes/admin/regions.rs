@@ -1,7 +1,10 @@
 //! The body and the checks of `POST /v1/admin/regions`, which assigns the replica slots to the regions.
 //!
 //! The API and the source call replica slots *places*. With `eu=3 us=3`, a key's first three replicas are in `eu` and
-//! the next three in `us`. The request is handled like any other membership change, in `admin.rs`.
+//! the next three in `us`.
+//!
+//! `admin.rs` has the handler, which serves all membership changes. It calls `change` to turn the body into a change of
+//! the topology, and then `check_buckets`.
 
 use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_ring::ReplicaSlots;
@@ -64,6 +67,7 @@ impl ChangeBody for Regions {
             return Err(Problem::parameter("places", "0", "1 to 9 in total across all regions"));
         }
 
+        // The handler expects the member that a change is about. This change is about none, so this node stands in.
         Ok((members.this()?, Change::Regions(places)))
     }
 }
@@ -74,7 +78,8 @@ pub(super) fn check_buckets(service: &Service, change: &Change, replicas_now: us
     let Change::Regions(places) = change else { return Ok(()) };
     let replicas_after = places.total();
 
-    // Only a numeric R or W can become impossible. A count that cannot be met even now is not the fault of this change.
+    // A level such as `quorum` adapts to the number of replicas, so only a number can become impossible. Going from 6
+    // replicas to 3 is refused for a W of 4 to 6. A W of 7 cannot be met even now, so it does not block the change.
     let becomes_impossible = |level| match level {
         ConsistencyLevel::Count(count) => (replicas_after + 1..=replicas_now).contains(&count.into()),
         _ => false,

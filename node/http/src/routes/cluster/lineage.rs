@@ -1,11 +1,19 @@
 //! Works out which versions of a key descend from which, for `GET /v1/replicas`.
 //!
-//! The input is each member's copy of the key. No history is stored, but a copy's vector clock shows which writes it
-//! has seen. If it has seen a write and no longer stores it, its versions have replaced that write. The versions that
-//! no copy has replaced are current, and if there are several, they are concurrent.
+//! The input is each member's copy of the key. No history is stored, but a copy's vector clock (`context`) shows which
+//! writes it has seen. If it has seen a write and does not store it, its versions have replaced that write. The
+//! versions that no copy has replaced are current, and if there are several, they are concurrent. For example:
 //!
-//! The response refers to a write by a readable *label*, such as `n1@14:03:30.865382`: the node that coordinated the
-//! write, and the counter of its dot as a time.
+//! ```text
+//! copy on   stores   has seen
+//! n1        A        A
+//! n2        B        A, B       so B descends from A
+//! n3        C        A, C       so C descends from A, and B and C are concurrent
+//! ```
+//!
+//! A write is identified by its dot: a counter, and the id of the storage instance (`actor`) that has numbered it. The
+//! response shows a readable *label* instead, such as `n1@14:03:30.865382`: that instance's node, and the counter as a
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,8 +63,8 @@ pub(super) fn of(objects: &[&Object], writers: &BTreeMap<ActorId, String>) -> Li
 fn ancestors_by_versions(objects: &[&Object]) -> BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> {
     let mut ancestors_of: BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> = BTreeMap::new();
     for object in objects {
-        // Only two kinds of seen writes are known by their dots: versions that some copy still stores, and the latest
-        // write of each actor in this copy's clock.
+        // A clock says only how far it has seen each actor, so the earlier writes cannot be listed from it. The dots
+        // that are known are the clock's own entries, and those of the versions that some copy still stores.
         let mut seen: BTreeSet<Dot> = objects.iter().flat_map(|other| seen_by(object, other)).collect();
         seen.extend(clock_dots(object));
 
@@ -69,8 +77,8 @@ fn ancestors_by_versions(objects: &[&Object]) -> BTreeMap<BTreeSet<Dot>, BTreeSe
 
 /// The versions of `other` that `object` has seen.
 fn seen_by(object: &Object, other: &Object) -> impl Iterator<Item = Dot> {
-    // The version of a merged document is not a write, so no vector clock contains its dot. It counts as seen if all
-    // the writes that went into it have been seen.
+    // Concurrent writes to a document merge into one version. No single write has made that version, so no vector clock
+    // contains its dot. It counts as seen if `object` has seen all writes in the clock of `other`.
     let has_seen_document = other.is_document() && object.context.covers(&other.context);
     version_dots(other).into_iter().filter(move |dot| has_seen_document || object.context.contains(*dot))
 }

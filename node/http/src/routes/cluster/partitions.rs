@@ -4,9 +4,13 @@
 //! key. The response lists the members once, and refers to them elsewhere by their index in that list. Its fields call
 //! replicas *owners*.
 //!
-//! Each partition has one ordered list of replicas, as long as the largest N needs. A bucket with a smaller N uses the
-//! beginning of it. While partitions move, `topology.next()` is the future layout, and the `read_set` of a partition is
-//! the set of replicas, old or new, that reads ask at present.
+//! For example, with the members `[n1, n2, n3, n4]`, the entry `[2, 3, 0]` in `owners` says that this partition is on
+//! n3, n4 and n1. A partition has one ordered list of replicas, and a bucket uses the first N of them. `owners` is for
+//! the default N. `topology.n()` is the largest N that a bucket can have.
+//!
+//! While a partition moves, it has old and new replicas. `owners` has its `read_set`, the ones that reads ask at
+//! present: the old ones until the new ones have the data. Until then, `moving` lists the new ones, which come from the
+//! future layout, `topology.next()`.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +44,8 @@ fn client_addresses(service: &Service, view: &View) -> Vec<Option<String>> {
 
     let mut addresses = Vec::new();
     for member in view.topology().members() {
-        // A client must stay in its region. In another one, a `local-quorum` read could miss the client's own writes.
+        // Only this region's members are offered. A `local-quorum` write may not have reached another region yet, so a
+        // client that switched regions could miss its own writes.
         match known.get(&member.id) {
             Some(address) if is_up(member.id) && is_in_own_region(view, member.id) => {
                 addresses.push(Some(address.clone()));
@@ -107,6 +112,7 @@ fn local_replicas(view: &View) -> Vec<Vec<usize>> {
 fn count_with_lost_replicas(view: &View) -> usize {
     let topology = view.topology();
     let is_lost = |replica: &NodeId| topology.member(*replica).is_some_and(|member| member.role == Role::Lost);
+    // `holders` are the replicas, including both the old and the new ones of a partition that is moving.
     all_partitions(view).filter(|partition| view.holders(*partition, topology.n()).iter().any(is_lost)).count()
 }
 

@@ -16,12 +16,14 @@ use crate::request::params::RequestKind;
 use crate::routes::kv::objects::{ObjectRequest, missing_replicas};
 use crate::state::HttpState;
 
-/// The part of a request that needs the majority.
+/// The part of a request that needs the majority. It is called `need` below.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MajorityReason {
     Condition,
-    /// A put whose `expires` has passed, which checks that the key has no value.
+    /// A batch line that puts a value whose `expires` has passed. It stores nothing, but checks that the key has no
+    /// value.
     ExpiredPut,
+    /// A change of the TTL alone, which is carried out as a conditional write.
     Renewal,
     /// The retry of an increment with the parameter `repeats`, which reads a majority to look for its first attempt.
     Retry,
@@ -30,7 +32,8 @@ pub(crate) enum MajorityReason {
 }
 
 impl MajorityReason {
-    /// Two phrases for the message: the cause, and an alternative request that needs only W.
+    /// Two phrases for the message "CAUSE needs 4 of the key's 6 replicas …; retry later, or ALTERNATIVE". The
+    /// alternative is a request that needs only W.
     fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Condition => ("the condition", "write without the condition"),
@@ -112,6 +115,7 @@ impl Situation {
     fn of(state: &HttpState, request: &ObjectRequest) -> Option<Self> {
         let view = state.view().ok()?;
         let topology = view.topology();
+        // The bucket's N in force, which the view derives from the N that the bucket was created with.
         let n = view.replication(request.key.bucket(), request.bucket.first_n());
         let placement = view.placement(request.key.token(), n);
 
@@ -147,9 +151,8 @@ impl Situation {
         let rule =
             format!("{cause} needs {} of the key's {all} replicas even with w={}", self.replicas.majority(), self.w);
 
-        // As far as this node knows, a majority is reachable. Either the coordinator has noticed failures that this
-        // node has not, or the cause is a different one. So the message stays, and a conditional write also gets the
-        // rule.
+        // A majority seems reachable, so the need for it is only a possible cause: replicas may have failed without
+        // this node knowing yet. The original message therefore stays. Only for a condition is the rule appended to it.
         if self.replicas.has_majority() {
             if need != MajorityReason::Condition {
                 return None;
@@ -174,8 +177,9 @@ impl Situation {
             ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
         };
 
-        // Fallbacks count towards a sloppy W, but not towards the majority. For example, with N=3, W=2 and one
-        // fallback, a plain write needs only one real replica, whereas a condition needs two.
+        // Fallbacks count towards a sloppy W, but not towards the majority. So a plain write needs `needed - fallbacks`
+        // real replicas, which is compared with the majority here. For example, with N=3, W=2 and one fallback, a plain
+        // write needs only one real replica, whereas a condition needs two.
         let can_meet_w = needed <= reachable;
         let needs_less_than_majority = needed < self.replicas.majority() + self.fallbacks;
         can_meet_w && needs_less_than_majority
@@ -190,6 +194,7 @@ impl Situation {
         let advice = "; with w=local-quorum and the bucket property conditions=regional, each site checks conditions \
              independently, so writes in two sites can both succeed";
 
+        // The advice can be followed now if the property is set already, or if the voters can set it.
         let is_possible = self.conditions == Conditions::Regional || self.voters.has_majority();
         let obstacle =
             if is_possible { "" } else { "; the property cannot be set here until a majority of voters are reachable" };

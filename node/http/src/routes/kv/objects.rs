@@ -63,8 +63,9 @@ pub(crate) struct ObjectRequest {
     /// The bucket's rate limits, if it has any.
     pub(crate) rate: Option<Arc<RateLimits>>,
     pub(crate) client: Client,
-    /// Whether this is an extra line, which its batch runs beyond its usual concurrency. Admission counts such lines in
-    /// a separate memory pool, the [spare room](crate::admission::spare_room), and not as waiting requests.
+    /// Whether this is an operation that a batch runs beyond its usual number of concurrent ones. The batch has
+    /// reserved [spare room](crate::admission::spare_room) for it, a separate allowance, so it does not count towards
+    /// the node's limit on waiting requests.
     pub(crate) has_spare_room: bool,
     pub(crate) document: DocumentOptions,
     /// A warning for the client, if the request is valid but probably a mistake.
@@ -72,7 +73,8 @@ pub(crate) struct ObjectRequest {
 }
 
 impl ObjectRequest {
-    /// Counts the request towards the limits of its bucket, which may refuse it.
+    /// Counts the request towards its bucket's rate limits, and stores those in `rate`. Fails if a limit is reached, or
+    /// if the bucket accepts no requests at present.
     pub(crate) fn admit(&mut self, state: &HttpState, kind: RequestKind) -> Result<(), Problem> {
         self.rate = state.admit_to_key(&self.key, &self.client).map_err(|problem| match kind {
             RequestKind::Write => problem.outcome(Outcome::NotApplied),
@@ -81,7 +83,7 @@ impl ObjectRequest {
         Ok(())
     }
 
-    /// The causal context that the client has once it has read this object.
+    /// The causal context for the response: what the client has seen once it has read this object.
     pub(crate) fn seen<'a>(&self, object: &'a Object) -> Cow<'a, CausalContext> {
         object.seen_after(self.context.as_ref())
     }
@@ -98,7 +100,8 @@ impl ObjectRequest {
     ) -> Result<Self, Problem> {
         let bucket_rate = state.service().buckets().rate_limits(key.bucket());
         for rate in rate_limits(client, bucket_rate.as_deref()) {
-            // `confirm` fails if the access token has been revoked meanwhile.
+            // `admit` counts the operation, or returns how long to wait. `confirm` fails if the access token has been
+            // revoked meanwhile.
             while let Err(wait) = rate.admit(state.service().now()) {
                 client.confirm(state)?;
                 tokio::time::sleep(wait.min(CONFIRM_INTERVAL)).await;
@@ -186,9 +189,11 @@ fn rate_limits<'a>(client: &'a Client, bucket_rate: Option<&'a RateLimits>) -> i
 /// The options for reading a part of a JSON value, and for writes that build on the stored value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DocumentOptions {
-    /// The bytes that the client's context token holds beside the causal context. For a document, they record the
-    /// [fields that the client has seen](rondo_storage::versions::Object::seen_fields). For any other value, they are
-    /// the receipts of recent writes, which this write stores so that retries of those are still recognised (V14).
+    /// The bytes that the client's `Rondo-Context` carries beside the vector clock. Their meaning depends on the value:
+    /// - For a document: the [fields that the client has seen](rondo_storage::versions::Object::seen_fields).
+    /// - For any other value: receipts (records of the idempotency keys) of recent writes that the client has seen.
+    ///   This write replaces those writes and stores their receipts, so that a late retry of one is recognised even on
+    ///   a replica that had missed it (V14).
     pub(crate) seen_fields: Bytes,
     /// Whether the request itself names a TTL, as opposed to getting the bucket's default.
     pub(crate) sets_ttl: bool,

@@ -4,8 +4,9 @@
 //! in JSON. Both are first collected into a [`KeyRequest`], so that the same [check](KeyRequest::check) applies to
 //! them. The check fills in the bucket's defaults, and returns a [`CheckedRequest`], which the handlers carry out.
 //!
-//! The check also looks for a likely *mistake*: a write that names a condition but leaves it empty. A bucket with the
-//! property `strict` refuses it, and any other adds a warning to the response.
+//! The check also looks for a likely *mistake*: a write that names a condition but leaves it empty. For example, a
+//! program that has failed to get an ETag sends a line with `"if_match": null`, which would write unconditionally. A
+//! bucket with the property `strict` refuses such a write. Any other carries it out, with a warning in the response.
 
 use std::sync::Arc;
 
@@ -125,7 +126,7 @@ pub(crate) struct CheckedRequest {
 }
 
 impl CheckedRequest {
-    /// Parses, checks and admits an HTTP request, before its body is read.
+    /// Parses and checks an HTTP request before its body is read, and counts it towards its bucket's rate limits.
     pub(crate) fn of_call(call: &Call<'_>, verb: Verb, key: Key, query: &Query<'_>) -> Result<Self, Problem> {
         let key_request = KeyRequest::of_call(call, verb, key, query)?;
         let mut checked = key_request.check(&**call.state, Client::of(&call.parts.extensions))?;
@@ -159,7 +160,8 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         })
     }
 
-    /// Collects the options of a line, which are in `sent`. The caller passes an empty `query`.
+    /// Collects the options of a line, which are in `sent`. `line` tells which fields were sent as `null` or empty
+    /// (`has_blank`). The caller passes an empty `query`.
     pub(crate) fn of_line(line: &Line, verb: Verb, key: Key, sent: &'a Options, query: &'a Query<'q>) -> Self {
         let conditions = Preconditions {
             if_match: sent.if_match.as_deref().into_iter().collect(),
@@ -190,6 +192,8 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
     }
 
     /// Refuses what the verb, the bucket, the cluster version or the access token does not allow.
+    ///
+    /// This applies no rate limit, and leaves the result's `rate` unset. The caller does that.
     pub(crate) fn check(self, node: &impl NodeFacts, client: Client) -> Result<CheckedRequest, Problem> {
         // The verb determines which conditions are allowed, and whether a TTL is. `of_change` refuses `If-None-Match`.
         let (condition, read_conditions) = match self.verb {
@@ -214,7 +218,8 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         };
         let document = self.document_options(seen_fields)?;
 
-        // A request that names a TTL but ends up without one has sent `ttl=none`.
+        // A request that names a TTL but ends up without one has sent `ttl=none`. That needs all members to run release
+        // 0.4.0 or later, which the cluster version `RICH_UPDATES` guarantees.
         let removes_ttl = document.sets_ttl && options.ttl.is_none();
         if removes_ttl && node.cluster_version()? < ClusterVersion::RICH_UPDATES {
             let name = if self.query.has("ttl") { "ttl" } else { "Rondo-Ttl" };
@@ -299,8 +304,8 @@ fn parse_pointer(pointer: &str) -> Result<Vec<String>, Problem> {
     Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed))
 }
 
-/// Decodes the token from `Rondo-Context` into the causal context and [its attachment](DocumentOptions::seen_fields):
-/// the fields that the client has seen of a document, or the receipts of recent writes to any other value.
+/// Decodes the token from `Rondo-Context` into the causal context and the [bytes that travel with
+/// it](DocumentOptions::seen_fields). This file only passes those bytes on.
 fn open_token(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
     tokens.open_with_seen_fields(key, token).map_err(|error| {
         let shown: String = token.chars().take(QUOTED_TOKEN_CHARS_MAX).collect();

@@ -3,10 +3,14 @@
 //! The caller passes rows in key order to [`NewTables::write`], and then calls [`NewTables::commit`] to enter the
 //! tables into the table set, the engine's durable record of its tables.
 //!
-//! On the way, large values of objects are diverted into *value tables*, so that later merges need not copy them. Such
-//! a row keeps a short summary of its value, which answers many requests, and a [`ValueReference`]. The reference names
-//! the value's *origin*: the id of the value table to which it was first written. A later table that takes over the
-//! value records that origin, so the reference stays valid.
+//! On the way, large values of objects are diverted into *value tables*, so that later merges need not copy them. The
+//! key's row keeps a [`ValueReference`], and a short summary of the value, such as its digest, which is all that many
+//! readers need.
+//!
+//! The reference has the value's position, and its *origin*: the id of the value table to which it was first written.
+//! Say `write` creates the value tables 7 and 9. Later, `write_values` copies their live values into table 20, and
+//! records that this has the origins `7..=9`. A reference to origin 7 then leads to table 20, where the value is looked
+//! up by its key. So no reference has to be rewritten.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -26,12 +30,14 @@ const SUMMARY_DIVISOR: usize = 8;
 /// The tables that one flush or merge writes. Their files are removed on drop, unless they were committed.
 pub(super) struct NewTables<'a> {
     core: &'a Core,
-    /// Whether writing waits for the sync of each piece of a table, so that syncs of the commit log are delayed less.
+    /// Whether a table is synced piece by piece, which is slower but does not hold up the syncs of the commit log.
     write_back: WriteBack,
+    /// The tables whose files are removed on drop.
     uncommitted_ids: Vec<u64>,
     /// The value table that is being written, if any.
     value_writer: Option<TableWriter>,
-    /// The finished value tables. The caller adds the value tables to remove, and the key range lost to damage.
+    /// How the commit changes the list of value tables. This type adds those that it has finished. The caller adds
+    /// those that they replace, and the range of any keys that it has left out because they are damaged.
     pub(super) value_change: ValueChange,
 }
 
@@ -40,7 +46,8 @@ impl<'a> NewTables<'a> {
         Self { core, write_back, uncommitted_ids: Vec::new(), value_writer: None, value_change: ValueChange::default() }
     }
 
-    /// Writes rows to tables of about `table_bytes` each, and returns these tables, without the value tables.
+    /// Writes rows to tables of about `table_bytes` each, and returns these tables. Any value tables that it writes go
+    /// into `value_change` instead.
     pub(super) fn write(
         &mut self,
         keyspace: Keyspace,
@@ -114,6 +121,7 @@ impl<'a> NewTables<'a> {
         }
         let reference = self.add_value(&row)?;
 
+        // `summarize` returns `None` if it has no summary within this length. Readers then read the value itself.
         let summarize = *self.core.summarize.lock();
         let summary = summarize(value, value.len() / SUMMARY_DIVISOR).unwrap_or_default();
         Ok(reference.into_row(row.key, &summary))

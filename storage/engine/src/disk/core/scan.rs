@@ -3,9 +3,11 @@
 //! A scan takes a [`Snapshot`], so that the whole page shows one published state, and merges the rows of all memtables
 //! and tables in key order.
 //!
-//! A removed row stays in the tables as a marker until they are merged, and a scan has to step over it. In
-//! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as *gaps*
-//! ([`EmptyRange`]). A later scan that runs into a gap continues on its far side.
+//! A removed row stays in the tables as a marker until they are merged, and a scan has to step over it. That is slow
+//! if, say, a queue has finished and removed `job-0001` to `job-9000`, and each listing begins at `job-`. In
+//! [`Keyspace::Names`], which serves listings, the first scan therefore remembers such a long run of removed rows as a
+//! *gap* ([`EmptyRange`]). A later scan that meets `job-0001` finds the gap, and continues behind `job-9000`. When a
+//! key within a gap is written, the writer splits the gap.
 //!
 //! A large value is stored apart from its row, which has only a reference to it and a short *summary*.
 
@@ -26,7 +28,8 @@ pub(in crate::disk) struct ScanLimits {
     pub(in crate::disk) rows: usize,
     /// The size of the values returned.
     pub(in crate::disk) bytes: usize,
-    /// The number of rows examined, including removed ones. This limit is checked only at removed rows.
+    /// The number of rows examined, including removed ones. It bounds the work on removed rows, which never fill a
+    /// page, and is checked only at those.
     pub(in crate::disk) examined: usize,
 }
 
@@ -39,6 +42,9 @@ impl ScanLimits {
 
 impl Core {
     /// Returns the first rows with `from <= key < to`, in `order`. Without `to`, the range has no upper end.
+    ///
+    /// If the limit on examined rows ends the scan, the page may be short or empty although more rows follow. Its
+    /// `stopped_at` then has the key after which to continue.
     pub(in crate::disk) fn scan(
         &self,
         keyspace: Keyspace,
@@ -49,8 +55,10 @@ impl Core {
     ) -> Result<ScanPart, EngineError> {
         let mut page = ScanPart::default();
         let mut page_bytes = 0;
-        // The finder knows the gaps as of the snapshot. It also collects the runs that this scan meets, which become
-        // gaps when it is dropped.
+        // `contents` are the memtables and tables, and `snapshot.number` is the last batch that this scan sees.
+        //
+        // The finder takes the snapshot and copies the known gaps in one step, so that they agree. It also collects
+        // the runs of removed rows that this scan meets, and the long ones become gaps when it is dropped.
         let (mut gap_finder, (snapshot, contents)) = GapFinder::begin(&self.gaps, || Snapshot::take(self, keyspace));
 
         // Each pass of this loop reads until it runs into a known gap. The next pass begins behind that gap.

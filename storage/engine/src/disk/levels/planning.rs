@@ -1,14 +1,18 @@
-//! Chooses the next merge (compaction) of a keyspace, for the compaction threads.
+//! Chooses the next merge (compaction) among the tables of one LSM tree, for the compaction threads.
 //!
-//! Each level has a limit: a number of tables for level 0, and a size for the others. A level that reaches its limit
-//! is merged into a deeper one. So is a level with many *removals*, the rows that mark a key as removed.
+//! A level is due for a merge when it is *full*: level 0 by its number of tables, and a deeper level by its size. A
+//! level is also full if it has many *removals*, the rows that mark a key as removed. The fullest level goes first. For
+//! example, level 0 with 10 tables is at 125% of its limit, so it waits for a level 1 that is at 150% of its size.
 //!
-//! With [`MergeStyle::Tiers`], the levels below level 1 have no size limit, and `tiers.rs` adds three kinds of merge:
-//! - `sinking_merge` moves a table to the next level if no table there overlaps it.
-//! - `merge_from_top` merges through several levels at once, when level 1 is full and no table can sink.
-//! - `merge_into_bottom` merges into the deepest level, when the levels above have grown large compared with it.
+//! There are two styles:
+//! - [`MergeStyle::Levels`] is leveled compaction as in LevelDB: a full level merges one table into the next level.
+//! - [`MergeStyle::Tiers`] rewrites rows less often, and is used for the tables of objects. Levels 2 and below have no
+//!   size limit. Instead, three methods from `tiers.rs` move the rows down:
+//!   - `sinking_merge` moves a table to the next level without rewriting it, if no table there overlaps it.
+//!   - `merge_from_top` merges through several levels at once, when level 1 is full and no table can sink.
+//!   - `merge_into_bottom` merges into the deepest level, when the levels above have grown large compared with it.
 //!
-//! `self.0[level]` has the tables of a level.
+//! `self.0[level]` has the tables of a level. Level 0 is ordered newest first, and the others by key.
 
 use std::sync::Arc;
 
@@ -23,7 +27,8 @@ const LEVEL_0_TABLES: usize = 8;
 const ROWS_PER_REMOVAL: u64 = 4;
 /// With [`MergeStyle::Levels`], the size limit of a level as a multiple of the limit of the level above it.
 const LEVEL_GROWTH: u64 = 5;
-/// Level 0 is merged into one table of its own while the tables below it are this many times as large.
+/// Level 0 is merged within itself, and not into level 1, while the tables that it would rewrite there are this many
+/// times as large as level 0.
 const LOPSIDED_RATIO: u64 = 8;
 /// The fullness of a level that is at its limit. Fullness is measured in thousandths.
 const FULL: u64 = 1_000;
@@ -45,7 +50,7 @@ pub(in crate::disk) enum MergeStyle {
     Levels,
     /// All levels are in use, and merges write half as much. This suits tables with Bloom filters.
     Tiers {
-        /// The most that a merge through several levels takes.
+        /// The limit on the input of a merge through several levels.
         merge_bytes: u64,
     },
 }
@@ -125,7 +130,8 @@ impl Levels {
 
     /// Merges the oldest tables of level 0: as many as fit into `bytes_max`, and at least one.
     fn level_0_merge(&self, bytes_max: u64) -> Merge {
-        // The oldest tables are at the end. Their key ranges may overlap, so each is a run of its own.
+        // The oldest tables are at the end. A merge takes its input as *runs*, lists of tables that do not overlap.
+        // These tables may overlap, so each is a run of its own.
         let level_0 = &self.0[0];
         let start = (0..level_0.len()).find(|&start| total_bytes(&level_0[start..]) <= bytes_max);
         let start = start.unwrap_or(level_0.len() - 1);
@@ -134,8 +140,9 @@ impl Levels {
         // `merge_of(runs, from, to)` adds the overlapping tables of the target level, which `lower_tables` returns.
         let into_level_1 = self.merge_of(sources.clone(), 0, 1);
 
-        // A flush is small if it has only references to large values, or a few deletes. Rewriting level 1 for every few
-        // of these would cost many times their size, so they are merged into one table within level 0 instead.
+        // Flushed tables can be tiny, for example if they have only references to large values. With eight tables of
+        // 100 kB above 50 MB in level 1, a merge would rewrite 50 MB to add 800 kB. So they become one table in level 0
+        // instead. That is done only for `LEVEL_0_TABLES` or more, so that it leaves level 0 with fewer tables.
         let is_lopsided = total_bytes(into_level_1.lower_tables()) >= LOPSIDED_RATIO * total_bytes(level_0);
         if is_lopsided && sources.len() >= LEVEL_0_TABLES {
             return self.merge_of(sources, 0, 0);

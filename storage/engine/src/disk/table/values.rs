@@ -1,14 +1,16 @@
 //! Reads from a *value table*: a table that holds the large values of objects, apart from the ordinary tables, so that
 //! merges need not copy them.
 //!
-//! Each block has exactly one row. The block's key in the index is the key of that row with a zero byte appended, so
-//! the index alone tells which values the table has.
+//! The object's row in an ordinary table has a reference with the *place* (offset and length) of the value's block, so
+//! a reader usually calls `value_at`. If the value has since been rewritten into another table, that place is out of
+//! date, and the reader calls `value_of`, which looks the key up in the table's index.
 //!
-//! A reader usually knows the position of the block from the reference in the object's row. If the value has since been
-//! rewritten into another table, the reader looks it up by its key instead.
+//! The index has two levels: the *top* leads to the *parts*, which lead to the blocks. As in every table, an entry's
+//! key is greater than all keys below it, so a lookup follows `upper_bound(key)`, the first entry with a greater key.
 //!
-//! A block's position is called its *place*. The index has two levels: the *top* leads to the *parts*, which lead to
-//! the blocks. In both, `upper_bound(key)` finds the entry to follow: the first with a greater key.
+//! In a value table, each block has exactly one row, and its entry has the smallest such key: the row's key with a zero
+//! byte appended. For the keys `a` and `c`, the entries are `a\0` and `c\0`. A lookup of `b` finds `c\0`, and knows
+//! without reading a block that `b` is absent.
 
 use bytes::Bytes;
 
@@ -26,6 +28,7 @@ impl Table {
         if place.len as usize <= SHARED_BYTES {
             return self.read_value(key, place, mode);
         }
+        // If another reader holds this value, its bytes are returned, so that the value is in memory only once.
         self.shared.values.get_or_read(self.block_id(place), mode, || self.read_value(key, place, mode))
     }
 
@@ -43,6 +46,7 @@ impl Table {
         {
             return Ok(value);
         }
+        // The block is not this key's value. This records the key as damaged, and returns the error for it.
         Err(self.report_damage(key, key))
     }
 
@@ -56,7 +60,8 @@ impl Table {
     pub(in crate::disk) fn size_at(&self, place: BlockHandle, mode: IoMode) -> Option<usize> {
         let file = &self.content.as_ref()?.file;
 
-        // The value is usually read next, and one request to the disk can fetch both the header and the value.
+        // The value is usually read next. `begin_read` makes the operating system fetch the whole block in the
+        // background, so that one request to the disk serves both the header and the value.
         if mode == IoMode::Blocking && place.len as usize <= SHARED_BYTES {
             file.begin_read(place.offset, place.len.into());
         }
@@ -67,6 +72,7 @@ impl Table {
 
     /// Returns the block with a key's value, if the table has it.
     pub(in crate::disk) fn place_of(&self, key: &[u8], mode: IoMode) -> Result<Option<BlockHandle>, ReadError> {
+        // Within the table's key range, `upper_bound` always finds an entry.
         if !self.spans(key) {
             return Ok(None);
         }

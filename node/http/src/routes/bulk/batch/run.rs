@@ -1,18 +1,25 @@
-//! Runs the lines of a batch, several at a time, and sends their results in the order of the lines.
+//! Runs the lines (operations) of a batch, several at a time, and sends their results in the order of the lines.
 //!
-//! Each line runs in a task of its own. It may start when three conditions hold:
+//! Each line runs in a task of its own, and counts as *running* until its result is sent. The scheduler starts the
+//! lines in order. The next one needs three things, and while one is missing, the scheduler waits for the oldest
+//! running line, sends its result, and checks again:
 //!
-//! 1. No running line has the same key.
-//! 2. The node's memory budget has room for the stored value that the line will load.
-//! 3. Fewer than [`USUAL_LINES`] lines are running, or the line may be an *extra* one. Only a *light* line, an
-//!    overwrite that loads no value of unknown size, may be extra. It takes *spare room*, an allowance of the node that
-//!    ordinary requests do not use. [`width`] has the rules.
+//! 1. Its key. No running line may have the same one.
+//! 2. Memory for the stored value that it will load, from the node's budget. Only the oldest line waits in the budget's
+//!    queue. Any other takes memory only if it is free at once.
+//! 3. A slot. Any [`USUAL_LINES`] lines may run at the same time.
 //!
-//! While a condition fails, the scheduler waits for the oldest running line, sends its result, and checks again.
+//! # Extra lines
+//! Concurrent writes share their disk syncs, so a bulk load gains from more slots. A line is *light* if it is a plain
+//! overwrite, whose cost is known from its own size. Reads, deletes and conditional writes are *heavy*. A light line
+//! may start beyond the usual number, as an *extra* line, if [`width`] finds that all running lines are light and
+//! finish quickly. It must also get *spare room*, the node's allowance for the extra lines of all batches.
 //!
-//! A line can run more than once. If it was refused without writing anything, for example by a queue that extra lines
-//! had filled, it gets a *second turn* once the extra lines have ended. If a read finds a larger value than it has
-//! memory for, it runs again when it is the oldest line, because only that line may wait for memory.
+//! # Lines that run again
+//! - Extra lines may fill a queue, so that a light line is refused without having written anything. Its task waits
+//!   until the node has no extra lines, and runs it again: the *second turn*.
+//! - A line may find a larger value than it has memory for. Its task ends with `NeedsMemory`. When the line has become
+//!   the oldest, the scheduler starts a new task for it, which waits for the right amount.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -50,6 +57,7 @@ struct RunningLine {
     index: usize,
     /// The bucket and the key, or `None` if the line could not be parsed.
     name: Option<ObjectName>,
+    /// The line's idempotency key, if any, which is kept in case the line has to run again.
     idempotency: LineIdempotency,
     /// The line's share of [`Scheduler::running_bytes`].
     value_bytes: usize,
@@ -83,7 +91,8 @@ struct Scheduler {
     recent_bytes: Option<usize>,
     /// The last known size of a stored value. It is the estimate for a write whose old value has an unknown size.
     measured_bytes: usize,
-    /// Whether the last line got a 429. The next one then does not wait for memory, or a batch could wait for hours.
+    /// Whether the last result was a 429. The next line then does not wait for memory. Otherwise, on a node that stays
+    /// out of memory, each of thousands of lines would wait for its whole timeout.
     was_refused: bool,
     /// Tracks how the lines fare, and decides from that whether extra lines may start.
     width: Arc<Width>,
@@ -159,8 +168,9 @@ impl Scheduler {
             self.send_next_result().await?;
         }
 
-        // Memory comes before spare room, to prevent a deadlock. Otherwise this line could hold spare room while it
-        // waits for the memory of an earlier line, whose second turn waits until all spare room is free.
+        // Memory comes before spare room. The other order could deadlock:
+        // 1. This line takes spare room, finds no memory, and waits for the result of an earlier line.
+        // 2. That line needs a second turn, which waits until all spare room is free.
         let is_light = width::is_light(&self.state, &self.batch, line);
         let memory = self.wait_for_memory(index, line, is_light).await?;
         let weight = self.wait_for_width(index, is_light).await?;
@@ -200,6 +210,7 @@ impl Scheduler {
             let estimate = self.recent_bytes.unwrap_or(budget.unknown_value_bytes());
             let size = known_size.unwrap_or(ValueSize::Estimated(estimate));
 
+            // No earlier line is left that could free memory, so this one starts, and waits in its own task.
             if self.running.is_empty() {
                 return Ok(self.memory_for_oldest(size));
             }
@@ -214,6 +225,7 @@ impl Scheduler {
         }
     }
 
+    /// Returns a reservation that is still empty. The line's task fills it, in `wait_until_granted`.
     fn memory_for_oldest(&self, size: ValueSize) -> LineMemory {
         let wait_max = if self.was_refused { Duration::ZERO } else { line_timeout(&self.state) };
         LineMemory::for_oldest(&self.state, &self.batch.client, size, wait_max)
@@ -224,7 +236,7 @@ impl Scheduler {
         const LOADS_NOTHING: Option<ValueSize> = Some(ValueSize::Known(0));
         let Ok(Some(line)) = line else { return LOADS_NOTHING };
 
-        // A light line reads its key only if the batch has an `Idempotency-Key`.
+        // An overwrite reads the stored value only if it has an `Idempotency-Key`, to recognise a retry.
         if is_light && self.batch.idempotency.is_none() {
             return LOADS_NOTHING;
         }
@@ -246,6 +258,7 @@ impl Scheduler {
             self.measured_bytes = bytes;
         }
 
+        // If the size was not found, a write is assumed to load as much as the last value that was measured.
         if line.is_read() { measured.map(ValueSize::Known) } else { Some(ValueSize::Known(self.measured_bytes)) }
     }
 
@@ -285,6 +298,8 @@ impl Scheduler {
 
             let failed = |problem| Ok(LineResult::failed(name.as_ref(), problem, request_id, LineOutcome::Failed));
             let panicked = |panicked: Panicked| failed(panicked.into());
+            // The size of the siblings that the line has memory for. If the key has larger ones, `line::run` returns
+            // their size as its `Err`. Any other failure is an `Ok` with the error response.
             let siblings = memory.size.siblings();
 
             let first_turn = async {
@@ -294,13 +309,14 @@ impl Scheduler {
                 line::run(&state, &batch, line, idempotency, &started.weight, siblings, &mut timing).await
             };
             // `contained` catches a panic, so that it fails only this line.
-            // An `Err` means that the key has larger siblings than the line has memory for.
             let mut result = contained(request_id, first_turn).await.unwrap_or_else(panicked);
 
             let ending = result.as_ref().map_or(LineOutcome::Failed, |result| result.ending);
             // Fewer extra lines start while the node reads from its disk, whichever request caused the read.
             let has_read_disk = state.service().disk_jobs_total() != disk_jobs_before;
             let rows = if has_read_disk { Rows::OnDisk } else { Rows::InMemory };
+            // `end` adapts the number of extra lines to this line's duration. It returns true if the line is light and
+            // was refused without writing anything, in a batch that has had extra lines.
             let gets_second_turn = width.end(started, ending, rows, began.elapsed());
 
             if gets_second_turn {
@@ -320,8 +336,9 @@ impl Scheduler {
                 Err(larger_siblings) => return TaskOutcome::NeedsMemory(ValueSize::Siblings(larger_siblings)),
             };
 
-            // The result of a read is dropped if there is no memory for it. The line then runs again, and is counted
-            // in the metrics then. The result of a write must reach the client in any case.
+            // A result stays in memory until all earlier ones are sent. If that of a read is unexpectedly large and the
+            // budget has no room for it, it is dropped. The read runs again later, and is counted in the metrics then.
+            // The result of a write must reach the client in any case.
             if operation == Operation::Get && !memory.may_keep(text.len()) {
                 return TaskOutcome::NeedsMemory(ValueSize::Known(text.len()));
             }
@@ -329,11 +346,13 @@ impl Scheduler {
             let took = began.elapsed();
             state.shard.record_line(operation, status, took);
             slow::log(&state, request_id, operation, status, took, &timing);
+            // `keep` ties the reservation to the bytes, so that they count in the budget until they are dropped.
             TaskOutcome::Finished { status, text: memory.keep(text) }
         })
     }
 
-    /// Waits for the oldest line's result and appends it to the output.
+    /// Waits for the oldest line's result, and appends it to the output. If the line needs more memory, runs it again
+    /// first.
     async fn send_next_result(&mut self) -> Result<(), StopReason> {
         let Some(RunningLine { index, name, idempotency, value_bytes, mut task }) = self.running.pop_front() else {
             return Ok(());
@@ -356,7 +375,8 @@ impl Scheduler {
 
         if let Some(name) = name {
             self.running_names.remove(&name);
-            // Another batch has used the same `Idempotency-Key`, so later lines on this key are refused too.
+            // This status means that a batch with other content has used the same `Idempotency-Key` on this key.
+            // `note_reuse` makes the later lines on the key fail too.
             if status == Kind::IdempotencyKeyReused.status() {
                 self.idempotency_keys.note_reuse(&name);
             }

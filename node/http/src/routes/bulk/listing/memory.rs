@@ -7,6 +7,9 @@
 //! Dumps and bulk deletes go on to load the values of the page's keys. Their reservation includes the largest value, so
 //! they can always work on one key. Each further concurrent key needs a reservation of its own
 //! ([`reserve_value`](ListingRequest::reserve_value)).
+//!
+//! Three calls change the total size of a reservation. `set` does so at once, whether or not the budget has room.
+//! `resize` waits for room, and returns false after a timeout. `reserve` is the same, but fails with a 429.
 
 use std::time::Duration;
 
@@ -31,7 +34,8 @@ const ENTRY_BYTES: usize = 256;
 /// The estimate for pages that carry whole values: a full page from each of two replicas.
 const FULL_PAGES_BYTES: usize = 1 << 20;
 
-/// The memory needed to read or delete a listed key. A key with large siblings has an estimate of its own.
+/// The memory needed to read or delete a listed key. This is its size, or a multiple of that if it has large siblings,
+/// of which a request holds several copies.
 pub(crate) fn value_memory(item: &ListItem) -> usize {
     let bytes = item.bytes as usize;
     match ExpectedSiblings::of_versions(item.siblings, bytes) {
@@ -43,8 +47,9 @@ pub(crate) fn value_memory(item: &ListItem) -> usize {
 impl ListingRequest {
     /// Releases the memory of the previous page, and waits up to `wait_max` for the memory of the next.
     ///
-    /// The page of a group can carry the values too. If there is no room for that, `request` is changed to list only
-    /// their sizes. So small values are still served while large ones fill the budget.
+    /// In a listing within one group of a grouped bucket, the replicas can send the values along with the keys. If
+    /// there is no room for such a page within a quarter of `wait_max`, `request` is changed to ask only for keys and
+    /// sizes. The values are then read one by one, so small ones are still served while the budget is nearly full.
     pub(super) async fn reserve_page(
         &self,
         state: &HttpState,
@@ -56,7 +61,8 @@ impl ListingRequest {
         let progress_bytes = request.progress.as_ref().map_or(0, |progress| progress.bytes());
         let mut page_bytes = ROW_BYTES * request.limit;
 
-        // Replicas send whole documents for a query, because it can be evaluated only after they are merged.
+        // In an index query on documents, replicas send the whole documents. Whether one matches is known only after
+        // the replicas' copies of it are merged.
         if request.selection.search.is_some() && state.service().bucket(&self.bucket).holds_documents() {
             page_bytes = page_bytes.max(FULL_PAGES_BYTES);
         }

@@ -1,11 +1,19 @@
-//! Renders the body of a listing's response: either one page as JSON, or all pages as a stream of newline-delimited
-//! JSON.
+//! Renders the body of a listing or an index query: either one page as JSON, or all pages as a stream of
+//! newline-delimited JSON.
 //!
-//! A stream has a line for each key and each *folder*, which stands for all keys that share a prefix up to the
-//! `delimiter`. It ends with an `end` line or an error, so a client can tell whether it is complete.
+//! A stream ends with an `end` line or an error, so a client can tell whether it is complete. With `delimiter=/`, the
+//! keys `a`, `b/1` and `b/2` give:
 //!
-//! With `values=true`, the lines have the values too. Such a stream of a plain listing is a *dump*. A key that an index
-//! query finds is a *hit*. A stream is sent in chunks, called *pieces*.
+//! ```text
+//! {"key":"a","etag":…}
+//! {"folder":"b/"}           stands for all keys that share this prefix
+//! {"end":true,"count":2}
+//! ```
+//!
+//! With `values=true`, the lines have the values too, which are read after their keys have been listed. If it is not an
+//! index query, such a stream is a *dump*, which can be sent to a cluster as a batch.
+//!
+//! `pieces` takes the chunks of the response body. `selection.search` is set in an index query, and only there.
 
 use std::sync::Arc;
 
@@ -56,7 +64,8 @@ struct StreamEnd {
 }
 
 impl ListingRequest {
-    /// The response with a single page. `skipped` is the number of keys that the queried index leaves out.
+    /// The response with a single page. `skipped` is the number of keys that the queried index leaves out because they
+    /// exceed one of its limits.
     pub(super) fn page_response(&self, page: &ListAnswer, skipped: Option<usize>) -> Response<Body> {
         let next = page.next.as_ref().map(|key| self.cursor(key));
         let has_delimiter = !self.scope.selection.delimiter.is_empty();
@@ -112,12 +121,13 @@ impl ListingRequest {
             };
             line_count += page_line_count;
 
-            // In a dump, every listed key counts towards the limit. In a query, only the lines do: a hit can stop
-            // matching before its value is read, and the next hit then takes its place, so that a top ten has ten keys.
+            // A listed key gets no line if it is gone, or has stopped matching the query, when its value is read. In a
+            // dump, it counts towards the limit anyway. In a query it does not, so that a top ten has ten keys.
             let is_dump = self.values.is_some() && self.scope.selection.search.is_none();
             towards_limit += if is_dump { page.items.len() } else { page_line_count };
             let is_limit_reached = self.limit.is_some_and(|limit| towards_limit >= limit);
 
+            // `page.next` is the key after which the listing continues, or `None` on the last page.
             let after = match page.next.take() {
                 Some(after) if !is_limit_reached => after,
                 rest_after => {
@@ -132,6 +142,7 @@ impl ListingRequest {
             drop(page);
             pieces.send(lines.into()).await.map_err(|_| StopReason::Gone)?;
 
+            // A failure would end a response that has already begun, so a page gets several attempts.
             let limit = self.page_limit(Paging::AllPages, towards_limit);
             page = retried(|| self.later_page(state, &after, limit)).await.map_err(StopReason::Failed)?;
         }

@@ -1,8 +1,11 @@
 //! Checks one line of a transaction: a JSON object with one operation on one key.
 //!
-//! The line is checked like a line of a batch, and becomes the same operation on the key's register as a single request
-//! would. Besides reads and writes, a transaction can have `check` lines, which only require a condition to hold.
-//! All lines are checked before any of them runs.
+//! A transaction works only on linearizable keys (*registers*). Each line is checked like a line of a batch, and gives
+//! two things: a `RegisterOperation`, which the coordinator runs, and a `CheckedLine`, which the handler keeps to
+//! render the result. All lines are checked before any of them runs.
+//!
+//! Besides reads and writes, a transaction can have `check` lines, which change nothing and only require a condition to
+//! hold.
 //!
 //! Once all lines are valid, `count_towards_limits` applies the rate limits to them.
 
@@ -100,6 +103,7 @@ impl CheckedLine {
         common: &CommonOptions,
         line: &Line,
     ) -> Result<(Self, RegisterOperation), Problem> {
+        // Checks that the access token permits the line, and that it has only options that a transaction supports.
         line::check_scopes(line, &common.client)?;
         line.check_for_transaction()?;
         check_bucket(&line.bucket).map_err(path::refused)?;
@@ -125,10 +129,10 @@ impl CheckedLine {
             }
             LineTask::Write(operation) => Self::of_write(state, request, operation, condition).await,
             LineTask::ExpiredPut(put) => {
-                // The line's own conditions give way to one that never holds. So the put is never stored, but a retry
-                // of a transaction that has committed is still recognised.
-                // `AnyOf` requires one of the listed ETags, and this list is empty. `if_fields` is the line's condition
-                // on JSON fields.
+                // The put must not be stored, but it cannot be refused here. This may be the retry of a transaction
+                // that committed before the time had passed, and that must get its earlier result. So the put is sent
+                // with a condition that never holds: one of an empty list of ETags. That replaces the line's own
+                // conditions, including those on JSON fields.
                 let never = Condition::AnyOf([].into());
                 request.document.if_fields = Box::default();
 
@@ -142,7 +146,8 @@ impl CheckedLine {
     fn of_check(state: &HttpState, checked: CheckedRequest) -> Result<(Self, RegisterOperation), Problem> {
         let CheckedRequest { request, condition, .. } = checked;
 
-        // A check needs only a condition and a context. It is built as a delete, which consists of nothing else.
+        // A check needs only a condition or a context. A delete consists of just these, so its constructor is reused.
+        // Nothing is deleted, because the result is sent as `RegisterOperation::Check`.
         let change = Write::new(state, &request, Operation::Delete, condition)?.change;
         if change.condition.is_none() && change.context.is_none() {
             return Err(Problem::new(Kind::BadRequest, "a check needs if_match, if_none_match, if_fields or context"));
@@ -161,8 +166,11 @@ impl CheckedLine {
         let write = Write::of_body(state, &request, operation, condition).await?;
         quota::check(state, &write)?;
 
+        // A write has a name, by which its retries are recognised, only if the request has an `Idempotency-Key`.
         let fingerprint = write.name().map_or(0, |name| name.fingerprint.get());
-        // An increment that says nothing about the TTL gets a guard, which makes it fail if it would remove one.
+        // An increment replaces the whole value, including its TTL. If the client has said nothing about the TTL,
+        // `guards_ttl` makes the increment fail on a key that has one. The handler then returns that error in a
+        // `strict` bucket, and otherwise runs the transaction again without the flag and adds a warning.
         let Write { kind, mut change, .. } = write;
         change.attempt.guards_ttl = ttl_guard::is_needed(state, &request, kind, &change);
 
@@ -194,8 +202,8 @@ pub(super) fn count_towards_limits(state: &HttpState, lines: &mut [CheckedLine])
         let bucket = key.bucket();
 
         let is_first_in_bucket = seen_buckets.insert(bucket.to_owned());
-        // `rate` is the bucket's rate limiter, if it has one. `admit_to_key` checks and counts; the other branch only
-        // counts.
+        // Both branches count the line, for the usage statistics and for the bucket's rate limiter, and return that
+        // limiter if there is one. Only `admit_to_key` can refuse the line.
         line.request.rate = if is_first_in_bucket {
             state.admit_to_key(key, client).map_err(|problem| in_line(problem, index, Some(line.name())))?
         } else {
