@@ -9,6 +9,9 @@
 //! - Forwarded writes are *stuck*: they cannot reach their quorum, and hold their connections until they time out.
 //!   Writes to other keys would time out behind them.
 //!
+//! For example, a peer is 80 ms away. With one connection, a batch leaves every 80 ms, and an operation takes up to 160
+//! ms. With eight more, a batch leaves every 10 ms, and an operation takes at most about 90 ms.
+//!
 //! After it has queued an operation, `client.rs` asks [`Channel::further_connections_wanted`], and starts [`run`] for
 //! each new connection. Further connections only save time, so a failure to open one is not held against the peer. The
 //! regular connections find out whether the peer is reachable.
@@ -91,6 +94,7 @@ impl Channel {
         };
 
         let in_flight = self.flights.count();
+        // Count the open connections, but at least all regular ones, which are opened on demand.
         let connections = self.queue.connections().max(self.queue.options().connections);
         let are_all_busy = in_flight >= connections;
         if are_all_busy { wanted } else { 0 }
@@ -101,8 +105,8 @@ impl Channel {
         self.stats.distance().max(self.slow_writes.time())
     }
 
-    /// Records how long a batch took, to detect a slow disk at the peer. Only batches with a successful reply count,
-    /// because more connections would not help with a disk that hangs.
+    /// Records how long a batch took, to detect a slow disk at the peer. The caller reports only batches with a
+    /// successful reply, because more connections would not help with a disk that hangs.
     pub(super) fn note_write_time(&self, took: Duration) {
         if self.class != TrafficClass::Write {
             return;
@@ -111,11 +115,12 @@ impl Channel {
             return;
         }
 
+        // The closures supply the recent time of all answered write batches to this peer, and this node's own syncs.
         self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time(), || self.own_syncs());
     }
 
-    /// The count and total time of this node's own syncs. If they are quick, slow batches are blamed on a lack of CPU,
-    /// which more connections would not cure.
+    /// The count and total time of this node's own syncs, as a hint of how fast the cluster's disks are. If they are
+    /// quick, moderately slow batches are blamed on a lack of CPU, which more connections would not cure.
     fn own_syncs(&self) -> OwnSyncs {
         let Some(store) = self.network.store.get() else { return OwnSyncs::default() };
         let engine = store.status().engine;
@@ -142,11 +147,15 @@ impl Channel {
     async fn open_further(&self) -> Option<Connection> {
         let permit = self.network.further_connections.openings.acquire().await;
         let ConnectAttempt { steps, mut result } = self.open().ok()?;
+        // Wait for the result, as long as each step of the handshake meets its time limit. `None` means that one has
+        // not.
         let mut opened = until(|| steps.due(), result.as_mut()).await;
 
         // A handshake that has missed its limit continues (P9), but must not hold up handshakes with other peers.
         drop(permit);
 
+        // Keep waiting for a late handshake, unless its packets seem to be lost: one step has taken this long, although
+        // the peer has been active on other connections.
         let lost_after = 2 * self.network.options().connect_timeout;
         while opened.is_none() && !steps.seems_lost(&self.stats, lost_after) {
             opened = timeout(CHECK_INTERVAL, &mut result).await.ok();
@@ -173,6 +182,7 @@ impl Channel {
 
             match self.serve_one(&mut connection).await {
                 Ok(()) => {}
+                // The peer had closed the idle connection, which is no sign of a failure.
                 Err(CloseReason::Stale) => return,
                 Err(CloseReason::Broken | CloseReason::Unwanted(_)) => return self.queue.mark_broken(),
             }
@@ -186,6 +196,7 @@ impl Channel {
             return;
         }
 
+        // With no batch in flight, or nothing queued, there is nothing to wait for.
         while let Some((newest_sent_at, next_bytes)) = self.flights.newest().zip(self.queue.next_bytes()) {
             let earliest = newest_sent_at + gap;
 

@@ -2,10 +2,14 @@
 //! has been measured of each peer. A node has one [`Network`], which both the sending and the accepting side use.
 //!
 //! Two ideas recur here:
+//!
 //! - A node's *pace* is how long it has recently taken to respond to a read (`WorkKind::Answer`) or to sync a write
 //!   (`WorkKind::Sync`). If all nodes are slow, a slow response from one peer is *excused*: it is no sign of a failure.
+//!   For example, a read that is unanswered for 300 ms normally makes its peer suspect. But if the other nodes take 200
+//!   ms, it is excused for six times that, 1.2 s.
 //! - Messages carry a [`DiskReport`], which says up to which write the sender's disk is durable, and what the sender
-//!   remembers of the receiver's disk. From it a node learns that its own disk has lost writes.
+//!   remembers of the receiver's disk. If a peer remembers write 900, and this disk ends at 700, this node learns that
+//!   its disk has lost writes.
 
 use std::net::{IpAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -182,11 +186,13 @@ impl Network {
         &self.health
     }
 
-    /// The signs that a peer is failing. There are none for a peer that was never contacted. Costs under a microsecond.
+    /// The signs that a peer is failing, such as overdue batches, for the failure detector. There are none for a peer
+    /// that was never contacted. Costs under a microsecond.
     pub fn evidence(&self, node: NodeId) -> LivenessEvidence {
         let Some(peer) = self.health.get(node) else { return LivenessEvidence::default() };
 
-        // The round trip to the farthest peer.
+        // These are closures because both look at all peers, and are needed only if a batch is already late. `farthest`
+        // is the round trip to the farthest peer.
         let farthest = || self.health.farthest();
         let excused = |class| self.excused(node, class);
         peer.evidence(&self.options, farthest, excused)
@@ -194,8 +200,8 @@ impl Network {
 
     /// How long a batch to this peer may take and still be excused, given the pace of all other nodes.
     ///
-    /// The limit for reads ignores the time of syncs. A peer that hangs is therefore noticed as soon in a cluster with
-    /// slow disks as in one with fast disks.
+    /// The limit for reads ignores the time of syncs. So slow disks in the cluster do not delay the detection of a peer
+    /// that hangs.
     pub(crate) fn excused(&self, node: NodeId, class: TrafficClass) -> Duration {
         let pace = |works| self.pace(works, |other| other != node);
         // The limit is a multiple of the pace: a small one for a single response or sync (`Step`), and a larger one for
@@ -209,7 +215,8 @@ impl Network {
         }
     }
 
-    /// Whether all nodes respond late, and their pace is enough to explain how long this peer has been silent.
+    /// Whether this peer is merely as slow as the others: their pace excuses more than the normal limit, and the peer
+    /// has shown a sign of life within the excused time.
     pub fn is_as_slow_as_others(&self, node: NodeId) -> bool {
         let excused = self.excused(node, TrafficClass::Read);
         // `suspect_after` is the fixed time after which an unanswered batch normally makes a peer suspect.
@@ -219,7 +226,8 @@ impl Network {
         are_all_slow && self.health.get(node).is_some_and(has_responded)
     }
 
-    /// The pace of this node or the median pace of the chosen peers, whichever is slower, for the slowest of `works`.
+    /// For each kind of work, takes the slower of this node's own pace and the median pace of the chosen peers. Returns
+    /// the slowest of those.
     pub(crate) fn pace(&self, works: &[WorkKind], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
         let peers = self.health.all();
         let chosen = || peers.iter().filter(|(node, _)| is_chosen(**node));
@@ -260,6 +268,7 @@ impl Network {
 
     /// Records that `node` has responded at `address`. `sought` is the node that the caller expected there, if any.
     pub(crate) fn note_success(&self, address: &str, node: NodeId, sought: Option<NodeId>) {
+        // Earlier refusals of handshakes there no longer apply.
         self.refusals.forget(address, sought);
         self.resolver.on_reached(address);
         self.health.entry(node).succeeded();

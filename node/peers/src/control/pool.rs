@@ -1,16 +1,20 @@
-//! The pool of connections for control messages. For each address it keeps the idle connections, and tracks the
-//! *dials*, which are the attempts to connect that are in progress.
+//! The pool of connections for control messages, such as gossip and votes. For each address it keeps the idle
+//! connections, and tracks the *dials*, which are the attempts to connect that are in progress.
 //!
-//! Gossip and votes are sent on timers, whether or not earlier messages got a response. If each message could begin a
+//! Control messages are sent on timers, whether or not earlier messages got a response. If each message could begin a
 //! handshake, a peer would get more work the slower it is (P9). So the pool holds new dials back in two cases:
-//! - The last handshake was slow. If it took 3 s, then for the next 3 s one dial begins for each one that ends.
-//! - The address accepts connections but does not complete their handshakes. Dials are then `SILENT_PAUSE` apart.
+//!
+//! - The last handshake succeeded, but was slow. Say that it took 3 s, and ended at 0:10. One new dial may then begin,
+//!   and further ones wait until 0:13. If a dial ends meanwhile, the rule is evaluated again, so about one dial begins
+//!   for each one that ends.
+//! - A dial is stuck: the peer's operating system has *accepted* its TCP connection, but the handshake is overdue. New
+//!   dials are then `SILENT_PAUSE` apart.
 //!
 //! A message that is held back waits for an idle connection, or until it may dial.
 //!
-//! Each dial has `ConnectSteps`, which track the time limit of its current step (TCP, TLS or a request of the handshake). A
-//! dial is *accepted* once the peer's operating system has accepted its TCP connection, and *late* if a step then
-//! misses its limit.
+//! Each dial has `ConnectSteps`, which track the time limit of its current step (TCP, TLS or a request of the
+//! handshake). An accepted dial that misses a limit is *late*. Its message fails, but the handshake may continue, so
+//! that the next message need not begin another.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -96,6 +100,7 @@ impl Connections {
         if now < next_dial_at { Some(next_dial_at) } else { None }
     }
 
+    /// Whether a handshake of this duration is slow, after allowing for its round trips to a distant peer.
     fn is_slow(&self, handshake: Duration, connect_timeout: Duration) -> bool {
         handshake >= connect_timeout + CONNECT_TRIPS * self.distance
     }
@@ -116,9 +121,9 @@ impl Pool {
     }
 
     /// Waits for an idle connection, or until a dial may begin. Returns `None` if the time limit in `steps` passes
-    /// first.
+    /// first. `expects` is the node that should be at this address, if the caller knows it.
     ///
-    /// After [`ConnectionChoice::Dial`], the caller must call [`on_dialled`](Self::on_dialled).
+    /// [`ConnectionChoice::Dial`] registers the dial, so the caller must then call [`on_dialled`](Self::on_dialled).
     pub(super) async fn choose_connection(
         &self,
         address: &str,

@@ -8,8 +8,9 @@
 //! 4. It inserts each batch into the memtables and *publishes* it, which lets readers see it.
 //! 5. It calls the `done` callback of each batch.
 //!
-//! Long runs of rows that are copied from other nodes skip step 3 ([`copies`](super::copies)). A crash must not lose a
-//! batch and keep a later one (E7), so the writer logs nothing more until those copies are in tables.
+//! Long runs of rows that are copied from other nodes skip step 3 ([`copies`](super::copies)), and are durable only
+//! after a flush. A crash must not lose a batch and keep a later one (E7). So before it logs the next batch, the writer
+//! flushes those copies (`flush_copies`).
 //!
 //! The other commands start a flush, make a *checkpoint* (a copy of the engine), or cut the log for an *erasure*, which
 //! rewrites the files until they contain no replaced or removed rows.
@@ -58,8 +59,8 @@ pub(super) enum Command {
     Idle,
     /// Flushes the memtables whatever their size, for example because that would free space on the disk.
     Flush,
-    /// The waiting memtables do not fit on the disk. Adds the active memtables to their flush, which makes it smaller,
-    /// because the newer rows replace or remove older ones.
+    /// A flush is stuck because its memtables do not fit on the disk. Adds the active memtables to that flush. This can
+    /// make it smaller, because the newer rows replace or remove older ones.
     ShrinkFlush,
     /// Creates a copy of the engine in this directory, with hard links.
     Checkpoint(PathBuf, Reply<()>),
@@ -141,8 +142,8 @@ impl Writer {
 
     /// Processes the queue until the engine is closed.
     pub(super) fn run(mut self) {
-        // Start a flush if there are many old segments, which it frees, or if the log is damaged (`has_log`), which it
-        // records in the manifest, the file that lists all tables.
+        // Start a flush in two cases. If there are many old segments, the flush frees them. If the log is damaged
+        // (`has_log`), the flush records the damage in the manifest, the file that lists all tables.
         let has_many_segments = self.core.log.closed.lock().len() > SEGMENTS_AT_START_MAX;
         if has_many_segments || self.core.table_set.shared.damages.has_log() {
             self.rotate_memtables();
@@ -225,6 +226,7 @@ impl Writer {
             }
         }
 
+        // The group has left the queue, so callers may queue that much again.
         self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
@@ -256,8 +258,11 @@ impl Writer {
         self.write_record()
     }
 
-    /// Reports that batches which claimed this much disk space have been applied or have failed. From time to time,
-    /// this also measures the free space, which replaces the claims by what the batches have really used.
+    /// Reports that batches which claimed this much disk space have been applied or have failed.
+    ///
+    /// A batch *claims* an estimate of its space when it is accepted, so that the engine never accepts more than fits
+    /// (E8). From time to time this function measures the free space, which replaces the estimates by the space really
+    /// used.
     fn settle_claims(&mut self, claimed_bytes: u64) {
         self.core.space.settle(claimed_bytes);
 
@@ -365,12 +370,13 @@ impl Writer {
         // Wait until the flushes and merges leave room for another set of memtables.
         self.wait_while(Core::blocked_by)?;
 
+        // Old log files are normally reused, and would keep their old records until those are overwritten.
         let first_segment = self.core.log.stop_reusing_files();
         self.log.rotate().map_err(|error| write_error(&error))?;
 
-        // A segment is removed when the tables have reached its last sequence number. But an empty batch leaves no
-        // trace in a memtable, so if the last batch was empty, its segment would stay. In that case, a row without any
-        // effect carries that batch's number into the flush.
+        // A segment is removed when the tables have reached its last sequence number. But an empty batch leaves no row
+        // in a memtable. If the segment ends with the empty batch 50, the flush reaches only 49, and the segment stays.
+        // In that case, a row without any effect carries the number 50 into the flush.
         let last_batch = self.published();
         let last_in_memtables = self.core.table_set.now().memtables.iter().map(|set| set.highest_sequence()).max();
         // Every batch up to `released` is in tables.

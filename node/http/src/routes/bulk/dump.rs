@@ -1,8 +1,16 @@
 //! `GET /v1/kv/{bucket}?values=true`: sends a bucket's keys and values, as JSON lines that `POST /v1/batch` accepts.
 //!
-//! The listing calls [`send`] for each *page*, a run of consecutive keys. `send` reads several keys at a time, each as
-//! a GET would, and sends their lines in the order of the keys. The sizes in the page tell how much memory to reserve
-//! for each read. The page of a group carries most values already, so those keys need no read.
+//! The listing calls [`send`] for each *page*, a run of consecutive keys. `send` reads up to 16 keys at a time, each as
+//! a GET would, and sends their lines in the order of the keys:
+//!
+//! ```text
+//! page:  a  b  |  c  d  e  |  f  g
+//!        done     running     not begun
+//! ```
+//!
+//! The line of `c` comes next, even if `d` is read sooner. The read of `f` begins once there is room, which the
+//! finished reads free. The sizes in the page tell how much memory to reserve for each read. The page of a group
+//! carries most values already, so those keys need no read.
 //!
 //! Watches and index queries use [`read`] to read their keys in the same way.
 
@@ -126,6 +134,7 @@ pub(crate) async fn send(
             selection.clone(),
             form,
         );
+        // `contained` turns a panic into an error, so the task always returns a result.
         let line = rondo_host::spawn(async { contained("a dump", reading).await? });
 
         sender.running_bytes += bytes;
@@ -150,6 +159,7 @@ impl PageSender<'_> {
             // The window is how many bytes of values one request may work on at a time. A single value may exceed it.
             let fits_window =
                 self.running.is_empty() || self.running_bytes + bytes <= state.shared.budget.window() as u64;
+            // `reserve_value` always succeeds if no other read is running, so the loop ends.
             if fits_window
                 && self.running.len() < CONCURRENT_MAX
                 && let Some(memory) = listing.reserve_value(state, bytes, self.running.len())
@@ -166,6 +176,7 @@ impl PageSender<'_> {
         let Some(oldest) = self.running.front_mut() else { return Ok(()) };
         let is_sent_alone = oldest.has_large_siblings;
 
+        // Send the collected lines if there are enough, or before they would have to wait for this read.
         let should_flush = self.unsent.len() >= PIECE_BYTES || is_sent_alone || !oldest.line.is_finished();
         if should_flush && !self.unsent.is_empty() {
             let piece = std::mem::take(&mut self.unsent);
@@ -266,7 +277,8 @@ async fn admit_listed(
     let request = ObjectRequest::of_many(state, client, key.clone(), options).await?;
     let now_us = state.service().wall_us();
 
-    // The page does not tell how many replicas have the object. Assuming none gives a context that is always safe.
+    // The page does not tell how many replicas have reported the object. `acks: 0` makes `withhold_expired` assume that
+    // it was no majority, which is always safe.
     let n = request.bucket.n.get();
     let mut read = ReadAnswer { object: Box::new(object), acks: 0, n, sloppy: false, is_unanimous: false, store: None };
     // Take expired versions out of the context. Another replica may have renewed them, and the client's next write

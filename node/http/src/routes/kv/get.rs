@@ -3,11 +3,16 @@
 //! [`fetch`] asks the coordinator for the key's versions. [`read`] adds admission and builds the [`Reply`], for which
 //! [`versions`] chooses between a value, a list of siblings and an error.
 //!
-//! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first.
-//! This node remembers the keys on which it has met large siblings. Any other key is read without a reservation. If
-//! that read finds large siblings, it fails with [`ReadFailure::NeedsMemory`], and is repeated with a reservation.
+//! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first. But
+//! their size is known only once they have been read. Suppose that a key has 20 siblings of 1 MiB:
 //!
-//! Throughout, `request` is the checked request: the key, its bucket, the options and the client.
+//! 1. The first GET reads without a reservation (`get_plain`). The coordinator gives up when it sees their size, and
+//!    the read fails with [`ReadFailure::NeedsMemory`].
+//! 2. The handler reserves the memory, and reads again (`get_siblings`).
+//! 3. This node remembers the size (`sibling_sizes`), so the next GET of the key begins with step 2.
+//!
+//! Throughout, `request` is the checked request: the key, its bucket, the options and the client. `state.admit` checks
+//! one of the node's overload limits. It returns a 429, or a permit that counts against the limit until it is dropped.
 
 mod versions;
 
@@ -94,6 +99,7 @@ async fn get_plain(
         return Err(ReadFailure::NeedsMemory(siblings));
     }
 
+    // The size of the response is not known yet, so this permit counts an estimate until the body exists.
     let _download_permit = state.admit(Class::Download(request.began()), &request.client)?;
     let reply = read(state, request, request.began(), ExpectedSiblings::default(), format, conditions, timing).await?;
 
@@ -156,6 +162,7 @@ pub(crate) async fn read(
         state.admit(Class::Read(RequestWork { bytes: 0, now, deadline: request.deadline }), &request.client)?;
     let read = fetch_within(state, request, Some(siblings), timing).await;
     let now = state.service().now();
+    // Admission learns from this how fast the node completes reads.
     permit.complete(&read, now);
 
     let sibling_sizes = state.service().sibling_sizes();
@@ -168,8 +175,8 @@ pub(crate) async fn read(
         Err(failure) => return Err(failed(state, failure, request, RequestKind::Read).into()),
     };
 
-    // Without a reservation, the size goes into admission's estimate for ordinary reads. With one, it updates this
-    // node's record of the keys that have large siblings.
+    // Without a reservation, the size goes into the estimate that `Class::Download` uses. With one, it updates this
+    // node's record of the keys that have large siblings, or removes the key from it.
     let bytes = read.object.values_bytes();
     if siblings == ExpectedSiblings::default() {
         state.shared.in_flight.note_read(bytes, &request.client, now);
@@ -192,8 +199,9 @@ async fn reply(
 ) -> Result<Reply, Problem> {
     check_batch_order(request, &read).map_err(|failure| failed(state, failure, request, RequestKind::Read))?;
 
-    // A value that has expired here may have been renewed on a replica that was not read. The client has not seen that
-    // value, so its next write must not replace it. Unless a majority was read, its context omits expired versions.
+    // A value that has expired here may have been renewed on a replica that was not read. The client does not get that
+    // value, so its next write must not replace it. So unless a majority was read, expired versions are taken out of
+    // the client's context.
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, request.context.as_ref());
 
@@ -203,6 +211,7 @@ async fn reply(
     let may_list_much = may_list && bytes > LARGE_JSON_BYTES;
 
     // If the client asks for one JSON field, or for a document's conflicts, `narrow` puts that in place of the value.
+    // That needs a single version, so `only_version` fails with a 404 or a 409 otherwise.
     if !request.document.field.is_empty() || request.document.wants_conflicts {
         let pick = move |request: &ObjectRequest, read: &ReadAnswer| only_version(request, read, now_us).cloned();
 
@@ -304,7 +313,8 @@ pub(crate) fn fetch(
     fetch_within(state, request, None, timing)
 }
 
-/// Like [`fetch`], but fails if the key has larger siblings than the `reserved` ones.
+/// Like [`fetch`], but an ordinary quorum read fails if the key has larger siblings than the `reserved` ones. `None`
+/// means no limit.
 async fn fetch_within(
     state: &HttpState,
     request: &ObjectRequest,

@@ -8,10 +8,16 @@
 //!
 //! A *context token*, the string in `Rondo-Context`, holds a causal context and an attachment. For a document, the
 //! attachment is the *seen fields*: a record of the fields that the client has seen. For any other value, it is
-//! *citations*: the receipts of recent writes. A write with that token stores those receipts, so that its replica still
-//! recognises a retry of a write that it has replaced (V14).
+//! *citations*: copies of the *receipts* by which a key recognises retries of recent writes (V14). The code calls the
+//! attachment `seen_fields` in both cases. Citations solve this problem:
 //!
-//! `request` is the checked request: the key, its bucket, the options and the client.
+//! 1. Ann writes A, which only replica n1 stores, and her response is lost.
+//! 2. Bob reads A, and replaces it with B at n2, which has never had A's receipt.
+//! 3. Ann retries at n2, which would store A again. But Bob's token has cited the receipt, and his write has stored it
+//!    there.
+//!
+//! `request` is the checked request: the key, its bucket, the options and the client. `Box::pin` around a rare step
+//! keeps the future of every other write small. A `mutant` is a deliberate defect for the simulator.
 
 mod renewal;
 
@@ -64,9 +70,11 @@ impl CompletedWrite {
         Self { answer, content: None, warning: None }
     }
 
-    /// Encodes the seen fields for the response to the PUT of a document with these fields.
+    /// Encodes the seen fields for the response to the PUT of a document with these fields. The client has seen the
+    /// stored metadata only if the response returns it.
     async fn seen_fields(&self, state: &HttpState, fields: Fields) -> Vec<u8> {
         let shown_metadata = self.content.as_deref().map(|content| content.metadata.clone()).unwrap_or_default();
+        // The version of the encoding, which all nodes must be able to read.
         let version = seen_fields_version(state);
         let seen = self.answer.context.clone();
         aside(fields.bytes(), move || fields.seen_fields_at(version, &seen, &shown_metadata)).await
@@ -77,7 +85,8 @@ impl CompletedWrite {
 pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Reply, Problem> {
     let Write { request, kind, preferred, .. } = write;
 
-    // In a full bucket, the delete of a missing key stores no tombstone.
+    // A tombstone for a missing key would add a row to a bucket that has reached its quota. So in such a bucket, a
+    // plain delete first reads the key, and stores nothing if it is missing.
     if quota::may_add_tombstone(state, &write)
         && let Some(read) = Box::pin(quota::read_absence(state, request, timing)).await
     {
@@ -92,6 +101,7 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
 
     let written = match carry_out(state, write, timing).await {
         Ok(written) => written,
+        // An increment has found no number. If that is because its field is inside an array, the error should say so.
         Err(problem) if problem.kind() == Kind::NotANumber => {
             return Err(Box::pin(documents::explain_not_a_number(state, request, problem, timing)).await);
         }
@@ -111,8 +121,9 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         Some(fields) => written.seen_fields(state, fields).await,
         None => Vec::new(),
     };
-    // Counters are fields that increments add to. The response to a write does not show their totals, so the token
-    // notes that its context covers increments whose totals it does not record.
+    // A document can have counters, which are fields that increments add to. A read's token records their totals, but
+    // the response to a write does not show them. So the token gets a note that its context covers increments whose
+    // totals it lacks.
     if written.answer.has_counters {
         document::note_counters(&mut seen_fields);
     }
@@ -157,13 +168,17 @@ pub(crate) async fn carry_out(
     }
 
     if let Err(refusal) = quota::check(state, &write) {
+        // The bucket is full. `excuse` returns the refusal, unless the write replaces a known version of a register
+        // with a value that is no larger, as when a lock is renewed.
         Box::pin(quota::excuse(state, &write, refusal, timing)).await?;
     }
 
-    // A conditional write that restores a key from a backup must not replace an application's concurrent write, even an
-    // unconditional one. So `serialize_writes` first routes all of the bucket's writes through the replicas that
-    // evaluate conditions. If the condition still misses a write during a failover, `is_restored` makes the restored
-    // version rank below that write (V17).
+    // A restore from a backup writes each key under a condition, and must not replace what an application writes
+    // meanwhile. Conditions are checked by one replica of the key, and an unconditional write normally bypasses it. So
+    // there are two safeguards:
+    // 1. `serialize_writes` routes all of the bucket's writes through that replica.
+    // 2. If the condition still misses a write during a failover, `is_restored` makes the restored version rank below
+    //    that write (V17).
     let is_conditional = write.change.condition.is_some();
     if is_conditional && request.client.restores(request.key.bucket()) && !request.bucket.is_linearizable() {
         Box::pin(state.service().serialize_writes(request.key.bucket())).await;
@@ -175,8 +190,8 @@ pub(crate) async fn carry_out(
         }
     }
 
-    // These are the ETags in a retry's `If-Match`. If they have been replaced, no attempt of the write can succeed any
-    // more, and the error tells the client that the rejection is final.
+    // For a retry with `If-Match`, keep its ETags, because `send` consumes the write. If the failure shows that they
+    // have been replaced, no attempt can succeed any more, and the error tells the client that the rejection is final.
     let expected_etags = ExpectedETags::of(state, &write);
     let failure = match send(state, write, timing).await? {
         Ok(written) => return Ok(written),
@@ -232,7 +247,8 @@ async fn send(
         // Boxed, so that the future of every other write stays small.
         Box::pin(ttl_guard::write(state, request, change, kind, timing)).await
     } else {
-        // A random id is stored with the version only if the coordinator forwards the write.
+        // Without an `Idempotency-Key`, the version gets no id here (0). The coordinator stores the random one only if
+        // it forwards the write, so that two forwarded attempts count as one write.
         change.metadata.write_id = keyed_id.map_or(0, NonZeroU64::get);
         change.attempt.citations = request_citations(state, request);
 
@@ -268,6 +284,7 @@ fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<Wri
     }
 
     attempt.is_extra = request.has_spare_room && has_frugal_reads(state);
+    // Tell the replicas that the client is restoring this bucket from a backup.
     attempt.is_restore =
         request.client.restores(request.key.bucket()) && cluster_supports(state, ClusterVersion::RESTORED_SIBLINGS);
 }
@@ -289,7 +306,8 @@ pub(crate) fn keyed_attempt(state: &HttpState, request: &ObjectRequest) -> Optio
 
     let age = match idempotency_key.age() {
         Some(age_when_sent) => Some(state.service().age_on_arrival(age_when_sent)),
-        // A retry with `repeats` needs no age. Its context says how far back the key must remember the first attempt.
+        // The retry of an increment can carry `repeats`, the context that the client had before its first attempt. That
+        // says how far back the key must remember, so any age will do to mark the request as a retry.
         None if request.document.repeats.is_some() => Some(Duration::ZERO),
         None => None,
     };

@@ -10,6 +10,18 @@
 //! A row is *hidden* if a newer table has a row with the same key. A *removal* is a row without a value, whose only
 //! purpose is to hide older rows.
 //!
+//! A merge commits in *steps*, so that the disk needs no room for a copy of all its tables. For example, U is merged
+//! into the level below it, which has A, B, C and D:
+//!
+//! ```text
+//! upper level    [------------ U ------------]
+//! target level   [  A  ][  B  ] [  C  ][  D  ]
+//!                '-- step 1 --' '-- step 2 --'
+//! ```
+//!
+//! Step 1 merges A and B with U's rows below the first key of C, and replaces A and B. Step 2 does the rest, and
+//! replaces C, D and U. Between the steps, reads find U's rows in U, which hides their new copies.
+//!
 //! A damaged block makes a compaction fail, until the store has *given up* the damage, and so allowed the engine to
 //! drop the rows that it cannot read. From then on the block is skipped ([`SalvagingReader`]).
 
@@ -104,9 +116,11 @@ fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64
     carry_out(core, keyspace, merge)
 }
 
-/// Merges tables. If a running erasure has yet to clean one of them, the merge does that work too: it becomes
-/// `thorough`, and reads the other tables in its key range to drop every needless row. Otherwise it could carry a
-/// hidden row into a new table, of which the erasure does not know.
+/// Merges tables. If a running erasure has yet to clean one of them, the merge must do that cleaning too.
+///
+/// An ordinary merge sees only its own tables, and keeps a row that some table outside the merge hides. It would carry
+/// that row into a new table, which the erasure never examines. So the merge becomes `thorough`: it also reads the
+/// other tables in its key range, to drop every needless row.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
     if !core.erasing.covers(keyspace, &merge) {
         return merge_in_steps(core, keyspace, merge);
@@ -122,9 +136,7 @@ pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result
     result
 }
 
-/// Merges one key range after another. Each step replaces a few tables of the target level, which frees their space for
-/// the next step. The tables of the upper levels stay until the last step, and until then hide the new copies of their
-/// rows.
+/// Merges one key range after another, and commits each step.
 fn merge_in_steps(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(), EngineError> {
     copy_damaged_files(core, merge.tables());
 
@@ -134,6 +146,8 @@ fn merge_in_steps(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(
     let mut from = merge.tables().map(|table| table.info.first.clone()).min().unwrap_or_default();
 
     loop {
+        // This takes the first tables of the target level out of `merge`. `None` means that the rest fits into one
+        // step.
         let step = merge.take_step(step_bytes(core));
         let mut new_tables = NewTables::new(core, WriteBack::Gently);
         let reader = SalvagingReader::new(core);
@@ -180,10 +194,12 @@ fn rows_of_step<'a>(
 
 /// Compresses only the tables that are likely to last.
 fn codec_of(keyspace: Keyspace, merge: &Merge) -> Codec {
-    // In tiers, the tables of level 1 sink to deeper levels as they are. Otherwise they are soon rewritten.
+    // In the tiered keyspace, tables of level 1 later move to deeper levels unchanged, so they last. In the others,
+    // level 1 is soon rewritten, and tables last from level 2 on.
     let first_lasting_level = if keyspace == TIERED_KEYSPACE { 1 } else { 2 };
 
-    // If the rows were written in the order of their keys, their tables never overlap, and later merges only move them.
+    // If several runs do not overlap at all, the rows are evidently written in key order. Later merges will then only
+    // move the tables, so they last too.
     let will_only_move = merge.sources.len() > 2 && merge.in_key_order().is_some();
 
     if merge.to >= first_lasting_level || will_only_move { Codec::Lz4 } else { Codec::Plain }
@@ -378,7 +394,8 @@ impl<'a> SalvagingReader<'a> {
         let Some(damage) = self.core.table_set.shared.damages.given_up(table.info.id) else { return Err(error) };
 
         // Rows in this key range may now refer to large values that are gone. Record the range, so that later reads do
-        // not report that as new damage. Only objects have such references.
+        // not report that as new damage. `before` limits it to the tables that exist now. Only objects have such
+        // references.
         if damage.keyspace == Keyspace::Objects {
             let last = match damage.last {
                 Some(last) => Vec::from(last),

@@ -2,7 +2,20 @@
 //! The compaction threads carry it out in `background/merges.rs`.
 //!
 //! A *run* is a list of tables in key order whose ranges do not overlap. A row is *hidden* if a newer table has a row
-//! with the same key. A *removal* is a row without a value, whose only purpose is to hide older rows.
+//! with the same key. A *removal* is a row without a value, whose only purpose is to hide older rows. `Levels` is the
+//! tables of one keyspace. Level 0 has the newest tables, which may overlap, and each deeper level is one run.
+//!
+//! For example, `merge_of` plans to merge U from level 1 into level 2:
+//!
+//! ```text
+//! level 0   [--- N ---]                 newer, not taken
+//! level 1      [--- U ---]              sources[0]
+//! level 2   [  A  ][  B  ]  [  C  ]     sources[1] is A and B, which overlap U
+//! level 3        [-- O --]              older, not taken
+//! ```
+//!
+//! Because of O, the merge is not the deepest, and keeps its removals. It also keeps the rows that N hides. A
+//! `thorough` merge consults N as `newer` and O as `older`, and so can drop more.
 
 use std::sync::Arc;
 
@@ -81,6 +94,7 @@ impl Merge {
         }
         let lower = self.sources.last_mut()?;
 
+        // The first count for which one more table would exceed the step.
         let count = (1..lower.len()).find(|&count| total_bytes(&lower[..count + 1]) > step_bytes)?;
         let taken = lower.drain(..count).collect();
         let end_key = lower[0].info.first.clone();
@@ -147,8 +161,9 @@ impl Levels {
         // Go from new tables to old ones, and classify the overlapping tables that the merge does not take: those
         // before its last source are newer, and those after it are older.
         //
-        // This is also right for a table that lies between two sources. It shares no key with a source above it, or the
-        // merge would have taken it (see `merge_of`), so it can only hide rows of the sources below.
+        // A table T in a level between two sources thus counts as newer, although it is older than the upper source.
+        // That does no harm: T shares no key with the upper source, or `merge_of` would have taken it. So T can only
+        // hide rows of the sources below it.
         let mut sources_ahead = merge.tables().count();
         for (level, table) in self.tables_with_levels() {
             if merge.takes(table) {

@@ -9,6 +9,10 @@
 //!
 //! The coordinator delivers hits a *page* at a time, ordered by their *position* in the index. `page.next` is the
 //! position after which the next page begins, and `scope.selection.search` is the query, or `None` in a plain listing.
+//!
+//! For example, a client wants the top 10 scores in a linearizable bucket. One replica reports Ann with 90, another
+//! with 20, and her place in the page rests on the 90. `confirmed` reads her register, finds 20, and moves her beyond
+//! the end of the page. That leaves 9 hits, so `refilled` fetches one more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +79,8 @@ impl ListingRequest {
         let skipped = listed.map_err(|failure| problem_of(&failure, self.options.timeout))?;
 
         match skipped.items.len() {
-            // An empty page that has ended early does not prove that there are none.
+            // The first page has reported skipped keys, and this listing has stopped before it reached one. The count
+            // is a lower bound, so report one.
             0 if skipped.next.is_some() => Ok(Some(1)),
             0 => Ok(None),
             count => Ok(Some(count)),
@@ -83,7 +88,8 @@ impl ListingRequest {
     }
 
     /// Confirms the hits whose registers differ between the replicas. Each is taken out of the page and read as a GET
-    /// would read it. If it still matches, it is put back at the position of its real value.
+    /// would read it. If it still matches, `place` puts it at the position of its real value, or keeps it for a later
+    /// page if that is beyond the end of this one.
     pub(super) async fn confirmed(&self, state: &HttpState, mut page: ListAnswer) -> Result<ListAnswer, Problem> {
         let Some(search) = &self.scope.selection.search else { return Ok(page) };
         let order = self.scope.selection.order;
@@ -116,6 +122,7 @@ impl ListingRequest {
             return page;
         }
 
+        // The limit that the client has asked for, or the default.
         let limit = self.page_limit(Paging::OnePage, 0);
         while let Some(after) = &page.next
             && page.items.len() < limit
@@ -144,9 +151,10 @@ impl ListingRequest {
         Arc::make_mut(progress).add(page, state.service().now());
     }
 
-    /// Forgets the hits so far, and marks the response as not [exact](Self::exact): it may repeat or miss a key. This
-    /// is called when the replicas, which track moved keys only for a while, have forgotten those since the query
-    /// began. Failing instead would make a long export of a busy index impossible.
+    /// Forgets the hits so far, and marks the response as not [exact](Self::exact): it may repeat or miss a key.
+    ///
+    /// Replicas remember only for a while which keys have moved within an index. This is called when they no longer
+    /// know all moves since the query began. Failing instead would make a long export of a busy index impossible.
     pub(super) fn start_over(&self, state: &HttpState) {
         if let Some(progress) = &mut *self.progress.lock() {
             Arc::make_mut(progress).start_over(state.service().now());

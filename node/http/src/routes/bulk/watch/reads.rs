@@ -5,8 +5,14 @@
 //! - for every event, if the client asks for values;
 //! - for an expiry or an entry of the change feed, because the replica that reports it may have missed a later write.
 //!
-//! A read can find later writes than its event. The client then gets the latest state *ahead* of the events for those
-//! writes. The reader remembers that, and skips those events when they arrive.
+//! A read can find later writes than its event, and so get *ahead* of the events:
+//!
+//! 1. A key is written twice, which queues the events 1 and 2.
+//! 2. The read for event 1 finds the second value already. The client gets that, and `sent_ahead` records its context.
+//! 3. That context covers event 2, so the event is skipped, and the record is removed.
+//!
+//! The watch's task calls `read_first_keys` on its queued events, `text` for those whose key was read, and
+//! `note_passed` when it is done with them. A *gap* event has no key, and only says that events may be missing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -32,7 +38,7 @@ use crate::request::retry::retried;
 use crate::routes::bulk::dump::{self, CONCURRENT_MAX};
 use crate::state::HttpState;
 
-/// The maximum number of keys in [`KeyReader::sent_ahead`].
+/// The maximum number of keys in [`KeyReader::sent_ahead`]. Beyond it, the client may get the same state twice.
 const AHEAD_MAX: usize = 1_024;
 
 /// The result of reading each key: its object, and the permit for the memory that the object takes.
@@ -91,8 +97,8 @@ pub(super) struct KeyReader {
     pub(super) sent_ahead: HashMap<String, CausalContext>,
     /// Whether the watch is limited to one group.
     pub(super) is_of_group: bool,
-    /// Whether the watch has to do without the bucket's change feed for now. The writes of its events then need not be
-    /// on a majority of the replicas.
+    /// Whether the bucket has a change feed, but the watch cannot follow it for now. Its events may then report writes
+    /// that no majority of the replicas has, and its reads are those of a watch without a feed.
     pub(super) is_provisional: bool,
 }
 
@@ -112,9 +118,10 @@ impl KeyReader {
         let mut reads = JoinSet::new();
 
         for (name, size) in sizes {
-            // In two cases the read is told which writes it must find. A watch that follows the change feed
-            // (`is_settled`) gets each entry only once, so a stale read would never be corrected. And a read within a
-            // group may lack a majority, and so miss the writes.
+            // In two cases the read is given the writes of the events, and must find them:
+            // - The watch follows the change feed (`is_settled`). It gets each entry only once, so a stale read would
+            //   never be corrected.
+            // - The watch is on a group. Its read may make do with less than a majority, which could miss the writes.
             let must_find_reported = options.is_settled || self.is_of_group;
             let reported = if must_find_reported { Some(reported_writes(name, &events[..count])) } else { None };
 
@@ -129,6 +136,7 @@ impl KeyReader {
                 Ok((object, memory))
             };
             reads.spawn(rondo_host::task(async {
+                // `contained` turns a panic into an error for this key.
                 let result = contained("a watch", read).await.unwrap_or_else(|panicked| Err(panicked.into()));
                 (name, result)
             }));
@@ -181,7 +189,8 @@ impl KeyReader {
         }
     }
 
-    /// The text of an event whose key was read. `None` if it would tell the client nothing new.
+    /// The text of an event whose key was read, or `None` if it would tell the client nothing new. Records the state as
+    /// sent. If the read has failed, the text has the event's own summary and the error.
     pub(super) async fn text(&mut self, event: &Arc<WatchEvent>, reads: &ReadResults) -> Option<Bytes> {
         if self.was_sent(event) {
             return None;
@@ -281,7 +290,8 @@ fn reported_writes(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
 /// Whether readers really lose a value at `at_us`. `reported` is the object of the replica that reports the expiry, and
 /// `read` is what a read of the key has found since.
 fn has_expired(reported: &Object, read: &Object, at_us: u64, conflict: Conflict) -> bool {
-    // The expiry of a version that readers never got, such as one that lost to a later writer, changes nothing.
+    // The ETag must change at that time. It does not if readers never got the version, such as one that lost to a later
+    // writer.
     let was_shown = reported.etag(at_us.saturating_sub(1), conflict) != reported.etag(at_us, conflict);
 
     // The version must not have been replaced: either the read still finds it, or the key has been reaped since. A

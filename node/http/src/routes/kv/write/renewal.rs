@@ -7,10 +7,17 @@
 //! During an upgrade from a release without such renewals, the value is written as a new version instead, which can
 //! conflict with a concurrent write. A document is not renewed here: its renewal is a patch that changes no field.
 //!
-//! A retry can be refused because of its own first attempt: if that set a short TTL, the value may have expired since.
-//! So before a renewal is refused, the key's receipts are searched for an earlier attempt that succeeded.
+//! A retry needs care, because its first attempt may have changed what it finds:
 //!
-//! A version's *name* is the dot by which clients know it. `request` is the checked request.
+//! 1. A renewal sets a TTL of 1 s, and its response is lost.
+//! 2. The value expires.
+//! 3. The retry finds no value, and would get a 404, although the renewal has succeeded.
+//!
+//! So before a renewal is refused, the key's *receipts*, its records of recent writes, are searched for an earlier
+//! attempt.
+//!
+//! A version's *name* is the dot from which its ETag is made. It stays the same when a register's leader writes the
+//! version again. The *evaluator* is the replica that checks the condition. `request` is the checked request.
 
 use std::time::Duration;
 
@@ -55,8 +62,8 @@ pub(super) async fn renew(
     while state.service().now() < request.deadline {
         let read = match get::fetch(state, &request, timing).await {
             Ok(read) => read,
-            // The read must see the write that came in between (see the end of the loop), but that write is still in
-            // its coordinator's queue.
+            // The previous pass has lost against another write, and this read must include that write
+            // (`request.context`). It cannot yet, because the write is still in its coordinator's queue.
             Err(Failure::ContextNotReached) if has_met_other_write => {
                 tokio::time::sleep(READ_RETRY_PAUSE).await;
                 continue;
@@ -76,27 +83,30 @@ pub(super) async fn renew(
         upload_permit.grow_to(version.value.as_ref().map_or(0, Bytes::len))?;
         let change = write_back(&write.change, version, unchanged);
 
+        // False only during an upgrade, when the value is written as a new version.
         let keeps_version_name = change.renews();
-        // `follows` is true if the version was written no later than the receipt's attempt.
+        // `follows` is true if the version was written no later than the earlier attempt. Otherwise another write has
+        // come since.
         let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.follows(version));
 
         match send(state, Write { request: &request, change, ..write }, timing).await? {
-            // The first attempt renewed a version that a later write has replaced, so the TTL that it set is gone.
+            // This is a retry, and a later write has replaced the version that the first attempt renewed. The TTL that
+            // it set is gone, so the response reports no expiry time.
             Ok(CompletedWrite { answer, .. }) if was_replaced_since_first_attempt => {
                 return Ok(CompletedWrite::of(WriteAnswer { expires_us: 0, ..answer }));
             }
             Ok(mut written) => {
-                // Report the version's name, from which the client's ETag is made. The answer may lack it: if the
-                // replica has recognised a retry, it may have replaced that version meanwhile.
+                // The client's ETag is made from this dot, and must be that of the renewed version. The answer can have
+                // another dot, if the replica has recognised a retry and no longer has that version.
                 if keeps_version_name {
                     written.answer.dot = version.name();
                 }
                 return Ok(written);
             }
             Err(Failure::ConditionFailed { etag, context, .. }) => {
-                // The evaluator is the replica that checked the condition. If it disagrees with this node only on
-                // whether a version has expired, check again by its clock, and return any refusal (such as a 404).
-                // Otherwise the loop would repeat until the clocks agree.
+                // The condition can fail without any other write: the value has expired by the evaluator's clock, but
+                // not by this node's. The loop would then repeat until the clocks agree. So check again at the
+                // evaluator's time, and return the refusal (such as a 404) that this gives.
                 if let Some(evaluator_us) = time_of_evaluator(&request, &read, etag.as_ref(), &context) {
                     version_to_renew(&request, &read, client_condition, evaluator_us)?;
                 }
@@ -149,6 +159,7 @@ fn write_back(requested: &Change, version: &Sibling, unchanged: Condition) -> Bo
     let Sibling { value, metadata, .. } = version.clone();
     Box::new(Change {
         value,
+        // The replica fills in both times.
         metadata: Metadata { modified_us: 0, expires_us: 0, ..metadata },
         condition: Some(unchanged),
         // The condition names the version to replace. With the client's context, that version could remain as a
@@ -160,9 +171,9 @@ fn write_back(requested: &Change, version: &Sibling, unchanged: Condition) -> Bo
 
 /// Infers the time on the clock of the replica that evaluated the condition, if clock skew is why the condition failed.
 ///
-/// The evaluator has reported its `etag` and its `context`. If it knows the same writes as the read but has found a
-/// different ETag, the two nodes disagree on whether a version has expired. The result is then a time, just before or
-/// at an expiry, at which the object has the evaluator's ETag.
+/// For example, the value expires at 10:00:00, this node's clock shows 09:59:59, and the evaluator reports no `etag`.
+/// Its `context` shows that it knows the same writes as the read, so only the expiry can explain that. The function
+/// tries the times just before and at each expiry, and returns 10:00:00, at which the object has no ETag either.
 fn time_of_evaluator(
     request: &ObjectRequest,
     read: &ReadAnswer,
