@@ -3,6 +3,9 @@
 //! 1. [`Node::start`] takes the data directory and the ports, migrates old data, and starts the server and the workers.
 //! 2. [`Node::run`] joins the cluster. The main thread accepts connections and passes them to the worker threads.
 //! 3. After a stop signal, or when the node has left its cluster, [`Node::run`] drains the node and closes the server.
+//!
+//! The `Server` has the store, the membership and the background work, and knows nothing of HTTP. This file connects it
+//! to the HTTP layer. The *drain* here is the orderly end of all connections at shutdown, not `rondo drain`.
 
 use std::error::Error;
 use std::pin::pin;
@@ -81,7 +84,7 @@ impl Node {
             pod::listen_on_ipv6_if_needed(pod, &mut settings);
         }
 
-        // The premises are the node's secrets, its data directory and its ports.
+        // This takes the node's secrets, its data directory and its ports.
         let premises = HostResources::take(&settings)?;
         // A member keeps the name with which it joined, whatever the settings say. `identify` also fails if the data
         // directory is a copy of a running member's.
@@ -97,6 +100,7 @@ impl Node {
 
         let metrics = Arc::new(Metrics::new());
         let http = SharedHttpState::new(&settings, log, metrics.clone());
+        // Convert a data directory of an earlier format, if this is one.
         crate::migration::run(&premises, &settings, &http, tls.as_deref()).await?;
 
         // The server takes the settings, so the ones that are needed afterwards are copied.
@@ -113,15 +117,20 @@ impl Node {
         let requests = Box::new(move || http_for_requests.requests());
         let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
 
+        // Register health checks: for data that an earlier membership has left in the directory, for another replica on
+        // the same machine, for logs and traces that do not get out, and for certificates that expire soon.
         checks::add_set_aside(&server, &name, &data_dir);
         checks::add_machine(&server);
         checks::add_exports(&server, &metrics, &name);
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
 
-        // A *drain* is the orderly end of all connections at shutdown. It has three stages, each with a signal:
-        // `clients` (clients are sent away, and the peer port closes), `peers` (their idle connections end), and
-        // `listeners` (the client port closes).
+        // The drain has three stages, each with a signal:
+        //
+        // 1. `clients`: clients are sent away, and the peer port closes.
+        // 2. `peers`: the idle connections of peers end.
+        // 3. `listeners`: the client port closes.
         let drain = DrainSignals::default();
+        // Each worker thread calls this function once, for its own service for clients and its own server for peers.
         let make_services = server.worker();
         let http_for_workers = http.clone();
         let workers = WorkerThreads::start(worker_count, tls.clone(), &drain, move || {
@@ -154,6 +163,7 @@ impl Node {
         let was_told_to_stop = tokio::select! {
             () = signals.wait() => true,
             ended = &mut membership => match ended? {
+                // The node has passed its data on and left, so it stops without a signal.
                 MembershipEnd::Left => false,
                 // The node was removed while it was away, so it joins again as a new node. Both `restart_as` calls
                 // replace the process with a new one, and return only if that fails.
@@ -174,7 +184,10 @@ impl Node {
             }
 
             tracing::info!("draining");
+            // The node reports that it is not ready, hands its conditional writes over to other replicas, and tells its
+            // peers that it stops. That needs the peer port, so it comes first.
             server.drain().await;
+            // This gives the three signals in turn, and waits for the connections to end.
             drain_node(&drain, &open).await;
             Ok::<_, ServerError>(())
         };

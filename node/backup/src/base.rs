@@ -3,7 +3,11 @@
 //! A restore needs the whole *chain*: the backup, its base, that one's base and so on. The new backup is a full one,
 //! and starts a new chain, if the requested base is unusable or if its chain should not grow further.
 //!
+//! For example, Monday's backup is a full one, Tuesday's builds on it, and Wednesday's on Tuesday's. If nothing changed
+//! on Wednesday, that backup has no rows of its own, and Thursday's builds directly on Tuesday's.
+//!
 //! Each stored backup is described by its `Manifest`, and `catalogue` lists the backups that are stored so far.
+//! `catalogue.chain(name)` returns the manifests of a chain, the newest first.
 
 use rondo_api::backup::Gaps;
 
@@ -46,8 +50,8 @@ pub(crate) async fn choose<S: Source>(
         return Ok(None);
     }
 
-    // A backup *shares* a partition that is the same as in its base, and stores no files for it. One that shares all
-    // partitions is skipped, so that it does not lengthen the chain.
+    // A backup *shares* a partition that is the same as in its base, and stores no files for it. A backup that shares
+    // all its partitions is dropped from the chain. The first one that remains is the actual base.
     let partitions = 0..manifest.partitions;
     let mut chain = catalogue.chain(&manifest.name)?;
     chain.retain(|backup| partitions.clone().any(|partition| !backup.shares(partition)));
@@ -56,8 +60,9 @@ pub(crate) async fn choose<S: Source>(
 
     let Some(why) = why_chain_ends(manifest, chain_length, options) else { return Ok(Some(base)) };
 
-    // If nothing has changed, the new backup will not count towards the chain, so the full backup can wait. The survey
-    // finds that out: it fetches each partition's Merkle root from the cluster, to compare with that in the base.
+    // The chain should end. But if nothing has changed, the new backup will not count towards it, so the full backup
+    // can wait, even for a chain of exactly `CHAIN_MAX`. The survey finds that out: it fetches a digest of each
+    // partition from the cluster, to compare with that in the base.
     let survey = Survey::take(source, options, gaps).await?;
     let is_unchanged = partitions.clone().all(|partition| survey.is_unchanged(&base, partition));
     if is_unchanged && chain_length <= CHAIN_MAX {
@@ -86,6 +91,7 @@ async fn why_unusable(
     catalogue: &StoredBackups,
     options: &CopyOptions,
 ) -> Result<Option<String>, Error> {
+    // A backup of this cluster has the cluster's number of partitions, or a divisor of it.
     if manifest.cluster != options.cluster || !options.allows_partitions(manifest.partitions) {
         return Ok(Some("is from another cluster".into()));
     }
@@ -93,8 +99,9 @@ async fn why_unusable(
         return Ok(Some("has different encryption settings".into()));
     }
 
-    // The verifier skips the files that its ledger lists as intact. Expiring a share of the ledger's entries makes each
-    // run read some of those files again, so that later damage is found.
+    // The verifier keeps a *ledger* of the data that it has found intact, and does not read that again. This makes it
+    // forget the part that has gone unchecked for longest. So each run rereads a little, and later damage is found in
+    // the end.
     verifier.ledger.expire_share(&catalogue.chain(&manifest.name).unwrap_or_default());
 
     let damage = verifier.damage(catalogue, &manifest.name, options.depth).await?;
@@ -106,6 +113,7 @@ fn why_chain_ends(base: &Manifest, chain_length: usize, options: &CopyOptions) -
     if chain_length >= CHAIN_MAX {
         return Some("the chain of incremental backups has reached its maximum length");
     }
+    // `fitting` is the number of partitions that a full backup of the present data would get.
     if options.fitting_partitions().is_some_and(|fitting| fitting / base.partitions >= GROWTH_MAX) {
         return Some("the data has grown considerably");
     }

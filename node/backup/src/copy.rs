@@ -2,12 +2,22 @@
 //!
 //! 1. Choose the *base*: an earlier backup whose rows need not be copied again (`base.rs`).
 //! 2. Begin a backup, or continue an interrupted one that had the same options.
-//! 3. If the cluster uses transactions, take a snapshot of its linearizable buckets (`snapshot.rs`).
-//! 4. *Survey* the partitions: a replica of each catches up, and reports a digest of its rows (`survey.rs`).
-//! 5. Copy the partitions whose digests differ from the base's (`workers.rs`).
+//! 3. If the cluster has ever had a transaction, take a snapshot of its linearizable buckets (`snapshot.rs`).
+//! 4. *Survey* the partitions: one replica of each catches up with the others, and reports a digest of its rows
+//!    (`survey.rs`).
+//! 5. Copy the partitions whose digests differ from the base's (`workers.rs`). The others are *shared* with the base,
+//!    and get no files.
 //! 6. Decide whether the backup may contain half of a transaction, and write the manifest (`writer.rs`).
 //!
-//! A backup can be made while regions are unreachable. Its *gaps* then say which buckets and writes it lacks.
+//! Half of a transaction comes about like this: the backup copies key `a`, a transaction moves 10 from `a` to `b`, and
+//! the backup copies `b`. A snapshot prevents that. Without one, the *witness* compares the members' transaction
+//! activity before and after the copy, which can show that no transaction ran in between.
+//!
+//! A backup can be made while regions are unreachable. Its *gaps* then say which buckets it lacks entirely, and of
+//! which regions it lacks the latest writes.
+//!
+//! A backup has partitions of its own, each of which covers one or more of the cluster's. `catalogue` here is the list
+//! of the stored backups, not the cluster's catalogue.
 
 mod workers;
 
@@ -45,8 +55,8 @@ pub struct CopyOptions {
     /// The number of the cluster's partitions.
     pub partitions: u16,
 
-    /// Whether the cluster version supports surveys. The cluster then cannot go back to a release before backup format
-    /// 3, so the backup may leave out unchanged partitions, and choose its own number of partitions.
+    /// Whether the cluster version supports surveys. Only then may the backup leave out unchanged partitions, and
+    /// choose its own number of partitions. That needs backup format 3, which every release of such a cluster can read.
     pub has_surveys: bool,
 
     /// The approximate size of the cluster's data, if it is known. It determines the backup's number of partitions.
@@ -58,7 +68,7 @@ pub struct CopyOptions {
     /// The backup to build on, if it is usable. `None` makes a full backup.
     pub since: Option<Since>,
 
-    /// How closely that backup is checked.
+    /// How closely the base is checked for damage before it is used.
     pub depth: Depth,
 
     /// The public keys to encrypt to. `None`: nothing is encrypted.
@@ -106,17 +116,21 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
         witness.settle(source).await?;
     }
 
+    // A continued backup already has some partitions. Report their values as progress. `missing` lists the partitions
+    // that have no files yet.
     source.copied(writer.live());
     let is_continued = writer.missing().len() < usize::from(writer.partitions());
-    // A partition that has not changed is *shared* with the base. These counts begin as the base's totals, and the
-    // workers subtract each partition that has changed.
+    // The manifest needs the number and size of the values in the shared partitions, which are not read. These counts
+    // begin as the base's totals, and the workers subtract each partition that has changed.
     let shared_counts = Mutex::new(base_manifest.map(counts_by_bucket).unwrap_or_default());
+    // The workers note here what the copied pages show about transactions.
     let page_flags = PageFlags::default();
 
     let copy_partitions = async {
         // The survey follows the snapshot, so that the replicas catch up with everything in the snapshot.
         let mut survey = Survey::take(source, &options, &gaps).await?;
         if let Some(snapshot) = &snapshot {
+            // Discard the digests that may not describe the snapshot. Their partitions then count as changed.
             survey.limit_to(snapshot, &gaps);
         }
 
@@ -139,6 +153,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
         };
         workers.run(source, &gaps.absent_regions).await
     };
+    // The snapshot expires unless it is renewed. This renews it during the copy, and then releases it.
     snapshot::keep_during(source, snapshot.as_ref(), copy_partitions).await?;
 
     witness.end(source).await?;
@@ -190,11 +205,14 @@ async fn check_target<S: Source>(
         "choose another location or, if that cluster is permanently gone, run `rondo backup` once with --take-over"
     };
 
+    // Besides failing, report the problem so that the cluster shows it.
     source.found(Finding::Foreign);
     let why = format!("this location holds another cluster's backups ({}); {advice}", latest.cluster);
     Err(Error::Target { target: target.to_string(), why }.into())
 }
 
+/// The properties that the backup has from its start. An interrupted backup is continued only if they match. An
+/// incremental backup must have the partitions of its base.
 fn new_plan(base: Option<&Manifest>, options: &CopyOptions, gaps: &Gaps) -> Plan {
     let partitions = match base {
         Some(base) => base.partitions,
@@ -268,8 +286,8 @@ fn counts_by_bucket(manifest: &Manifest) -> BTreeMap<String, LiveCount> {
     manifest.buckets.iter().map(|(name, bucket)| (name.clone(), bucket.live)).collect()
 }
 
-/// Returns what the manifest takes over from the base for the partitions that were left out as unchanged. `counts` are
-/// the live values in those partitions. Returns `None` if the cluster version does not allow leaving any out.
+/// Returns the counts of the live values in the shared partitions, by bucket, for the manifest. `counts` is what the
+/// workers have left of the base's totals. Returns `None` if the cluster version does not allow sharing.
 fn shared_buckets(
     counts: BTreeMap<String, LiveCount>,
     writer: &BackupWriter,
@@ -279,6 +297,7 @@ fn shared_buckets(
         return None;
     }
 
+    // The workers have finished, so the partitions that are still `missing` are the shared ones.
     let has_copied_all_partitions = writer.missing().is_empty();
     if has_copied_all_partitions {
         return Some(BTreeMap::new());
@@ -356,6 +375,7 @@ impl TransactionEvidence {
             return Some(Transactions::MaybeSplit);
         }
 
+        // `Whole` if the witness can rule out that a transaction ran during the copy.
         Some(witness.verdict())
     }
 }

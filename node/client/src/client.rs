@@ -1,8 +1,16 @@
 //! The [`Client`] type, the settings of each clone, and the methods that send a raw [`Request`].
 //!
 //! The typed calls, such as `get` and `put`, are in `calls/`. An *endpoint* is an address that the program has
-//! configured: a node or a proxy. For each request, an `Attempts` tries node after node, until it has an `Answer`
-//! (a raw HTTP response) or gives up.
+//! configured: a node or a proxy. For each request, an `Attempts` tries node after node, until it has an `Answer` (a
+//! raw HTTP response) or gives up. To *hedge* is to send a late request to a second node while the first attempt is
+//! still running.
+//!
+//! | method | for a request that | returns |
+//! |---|---|---|
+//! | `send` | is safe to retry | the response, with any status |
+//! | `open` | is safe to retry | the lines of a successful response |
+//! | `send_once`, `send_once_waiting` | must not be applied twice | the response, with any status |
+//! | `open_once` | must not be applied twice | the lines of a successful response |
 
 pub(crate) mod builder;
 
@@ -160,8 +168,8 @@ impl Client {
     pub async fn send(&self, request: &Request) -> Result<Answer> {
         let mut attempts = Attempts::new(self, request);
 
-        // An `Answer` cannot say that another attempt may have been applied. So if one attempt of a hedged write is
-        // rejected, wait for the outcome of the other.
+        // One attempt of a hedged write can be rejected while the other is applied. Returning the rejection would hide
+        // that, because an `Answer` is only one response. So wait for the outcome of the other attempt.
         attempts.settings.needs_certainty |= request.is_write;
 
         attempts.send(request).await
@@ -177,8 +185,9 @@ impl Client {
     /// if that has an error status.
     ///
     /// The client moves on to the next endpoint only if the attempt has certainly changed nothing, or if the request is
-    /// a PUT, PATCH or DELETE of a key. Once an attempt has an unknown outcome, that is the result unless a later one
-    /// succeeds. No endpoint is tried twice, and the attempt timeout is the only time limit.
+    /// a PUT, PATCH or DELETE of a key, whose retry the nodes recognise by its `Idempotency-Key`. Once an attempt has
+    /// an unknown outcome, that is the result unless a later one succeeds. No endpoint is tried twice, and the attempt
+    /// timeout is the only time limit.
     pub async fn send_once(&self, request: &Request) -> Result<Answer> {
         let client = self.with_settings(RetrySettings { hedge_after: None, ..self.settings });
         client.send_once_waiting(request, Duration::ZERO).await
@@ -190,6 +199,8 @@ impl Client {
     pub async fn send_once_waiting(&self, request: &Request, wait: Duration) -> Result<Answer> {
         let mut attempts = Attempts::once(self, request, wait);
 
+        // An error status comes back as `Err` here. `explain_failure` picks the most telling of all failed attempts,
+        // and returns `Ok` with its response if it had one.
         match attempts.send_expecting_success(request).await {
             Ok(answer) => Ok(answer),
             Err(error) => attempts.explain_failure(error),
@@ -204,6 +215,7 @@ impl Client {
         match attempts.open(request).await {
             Ok(lines) => Ok(lines),
             Err(error) => {
+                // This is the response with the most telling error status, never a success.
                 let answer = attempts.explain_failure(error)?;
                 Err(answer.error())
             }
@@ -230,6 +242,7 @@ impl Client {
 
         // A clone with a preferred endpoint forgets failures after a while, so that it returns to that endpoint.
         let still_counts = |failure: &Instant| self.preferred_endpoint.is_none() || failure.elapsed() < AVOIDED_FOR;
+        // `None` sorts first, and the sort is stable, so the preferred endpoint stays first unless it has failed.
         order.sort_by_key(|&index| failed_at[index].filter(still_counts));
         order
     }

@@ -1,19 +1,27 @@
 //! Narrows a violation down to a few operations that contradict each other.
 //!
-//! `check` calls [`find`] when its search is stuck or has failed. `find` works on *parts*, which are excerpts of the
-//! history that allow every order that the whole allows. So if a part is *impossible*, that is, it has no valid order,
-//! then so is the history. There are three stages, each of which searches many parts:
+//! `check` calls [`find`] when its search for a valid order is stuck or has failed. Out of thousands of operations on a
+//! key, the result might be just these: "write 1", then "write 2", and then "read returns 1".
+//!
+//! Each operation is a *step*. It is *certain* if it must have happened, and *optional* if it may have, like a write
+//! that timed out. Time is counted in *moments*: the begins and ends of the operations, numbered in order.
+//!
+//! `find` searches *parts*. `history.between(from, until)` is the part with the steps of that time span. It makes the
+//! steps that cross its edges optional, and may start from any state that the earlier steps could have left. So a part
+//! is never stricter than the history: if it is *impossible*, that is, it has no valid order, then so is the history.
+//!
+//! There are three stages, each of which searches many parts. A *budget* limits the work, and each search subtracts
+//! what it has used.
 //!
 //! 1. Widen a window around the moment at which the search is stuck, until the part in it is impossible.
 //! 2. Tighten both ends of that window by bisection.
-//! 3. Each operation is a *step*, which is either *certain* (it must happen) or *optional*. Make as many steps optional
-//!    as the contradiction allows. Those that stay certain are the result.
+//! 3. Make as many steps optional as the contradiction allows. Those that stay certain are the result.
 
 use crate::part::Part;
 use crate::search::{Outcome, Search};
 use crate::step::{Moment, Step};
 
-/// How many moments the first window extends to either side. A moment is the begin or the end of an operation.
+/// How many moments the first window extends to either side.
 const FIRST_RADIUS: Moment = 8;
 
 /// The search budget of stages 2 and 3 together.
@@ -56,8 +64,9 @@ fn find_window<'a>(
         let from = around.saturating_sub(radius);
         let until = around.saturating_add(radius);
 
-        // The simplified history, which lacks the conditions "exists" and "is not", comes first because it is much
-        // easier to search.
+        // The simplified history drops the conditions "the key exists" and "its value is not x", which many states
+        // satisfy. That only allows more orders, so a contradiction in it is real. It is tried first because it is much
+        // easier to search. It is `None` if there are no such conditions.
         for history in simplified.into_iter().chain([whole]) {
             // One search may use half of the budget, and gives back what it leaves.
             let mut share = budget / 2;
@@ -80,6 +89,7 @@ fn tighten(window: &Window<'_>, budget: &mut u64) -> Part {
     let history = window.history;
     let mut is_impossible_between = |from, until| is_impossible(&history.between(from, until), budget);
 
+    // First move the end as early as possible, and then the start as late as possible.
     let until = bisect(window.from, window.until, |until| is_impossible_between(window.from, until));
     let length = bisect(0, until - window.from, |length| is_impossible_between(until - length, until));
     history.between(until - length, until)
@@ -120,7 +130,8 @@ fn relax_steps(part: &mut Part, budget: &mut u64) {
 fn relax_chunk(part: &mut Part, start: usize, size: usize, budget: &mut u64) -> usize {
     let end = part.steps.len().min(start + size);
 
-    // Steps without an effect are removed, so the chunk may get shorter.
+    // An optional step that changes nothing, such as a read, is useless. `into_optional` drops it, so the chunk may get
+    // shorter.
     let relaxed: Vec<Step> = part.steps[start..end].iter().filter_map(|step| step.into_optional()).collect();
     let relaxed_end = start + relaxed.len();
     let original: Vec<Step> = part.steps.splice(start..end, relaxed).collect();
@@ -135,6 +146,7 @@ fn relax_chunk(part: &mut Part, start: usize, size: usize, budget: &mut u64) -> 
     relaxed_end
 }
 
+/// Whether the part is proven to have no valid order. Also false if the budget runs out first.
 fn is_impossible(part: &Part, budget: &mut u64) -> bool {
     Search::new(part).run(budget) == Outcome::Impossible
 }

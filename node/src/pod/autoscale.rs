@@ -8,6 +8,9 @@
 //! - It keeps the zones even where one new pod would not help. With N = 3 and three zones, each zone holds all the
 //!   data, so a fourth pod relieves only its own zone. The node then resizes the StatefulSet itself, in steps of 3.
 //!
+//! In the second case the autoscaler still takes the first step up, from 3 pods to 4, and the node rounds that up to 6.
+//! The autoscaler may not scale down. The node does that itself, from 6 to 3, once the load would fit on 3 pods.
+//!
 //! Kubernetes calls the pods of a StatefulSet its "replicas". This file says *pods*, to avoid confusion.
 
 use std::collections::BTreeSet;
@@ -60,9 +63,10 @@ impl PodAgent {
             _ => None,
         };
 
-        // Scaling pauses around a move. But growing is allowed while a member is down: the move may then never end, and
-        // the remaining members need help most.
+        // Scaling pauses during a move and for a minute after it.
         let has_moved_recently = self.data_moved_at.lock().is_some_and(|at| at.elapsed() < MOVE_VISIBLE_FOR);
+        // But growing is allowed while a member is down: the move may then never end, and the remaining members need
+        // help most.
         let can_grow = !has_moved_recently || scaling.members.iter().any(|member| member.is_down);
         // `scaling.can_shrink()` requires that enough members would remain, that none is down or leaving, and that the
         // previous scale-down is complete.
@@ -70,14 +74,16 @@ impl PodAgent {
             !has_moved_recently && scaling.can_shrink() && self.data_fits_on(scaling, pods.saturating_sub(1)).await;
 
         // The autoscaler would make the zones uneven, so a node that resizes the set also does all the shrinking.
-        // `api.ensure` sets the given fields of an existing Kubernetes object.
         let autoscaler_may_shrink = can_shrink && zones.is_none();
         let behavior = json!({"scaleUp": policy(can_grow), "scaleDown": policy(autoscaler_may_shrink)});
+        // `ensure` sets the given fields of an existing Kubernetes object. The autoscaler has the name of the set.
         api.ensure(Kind::HorizontalPodAutoscaler, set, &json!({"spec": {"behavior": behavior}})).await?;
 
         let Some(zones) = zones else { return Ok(None) };
+        // This extracts the autoscaler's limits and its view of the load from its JSON.
         let Some(autoscaler) = Autoscaler::read(&object) else { return Ok(None) };
-        // `resize` picks a multiple of `zones` that suits the load, but not below the members that the region needs.
+        // `resize` returns `Down` if the load fits on the next lower multiple of `zones`, and otherwise `Up` if the
+        // zones are uneven. It stays within the autoscaler's limits, and keeps the members that the region needs.
         match autoscaler.resize(pods, zones, scaling.members_needed as u32) {
             Some(Resize::Up(target)) => self.scale_to(target).await?,
             Some(Resize::Down(target)) if can_shrink && self.data_fits_on(scaling, target).await => {
@@ -92,7 +98,7 @@ impl PodAgent {
         Ok(None)
     }
 
-    /// Whether the data would fit on this many pods.
+    /// Whether the data would fit on this many pods. Kubernetes removes those with the highest ordinals.
     async fn data_fits_on(&self, scaling: &Scaling, pods: u32) -> bool {
         let first_removed = scaling.set.first_ordinal() + pods;
         self.check_space_without(first_removed).await.is_ok()
@@ -109,7 +115,8 @@ impl PodAgent {
         let pods = members.filter(|member| self.pod.ordinal_of(&member.name).is_some());
         let zones = BTreeSet::from_iter(pods.map(|member| &member.zone)).len();
 
-        // `in_force` lists every replication factor that some bucket has.
+        // `in_force` lists every N that some bucket has. `must_grow_together` is true if adding pods to one zone after
+        // another has a step that does not relieve the busiest member.
         for n in self.service.buckets().in_force() {
             if let Some(replicas_in_region) = topology.replicas_in(region, n)
                 && must_grow_together(zones, replicas_in_region)

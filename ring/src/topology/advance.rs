@@ -4,16 +4,25 @@
 //! [`Topology::advance`], and proposes the result to the voters. It keeps no state of its own, so any other voter can
 //! take over.
 //!
-//! A partition moves from its old replicas to its new ones in four [phases](Phase). Each new replica, a *receiver*,
-//! copies the data from old replicas, its *sources*. A *handover* here is one receiver with its sources, an
-//! [`IncomingReplica`].
+//! The partitions move from the layout `current` to the layout `next`, each in four [phases](Phase). Each new replica,
+//! a *receiver*, copies the data from old replicas, its *sources*. A *handover* here is one receiver with its sources,
+//! an [`IncomingReplica`]. For example, when D takes the place of C:
 //!
-//! 1. `Old` becomes `Filling` when the receivers and sources are up, and the receivers have room for another copy.
-//! 2. `Filling` becomes `Filled` when every receiver has a complete copy.
-//! 3. `Filled` becomes `New` when every source has installed the topology in which the partition became `Filled`.
+//! ```text
+//! phase     reads   writes            ends when
+//! Old       A B C   A B C             the receiver and the sources are up, and D has room for another copy
+//! Filling   A B C   A B C and A B D   D has a complete copy
+//! Filled    A B D   A B C and A B D   the sources have installed this phase, and so refuse older reads
+//! New       A B D   A B D
+//! ```
 //!
-//! Reads ask the old replicas up to `Filling`, and the new ones from `Filled` on. In both of these phases, writes need
-//! both sets. A partition's *fence*, `since`, is the epoch that last changed who serves it.
+//! A partition's *fence*, `since`, is the epoch that last changed who serves it. Replicas refuse the requests that were
+//! planned before it.
+//!
+//! A move must not wait for a region that a bucket does not use. With the replica slots `eu=3 us=3`, a bucket with N =
+//! 3 has no replicas in `us`. For a receiver in `eu`, `us` is then a *later* region, and only the sources in `eu` are
+//! *essential*. Copying waits only for those. If `us` is down, the partition stays `Filled`, but goes *ahead* to `New`
+//! for the buckets with an N of up to 3. The map `ahead` records that N (T11).
 //!
 //! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`). A leaving or lost member is
 //! *released*, which drops it from the topology, once it is no longer a replica. All other members are *normal*.
@@ -46,12 +55,13 @@ pub struct TopologyFacts {
     pub complete: BTreeSet<PartitionCopied>,
     /// The buckets that may need a resize. `before` is the N with which each was created, and `after` the requested N.
     pub factors: BTreeMap<String, Replication>,
-    /// The buckets in `factors` that were created with the [default N](super::FirstN::Default), if the default has ever
-    /// changed.
+    /// The buckets in `factors` that were created with the [default N](super::FirstN::Default), and not with one of
+    /// their own. Empty unless the default has ever changed.
     pub began_with_default: BTreeSet<String>,
     /// Every N that a bucket has. No change may give up a majority of a key's replicas in any such bucket.
     pub factors_in_force: BTreeSet<ReplicationFactor>,
-    /// For each member, the [resize](Topology::shedding) after which it has removed the rows that it no longer stores.
+    /// For each member, the last [resize](Topology::shedding) for which it has removed the rows that a lower N has
+    /// taken from it. A resize is identified by an epoch.
     pub shed: BTreeMap<NodeId, Epoch>,
 }
 
@@ -101,8 +111,8 @@ impl Topology {
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
     /// moves, whose layout is balanced and spread over the zones.
     pub fn advance(&self, facts: &TopologyFacts) -> Option<Self> {
-        // When replica slots move to other regions, the voters follow only after the data. `should_voters_move` says
-        // whether that time has come.
+        // There is nothing to do unless a change is requested, a move is under way or due, or the voters must change.
+        // They must after replica slots have moved to other regions, once the data has followed.
         let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.should_voters_move(&facts.down);
         if facts.changes.is_empty() && is_at_rest {
             return None;
@@ -135,6 +145,7 @@ impl Topology {
         if is_membership_changed || new.should_voters_move(&facts.down) {
             new.choose_voters(&facts.down);
         }
+        // `may_release` asks the old topology, `self`, because only that can have been installed by the member.
         new.release_members(|member| self.may_release(member, facts));
 
         if new == *self {
@@ -142,6 +153,7 @@ impl Topology {
         }
 
         new.requested_by = if new.has_same_membership(self) { String::new() } else { facts.requested_by.clone() };
+        // `None` only if the epochs are used up.
         let epoch = self.epoch.next_version()?;
         Some(new.with_epoch_and_fences(self, epoch))
     }
@@ -169,10 +181,11 @@ impl Topology {
     /// Carries out the requested changes that are allowed.
     fn apply_requested_changes(&mut self, facts: &TopologyFacts) {
         for change in departures_last(&facts.changes) {
-            // New replica slots need every region with slots, and a majority of the future voters, to be up
-            // (`check_reach`). Declaring a member lost needs that member to be down.
+            // Some changes have to wait for the right members to be up or down.
             let is_possible_now = match change {
+                // Every region with slots, and a majority of the future voters, must be up.
                 Change::Regions(places) => self.check_reach(places, &facts.down).is_ok(),
+                // A member can be declared lost only while it is down.
                 Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
                 _ => true,
             };
@@ -198,8 +211,7 @@ impl Topology {
     }
 
     fn try_end_filling(&mut self, partition: PartitionId, facts: &TopologyFacts) {
-        // `essential_handovers` leaves out the sources in a *later* region, whose replica slots come after those of the
-        // receiver's region. The copy does not wait for them, because buckets with a small N have no replicas there.
+        // These are the handovers without their sources in later regions.
         let handovers = self.essential_handovers(partition);
 
         // If a source or receiver has gone down, the partition goes back to `Old`. Its writes then no longer depend on
@@ -216,8 +228,8 @@ impl Topology {
         }
     }
 
-    /// Ends `Filled` once the sources have installed that phase. Until then they could still answer reads, so writes
-    /// must continue to reach them.
+    /// Ends `Filled` once the sources have installed the topology in which it began, `since`. Until then they could
+    /// still answer reads that were planned for the old replicas, so writes must continue to reach them.
     fn try_end_filled(&mut self, partition: PartitionId, facts: &TopologyFacts) {
         let since = self.since[usize::from(partition.0)];
         let have_sources_installed = |handovers: &[IncomingReplica]| {
@@ -230,8 +242,8 @@ impl Topology {
             return;
         }
 
-        // If only sources in a later region are missing, and one of them is down, the buckets that have no replicas in
-        // that region go ahead to `New` (T11, see `later_regions.rs`).
+        // Only sources in a later region may be missing. If one of them is down, the buckets that have no replicas
+        // there go ahead to `New`. `n` is the greatest N of those buckets.
         if !self.ahead.contains_key(&partition)
             && have_sources_installed(&self.essential_handovers(partition))
             && let Some(n) = self.n_that_can_go_ahead(partition, &facts.down)
@@ -240,8 +252,8 @@ impl Topology {
         }
     }
 
-    /// Whether the moves must be planned again: all of them have ended, or one has ended at a node that has begun to
-    /// leave or was lost in the meantime.
+    /// Whether `plan_moves` must run again. If all moves have ended, it makes `next` the current layout. If a move has
+    /// ended at a node that has meanwhile begun to leave or was lost, it moves that partition on.
     fn needs_new_plan(&self) -> bool {
         let Some(next) = &self.next else { return false };
 
@@ -265,8 +277,8 @@ impl Topology {
                 continue;
             }
 
-            // This is only a shortcut. Handovers take long to compute, and the driver comes here ten times a second for
-            // each partition that waits.
+            // Skip the partition if all its new replicas are at the highest limit. The check below would do so too, but
+            // handovers take long to compute, and this runs ten times a second for each partition that waits.
             let new_replicas = self.goal().replicas(partition);
             if new_replicas.iter().all(|replica| count_of(&filling, *replica) >= Self::FILLING_MAX) {
                 continue;

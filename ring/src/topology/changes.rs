@@ -6,8 +6,12 @@
 //!
 //! To *give up* a member is to declare it lost, along with its data. A member that *leaves* passes its data on first.
 //!
-//! A member that is neither leaving nor lost is *normal*. `places` holds the number of replica slots of each region,
-//! and is empty in a cluster without regions.
+//! A member that is neither leaving nor lost is *normal*.
+//!
+//! Each bucket has its own N, but all share one layout. `self.n` is the layout's N, the greatest of all buckets, and a
+//! bucket with a smaller N uses the first replicas of each list. `self.places` holds the number of replica slots of
+//! each region, such as `eu=3 us=2`, and is empty in a cluster without regions. A member's `zone` includes its region:
+//! `zone_within` strips the region, and `full_zone` adds it.
 
 use std::collections::BTreeSet;
 
@@ -164,6 +168,9 @@ impl Topology {
 
     /// Refuses to give up a member if one of its partitions would then have lost a majority of its replicas. `factors`
     /// has the N of every bucket. The members that `earlier` requests give up count as lost too.
+    ///
+    /// For example, take a partition with the replicas A, B and C. If A is already lost, B cannot be given up: a write
+    /// that only those two have acknowledged would be gone.
     pub fn check_majorities<'a>(
         &self,
         earlier: impl IntoIterator<Item = &'a Change>,
@@ -182,6 +189,7 @@ impl Topology {
         given_up.insert(member.id);
 
         for &n in factors {
+            // While a partition moves, the replicas that count are those that reads ask.
             let replica_sets = self.partitions().map(|partition| self.placement(partition, n).read_set());
             let partitions = replica_sets.filter(|replicas| self.loses_majority(replicas, member, &given_up)).count();
             if partitions > 0 {
@@ -221,21 +229,25 @@ impl Topology {
                 self.member(*id).is_none_or(|member| zone_within(&member.zone) == zone_within(zone))
             }
             Change::Regions(places) => self.places == *places,
-            // `layout_n_for` raises `n` as far as needed for the buckets whose N has been changed, or is changing.
+            // The layout's N cannot fall below that of a bucket which is being resized, or has been. `layout_n_for`
+            // raises `n` accordingly.
             Change::Replicas(n) => self.n == self.layout_n_for(*n),
         }
     }
 
-    /// Returns the change with which a new node becomes a member. If a member with the same name is down, the node
-    /// replaces that member. The node is refused if the two are in different regions.
+    /// Returns the change with which a new node becomes a member.
+    ///
+    /// That is `Replace` if a member with the same name is down and in the same region, and otherwise `Join`. A `Join`
+    /// is refused as `NameTaken` if there is such a namesake.
     pub fn admission(&self, new: TopologyMember, is_down: impl Fn(NodeId) -> bool) -> Result<Change, ChangeRefused> {
         let namesake = self
             .members
             .iter()
             .find(|member| member.role != Role::Lost && member.name == new.name && member.id != new.id);
-        // A node without a region gets that of its namesake, or the cluster's only one. A region that is probably a
-        // mistake is refused: one other than the namesake's, or one that differs from a known region only in case.
+        // A node without a region gets that of its namesake, or the cluster's only one.
         let new = self.with_implied_region(new, namesake);
+        // A region that is probably a mistake is refused: one other than the namesake's, or one that differs from a
+        // known region only in case.
         self.check_region_is_intended(&new, namesake)?;
 
         let change = match namesake {
@@ -276,8 +288,8 @@ impl Topology {
         match change {
             Change::Regions(places) => self.check_slots_filled(&members, places)?,
             _ if !self.places.is_empty() => self.check_slots_filled(&members, &self.places)?,
-            // If the greatest N is being lowered, use the lower N. Otherwise there could be a deadlock: the removal
-            // would be refused until N is lower, and N cannot fall while a replica is dead.
+            // If a resize is lowering the greatest N, say from 5 to 3, three members are enough. Otherwise there could
+            // be a deadlock: the removal would wait for the resize, which cannot end while a replica is dead.
             Change::Remove(_) => self.check_member_count(&members, self.n_after_resize())?,
             _ => self.check_member_count(&members, self.n)?,
         }
@@ -311,7 +323,8 @@ impl Topology {
         Ok(())
     }
 
-    /// Refuses a change that leaves fewer than N members with data. A cluster that is smaller than N can only grow.
+    /// Refuses a change that reduces the number of normal members to less than N. Other changes are allowed even in a
+    /// cluster that is already smaller than N.
     fn check_member_count(&self, members_after: &[TopologyMember], n: ReplicationFactor) -> Result<(), ChangeRefused> {
         let count_normal = |members: &[TopologyMember]| members.iter().filter(|member| member.is_normal()).count();
         let remain = count_normal(members_after);

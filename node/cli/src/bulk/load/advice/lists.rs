@@ -3,8 +3,17 @@
 //! A guess is a JSON Pointer for `--records`, such as `/data/users` for `{"data":{"users":[…]}}`. The code measures the
 //! arrays and objects at the start of the file, and looks for *lists*: those in which every value looks like a record.
 //!
-//! A file can have several top-level values, or *documents*. If it is a single object without a field such as `id` or
-//! `key`, as in the example, that object is taken for a *wrapper* around the records.
+//! A file can have several top-level values, or *documents*. Together they are the *root*. If the root is a single
+//! object without a field such as `id` or `key`, it is taken for a *wrapper* around the records. There are three kinds
+//! of guesses:
+//!
+//! | file | guess | the records are |
+//! |---|---|---|
+//! | `{"users":[{…},{…}]}` | `--records /users` | the values in that list |
+//! | `{"ann":{…},"bob":{…}}` | `--records ''` | the members of the root |
+//! | `{"id":1} {"id":2}` | no flag (`whole_file`) | as the loader finds them by default |
+//!
+//! The caller tries each guess on a sample of the file, to find flags that it can suggest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -35,7 +44,8 @@ pub(super) struct ListGuess {
     /// Whether the list is an object, so that its records have names.
     pub(super) is_object: bool,
 
-    /// False if this is more likely to be a part of a record, or to wrap the records.
+    /// False if this is more likely to be a part of a record, or to wrap the records. The caller then tries it only as
+    /// a fallback.
     pub(super) is_likely: bool,
 }
 
@@ -63,7 +73,7 @@ struct Shape {
     /// Whether its first member is named `0`, like a row number.
     is_numbered: bool,
 
-    /// How often the pointer occurs in the sample.
+    /// How often the pointer occurs in the sample: at most once in each document.
     occurrences: usize,
 
     /// The number of values directly inside it.
@@ -80,6 +90,7 @@ struct Shape {
 type Shapes = BTreeMap<String, Shape>;
 
 impl Shape {
+    /// Whether it has values, and all of them look like records.
     fn is_list(&self) -> bool {
         self.records > 0 && self.records == self.values
     }
@@ -146,14 +157,17 @@ pub(super) fn find(sample: &Sample, given: Option<&str>) -> Vec<ListGuess> {
     let lists = ranked_lists(&shapes, root);
     let mut guesses = Vec::new();
     for (pointer, shape) in lists.iter().take(TRIED_LISTS_MAX) {
-        // A list inside an array that makes up more than three quarters of the file is hardly a part of a record.
+        // A list is likely if it is in a wrapper, or if the user has passed `--records` and so expects a nested list.
+        // Otherwise it is probably a field of a record, unless it is inside an array and makes up more than three
+        // quarters of the file.
         let fills_the_file = shape.is_in_array && 4 * shape.bytes > 3 * root.bytes;
         let is_likely = root.is_wrapper() || given.is_some() || fills_the_file;
         guesses.push(ListGuess::at(pointer, shape, is_likely));
     }
 
     if root.is_wrapper() {
-        // The supposed wrapper may also map keys to values, or be a single record.
+        // The supposed wrapper may itself map keys to values, which is the empty pointer. Or it may be a single record,
+        // which is likely if none of its lists has more than one value.
         let has_only_short_lists = lists.iter().all(|(_, shape)| shape.records == 1);
         guesses.push(ListGuess::at("", root, true));
         guesses.push(ListGuess::whole_file(has_only_short_lists));
@@ -185,6 +199,9 @@ fn ranked_lists<'a>(shapes: &'a Shapes, root: &Shape) -> Vec<(&'a String, &'a Sh
 }
 
 /// Walks through a sample, and records the shape of each array and object that is within the limits.
+///
+/// `walker.next()` stops at the start of the next value. The loop then either enters that value, or skips all of it.
+/// `value.is_member` is true inside an object, and false inside an array.
 fn measure(mut walker: Walker, shapes: &mut Shapes) -> Result<(), FatalReadError> {
     // The pointers of the arrays and objects around the current value, outermost first.
     let mut open: Vec<String> = Vec::new();

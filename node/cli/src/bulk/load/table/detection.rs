@@ -4,7 +4,16 @@
 //! candidate that names the key (the columns of `--key`, or else `key`) and at least one other column. The rows above
 //! it are titles, such as "Price list". If the choice is ambiguous, the file is rejected.
 //!
-//! Every candidate has the type `Header`. Its `names` are the row's cells, and `named()` leaves out the empty ones.
+//! ```text
+//! line   text         split at `,`   split at `;`
+//! 1      Price list   [Price list]   [Price list]
+//! 2      key;price    [key;price]    [key] [price]   <- the header
+//! 3      tea;3,50     [tea;3] [50]   [tea] [3,50]
+//! ```
+//!
+//! Every candidate has the type `Header`, even if it is a title or a record. Its `names` are the row's cells, and
+//! `named()` leaves out the empty ones. `leading_unnamed` counts the empty cells at its start. In `ReadOptions`, `key`,
+//! `value` and `columns` are the flags of those names, and are empty or `None` if not given.
 //!
 //! pandas and R write an *index*, a label for each row, into leading columns without a name, as in the header
 //! `,city,price`. These columns get a name here, unless they only number the rows.
@@ -64,8 +73,9 @@ pub(super) fn find_header(start: &[u8], options: &ReadOptions) -> Result<Header,
         return header_from_flag(&options.columns, &candidates);
     }
 
-    // With `--key index`, no row names the key, because the index column gets its name only here. In that case, guess
-    // the header by its width, which also names that column.
+    // With `--key index`, no row of the file names the key, because the index column has no name there.
+    // `header_by_width` chooses a row without looking at the key, and names its index columns. That row is the header
+    // if it then names the key.
     let header = if !candidates.iter().any(|row| names_key(row, options))
         && let Some(header) = header_by_width(&candidates)
         && names_key(&header, options)
@@ -127,6 +137,8 @@ fn header_by_key(start: &[u8], candidates: &[Header], options: &ReadOptions) -> 
         return Err(explain_missing_header(start, candidates, options));
     };
 
+    // Another candidate that names the key, with different cells: the same line split at another delimiter, or a later
+    // line.
     let alternative = matching.find(|other| other.names != first.names);
     let ambiguous = |what: String| Err(FatalReadError { line: first.line, what });
 
@@ -171,6 +183,9 @@ fn may_be_title_of(row: &Header, later: &Header) -> bool {
 
 /// Whether `row` may be a record that happens to contain the name of the key, because rows at least as wide are right
 /// above it.
+///
+/// For example, in a table with the header `word,meaning`, the record `key,opens a lock` would otherwise be taken for
+/// the header.
 fn may_be_record(row: &Header, candidates: &[Header], options: &ReadOptions) -> bool {
     let is_as_wide = |other: &Header| other.delimiter == row.delimiter && other.named().count() >= row.named().count();
     let has_wide_row_above =
@@ -180,7 +195,8 @@ fn may_be_record(row: &Header, candidates: &[Header], options: &ReadOptions) -> 
         return has_wide_row_above(1);
     }
 
-    // If the user has named the key, a single such row passes as a title.
+    // With `--key`, the user has confirmed the name, so one wide row above is accepted as a title. It takes two to
+    // raise doubt.
     has_wide_row_above(1) && has_wide_row_above(2)
 }
 
