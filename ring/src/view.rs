@@ -3,12 +3,14 @@
 //! The coordinator knows the membership only through a [`View`]. A view is immutable. When the topology or a member's
 //! health changes, the server replaces the view as a whole.
 //!
-//! While a partition moves, it has two sets of replicas, the old and the new one. Reads use one set, and writes need
-//! both. [`View::placement`] returns them as the *read set* and the *other set*, and the methods after it answer common
-//! questions about them.
+//! While a partition moves, it has two sets of replicas, such as the old `[a, b, c]` and the new `[a, b, d]`. Writes
+//! need a quorum of both. Reads use the old set until d has copied the data, and then the new one. [`View::placement`]
+//! returns the set that reads use as the *read set*, and the second one as the *other set*. The methods after it answer
+//! common questions about them.
 //!
-//! The argument `n` of these methods is a bucket's N, or a `Replication`: its N before and after a *resize*, which
-//! changes N. A token is the hash of a key.
+//! The argument `n` of these methods is a bucket's N, of which `View::replication` tells the present value. It can be a
+//! plain number, or a `Replication`: a pair of the N before and after a *resize*, which are equal unless the bucket's N
+//! is being changed. A token is the hash of a key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -197,7 +199,8 @@ impl View {
         self.partitions().partition_of(token)
     }
 
-    /// A bucket's present N. `first` is the N with which it was created, and which a resize may have changed since.
+    /// A bucket's present N. The bucket's properties only have `first`, the N with which it was created. The topology
+    /// records any resize since then.
     pub fn replication(&self, bucket: &str, first: impl Into<FirstN>) -> Replication {
         self.topology.replication(bucket, first)
     }
@@ -218,14 +221,14 @@ impl View {
         self.placement(token, n).read_set()
     }
 
-    /// The replicas of a token to which a late write, such as a hint, can be delivered. There may be none for a while.
+    /// The replicas of a token to which a hint can be delivered without being lost in a move. There may be none for a
+    /// while.
     pub fn lasting_replicas(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
         let replicas = placement.read_set().iter().copied();
 
-        // In the phase `Filling`, reads use the old replicas while the new ones copy the partition from them. The copy
-        // may already be past this key, so a write to an old replica that is about to leave would be lost with it. Only
-        // the replicas that are in both sets qualify.
+        // In the phase `Filling`, d copies the partition from c, and may already be past this key. A hint that went
+        // only to c would then be lost when c drops the partition. So only the replicas that are in both sets qualify.
         match placement.other_set() {
             Some(new_replicas) if placement.phase == Phase::Filling => {
                 replicas.filter(|replica| new_replicas.contains(replica)).collect()
@@ -247,7 +250,8 @@ impl View {
 
     /// Whether this node may be a replica of a key, before or after a move.
     pub fn may_hold(&self, bucket: &str, token: Token) -> bool {
-        // The node may not know the bucket properties yet, so it assumes the greatest N that a bucket can have.
+        // The node may not know the bucket properties yet. So it assumes that the bucket was created with
+        // `topology.n()`, the greatest N that a bucket can have.
         let n = self.replication(bucket, self.topology.n());
         self.placement(token, n).takes_writes(self.this)
     }

@@ -2,9 +2,15 @@
 //!
 //! To recognise a retry, a key keeps a *receipt* of each recent write. A busy key has no room for all of them. So the
 //! client sends its writes in *series*, one write of a series at a time. The header `Idempotency-Series: NAME:12` tells
-//! the nodes that writes 1 to 11 of that series will not be retried.
+//! the nodes that writes 1 to 11 of that series will not be retried, so their receipts can go early.
 //!
-//! `Attempts` takes a series for each write, and gives it back afterwards.
+//! The client's retry loop takes an idle series for each write, and gives it back afterwards. For example, with writes
+//! to one key:
+//!
+//! 1. The first write creates the series A, but is sent without the header.
+//! 2. The next two writes are `A:1` and `A:2`.
+//! 3. Another write begins while `A:2` is in progress. It creates the series B, and is `B:1`.
+//! 4. `A:2` has to be retried. That ends A, and the next write is `B:2`.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -73,8 +79,8 @@ impl IdleSeries {
             return idle;
         }
 
-        // The first write of a pool may be the only one. It is sent outside any series, which protects it better in a
-        // network partition.
+        // The first write of a pool may be the only one, and a series gains nothing without a second write. It is sent
+        // outside any series, so its receipt is never dropped early.
         let number = if is_first_write { UNNUMBERED } else { 1 };
         let random_name = RandomState::new().hash_one(0);
 

@@ -1,16 +1,31 @@
 //! Decides which operations the search for a linearizable order tries next.
 //!
 //! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
-//! *effect*. It is *open* from its begin to its end. A *configuration* is the key's state, and the steps that have
-//! happened.
+//! *effect*. `write a` has no guard, and sets the state to a. `read a` requires the state a, and has no effect; such a
+//! step is a *witness* of a. A step is *open* from its begin to its end. A *certain* step must happen, and an
+//! *optional* one need not. An *endless* step is an optional one that got no response, and so stays open.
 //!
-//! The search calls [`successors`] when it reaches the end of a step that has not happened yet, the *ending step*. That
-//! step must happen now, but other open steps may have to come before it. A *move* lets one open step with an effect
-//! happen. The rules M1 to M6 discard most moves; the header of `search.rs` says why each is safe.
+//! The search follows the history in time. Its *configuration* is the key's state, and the steps that have happened. It
+//! calls [`successors`] when it reaches the end of a step that has not happened yet, the *ending step*. That step must
+//! happen now, but other open steps may have to come before it. A *move* lets one open step with an effect happen.
 //!
-//! A *witness* of a state is a step without an effect whose guard accepts that state, such as a read of it. A *certain*
-//! step must happen, and an *optional* one need not. An *endless* step is an optional one that got no response, and so
-//! stays open.
+//! Trying every move would take exponential time. These rules skip the moves that cannot lead to anything new (the
+//! search has a rule M5 too, which is not applied here):
+//!
+//! - M1: A witness happens as soon as the key has its state, because it changes nothing for the others.
+//! - M2: Of two steps that lead from here to the same state, only the one that ends first is tried, if the other can
+//!   take its place later.
+//! - M3: A write is *finished* if no step that begins later depends on its value. It needs no move of its own, unless
+//!   the ending step needs it. It *rides along* with the next write without a guard: it happens, with its witnesses,
+//!   directly before that write, which hides its value.
+//! - M4: An optional step is tried only if some step's guard accepts its result. Otherwise it makes no difference.
+//! - M6: A move is dropped if it leaves a state that a certain step still requires, and to which no step leads back.
+//!
+//! For example, `write a`, `read a` and `write b` are open, nothing later reads a, and `write b` ends. The only move is
+//! `write b`. The finished `write a` and its witness ride along, so all three are done, and the state is b.
+//!
+//! `Lookahead` has precomputed facts about the steps that begin later. Among them is a write's *chain*: the write and
+//! the steps that must directly follow it in every order, such as `write a` and the only `compare-and-set a to c`.
 
 use std::collections::BTreeMap;
 
@@ -52,10 +67,8 @@ struct WaitingStep<'a> {
 
     step: &'a Step,
 
-    /// Whether it is a *finished write*: it has no guard, every step that can see its value has begun, and no step with
-    /// a guard can replace that value. Such a write *rides along* with any other write without a guard: it happens
-    /// directly before that one, which hides it (M3). For example, an open `write a` that no read returns can go
-    /// directly before any `write b`, so the search need not try other places for it.
+    /// Whether it is a *finished write* (M3): it has no guard, every step that can see its value has begun, and no step
+    /// with a guard can replace that value, apart from those in its chain.
     is_finished_write: bool,
 }
 
@@ -99,9 +112,10 @@ pub(crate) fn successors(position: &Position<'_>, from: &Configuration) -> Vec<C
 struct Moves<'a> {
     position: &'a Position<'a>,
     from: &'a Configuration,
+    /// The open steps that have not happened in `from`, without the endless ones.
     waiting: Vec<WaitingStep<'a>>,
 
-    /// The steps that are done once all finished writes have ridden along.
+    /// The slots of the steps that are done once all finished writes have ridden along. Most moves need this same set.
     done_with_all_riders: Slots,
 }
 
@@ -154,15 +168,18 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Returns the configuration after a step, or `None` if the step is impossible or another one comes first. The
-    /// caller still has to record that the step itself has happened.
+    /// Returns the configuration after a step, its riders (M3) and its witnesses (M1). Returns `None` if the step's
+    /// guard rejects the present state, or if another step comes first (M2).
+    ///
+    /// `not_riding` is the step's own index if it is a finished write. The caller still has to record that the step
+    /// itself has happened.
     fn apply(&self, step: &Step, not_riding: Option<usize>) -> Option<Configuration> {
         let state = step.apply(self.from.state)?;
         if self.waiting.iter().any(|other| self.comes_first(other, step)) {
             return None;
         }
 
-        // Only a step without a guard takes riders, because they change the state before it.
+        // Riders change the state directly before the step. So only a step without a guard can take them.
         let mut done = match (step.guard, not_riding) {
             (Guard::Anything, None) => self.done_with_all_riders.clone(),
             (Guard::Anything, Some(_)) => self.done_with_riders(not_riding),
@@ -180,7 +197,7 @@ impl<'a> Moves<'a> {
             return false;
         }
 
-        // A step that ends later has more time to wait.
+        // Only a step that ends earlier comes first. If `other` ends later, it has more time to wait than `step`.
         if other.step.end >= step.end {
             return false;
         }
@@ -323,7 +340,8 @@ impl<'a> Moves<'a> {
         self.waiting.iter().filter(|waiting| !next.done.contains(waiting.slot)).map(|waiting| waiting.step)
     }
 
-    /// Returns one endless step of each kind of which more have begun than have happened.
+    /// Returns one endless step of each kind of which more have begun than have happened. A kind's number is the index
+    /// of its first step.
     fn unused_endless_steps(&self) -> impl Iterator<Item = (EndlessKind, &'a Step)> {
         let begun = self.position.open.endless.iter();
         let unused = begun.filter(|&(&kind, &count)| self.from.used_endless.of(kind) < count);

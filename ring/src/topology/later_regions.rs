@@ -1,20 +1,23 @@
 //! Lets a node replace a lost member while another region is unreachable (invariant T11 in `lib.rs`).
 //!
-//! The new replica of a partition, the *receiver*, copies from all other replicas, its *sources*, because any of them
-//! may have the last copy of a write. Some sources can be in a *later* region: one whose replica slots come after those
-//! of the receiver's region. A bucket with a small N has no replicas there, so it must not wait for that region.
+//! The new replica of a partition, the *receiver*, normally copies from all other replicas, its *sources*, because any
+//! of them may have the last copy of a write. A *handover* is one receiver with its sources, an `IncomingReplica`.
 //!
-//! Take the slots `eu=3 us=3`, with a receiver in `eu`, and `us` cut off. The partition's [phases](super::Phase) are:
+//! Suppose that a partition's replicas are `[e1, e2, e3, u1, u2, u3]`, three in `eu` and then three in `us`. A bucket
+//! uses the first N of them. e1 is lost, e4 replaces it, and `us` is cut off. For e4, `us` is a *later* region, because
+//! its slots come after those of `eu`. Buckets with an N of up to 3 have no replicas there, and should not have to wait
+//! for it. So the move passes through its [phases](super::Phase) like this:
 //!
-//! 1. In `Filling`, the receiver copies from `eu`, and marks the partition as one that may lack writes. Its responses
-//!    to reads count for buckets with an N of up to 3. For the other buckets, they count only after a refill from `us`,
-//!    as with a node that starts from an old disk.
-//! 2. The partition becomes `Filled` for all buckets: reads ask the new replicas, and writes need both sets.
-//! 3. Once `eu` has installed that topology, the partition *goes ahead* to `New` for the small buckets. The others stay
-//!    `Filled` until `us` has installed it too. Otherwise `us` and the lost member, if it is still running, could
-//!    answer a read that misses a write to the new replicas.
+//! 1. `Filling`: e4 copies only from e2 and e3. That is all that the small buckets need. For the large buckets, its
+//!    responses to reads do not count until it has been refilled from `us`.
+//! 2. `Filled`: in all buckets, reads ask the new replicas, and writes need a quorum of both the old and the new ones.
+//! 3. `New`: once `eu` has installed the topology of step 2, the small buckets *go ahead*, and use only the new
+//!    replicas.
 //!
-//! A *handover* here is one receiver with its sources, an `IncomingReplica`.
+//! The large buckets stay `Filled` until `us` has installed that topology too. Until then, `us` and e1, which may still
+//! be running, can answer a read as the old replicas. That read would miss a write that only the new ones have.
+//!
+//! This file finds the later sources (u1 to u3), and the greatest N that does without them (3).
 
 use std::collections::BTreeSet;
 
@@ -28,15 +31,15 @@ use crate::view::NodeList;
 pub struct LaterSources {
     /// The sources in later regions. The handover has at least one other source.
     pub nodes: NodeList,
-    /// The greatest N of the buckets that have no replicas among these nodes.
+    /// The greatest N of the buckets that have no replicas in the later regions: the number of slots before them.
     pub n_without: ReplicationFactor,
 }
 
 impl Topology {
     /// The sources in later regions, for which the receiver need not wait. `None` if it must wait for all sources.
     pub fn later_sources(&self, partition: PartitionId, handover: &IncomingReplica) -> Option<LaterSources> {
-        // The receiver needs all sources below cluster version 9 (`ABSENT_REGIONS`), while a bucket's N is changing,
-        // and if the move adds or removes a slot or puts one into another region.
+        // The receiver needs all sources in three cases: the cluster version is below 9 (`ABSENT_REGIONS`), a bucket's
+        // N is changing, or the move changes which regions have the partition's slots.
         if self.version < ClusterVersion::ABSENT_REGIONS || self.is_resizing() || self.changes_regions(partition) {
             return None;
         }

@@ -12,11 +12,17 @@
 //! | `Filled` | new | old, and new |
 //! | `New` | new | new |
 //!
-//! A *resize*, which changes the N of a bucket, is such a move too. A `Replication` holds the N `before` and `after`
-//! it.
+//! A bucket uses the first N nodes of the partition's list of replicas. A *resize*, which changes a bucket's N, is a
+//! move too. So `n` is a `Replication`: the N `before` and `after`, which are equal if there is no resize.
 //!
-//! The second job of this file is to say who copies from whom in `Filling`. Each new replica, a *receiver*, copies from
-//! one or more old replicas, its *sources*. A *handover* here is one receiver with its sources, an `IncomingReplica`.
+//! The second job of this file is to say who copies from whom in `Filling`. A *receiver* copies from one or more old
+//! replicas, its *sources*. A *handover* is one receiver with its sources, an `IncomingReplica`. For example:
+//!
+//! - `[a, b, c]` becomes `[a, b, d]`. d takes the place of c, and copies from c alone, so every write keeps its number
+//!   of copies. If c is lost, d copies from a and b.
+//! - `[a, b, c]` grows to `[a, b, c, d]`. d copies from a, b and c, so no more replicas lack a write than before.
+//! - `[a, b, c]` shrinks to `[a, b]`. A write may be on b and c only, or with W=1 on c alone. So a and b are both
+//!   receivers, and each copies from the two others.
 
 use std::fmt;
 
@@ -44,7 +50,8 @@ pub struct IncomingReplica {
 pub struct Placement<'a> {
     /// How far the partition has moved.
     pub phase: Phase,
-    /// The epoch that last changed who serves the partition: its fence.
+    /// The epoch of the last topology that changed who serves the partition. A replica refuses requests that were
+    /// planned with an earlier one, because they may use the wrong replicas.
     pub since: Epoch,
     /// The N of the bucket before and after the move of this partition.
     pub n: Replication,
@@ -148,8 +155,8 @@ impl<'a> Placement<'a> {
         layout.preference_list(self.partition)
     }
 
-    /// Whether a replica that stays may also be a receiver in this move, and ask for rows. That can happen if the
-    /// bucket gets fewer replicas, or another N.
+    /// Whether a node that already is a replica of this bucket may have to copy its rows from the others in this move.
+    /// That can happen if the number of replicas shrinks, or if a resize changes it.
     pub fn may_fill_old_replicas(&self) -> bool {
         self.shrinks() || self.is_resized()
     }
@@ -212,13 +219,12 @@ impl<'a> Placement<'a> {
 
     /// Returns who copies the data of this bucket from whom in this move, whatever its phase.
     ///
-    /// Usually each new replica takes over from one node of its region that stops being a replica. A replica that only
+    /// Usually each new replica copies from the one node of its region that stops being a replica. A replica that only
     /// gets another slot copies nothing.
     ///
-    /// If the number of replicas changes, a quorum after the move need not overlap with one before it. So the receivers
-    /// copy from all old replicas. If the set grows, only the new replicas are receivers, which is enough to ensure
-    /// that no more replicas lack a write than before. If it shrinks, all remaining replicas are receivers. The same
-    /// holds for the replicas in each region.
+    /// If the number of replicas changes, in total or in a region, a quorum after the move need not overlap with one
+    /// before it. So the receivers copy from all old replicas. If the set grows, the receivers are the added replicas.
+    /// If it shrinks, they are all replicas of the new set.
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = IncomingReplica> + use<'a> {
         let placement = *self;
         let shrinks = self.shrinks();
@@ -228,8 +234,9 @@ impl<'a> Placement<'a> {
             is_one_for_one = is_one_for_one || !self.is_resized();
         }
 
-        // The voters wait for each receiver, so all releases in the cluster must name the same ones. Below the cluster
-        // version `UPGRADES`, a member may run release 0.1.0, so the `else` branch has the rule of that release.
+        // Whether the replicas that stay are receivers too. The voters wait for each receiver, so all releases in the
+        // cluster must name the same ones. Below the cluster version `UPGRADES`, a member may run release 0.1.0, so the
+        // `else` branch has the rule of that release.
         let do_all_receive = if self.topology.cluster_version() >= ClusterVersion::UPGRADES {
             shrinks
         } else {

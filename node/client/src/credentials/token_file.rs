@@ -1,4 +1,12 @@
 //! Reads an access token from a file, and finds another token after a node has rejected it.
+//!
+//! Another program may replace the token at any time, and a read cannot tell whether the file is half written. So after
+//! a 401, the client tries these in turn, and skips any token that was already rejected:
+//!
+//! 1. The token that is in the file now.
+//! 2. The last token that a node has accepted. The one in the file may be incomplete, or not valid yet.
+//! 3. A token that appears in the file within 2 s (`WRITTEN_WITHIN`). The old token may have been revoked just before
+//!    the new one is written. The client waits for this only if its tokens have worked until a moment ago.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +29,8 @@ pub struct TokenFile(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The token in the file. Its *fallback* is the last token that a node has accepted.
+    /// The cached token from the file. Its *fallback* is the last token that a node has accepted, or else the first one
+    /// that was read.
     file: ReloadingFile<String>,
     status: Mutex<TokenStatus>,
 }
@@ -82,6 +91,7 @@ impl TokenFile {
             }
 
             if !rejected.contains(&previous) {
+                // Other requests use this token too, until the file is read again.
                 file.set_current(previous.clone());
                 return Some(Replacement::Previous(previous));
             }
