@@ -4,9 +4,18 @@
 //! order matters because the first replica coordinates forwarded writes, and because a bucket with a smaller N uses
 //! only the first slots. A node that came first in too many rows would get too much of that work and data.
 //!
-//! The slots are settled one after another. For each slot, `balance` evens out how often each node has it: a node above
-//! its *share* (the number of rows in which it should have the slot) *hands the slot over* to another replica of the
-//! same row, and the two swap positions. `ZoneRules` gives each node's zone, and the length of a row, its *width*.
+//! The slots are settled one after another. Each node has a *share* of a slot, the number of rows in which it should
+//! have it. `balance` makes a node above its share *hand the slot over* to another replica of the same row, and the two
+//! swap positions. With three nodes and three rows, each node's share of each slot is 1:
+//!
+//! ```text
+//! at the start    first slot settled    second slot settled
+//! a b c           a b c                 a b c
+//! a b c           b a c                 b c a
+//! a b c           c b a                 c a b
+//! ```
+//!
+//! `ZoneRules` gives each node's zone, and the length of a row, its *width*.
 
 use crate::balance::{UnitExchange, balance};
 use crate::share::{Share, ZoneRules};
@@ -35,14 +44,16 @@ struct SlotColumn<'a> {
 }
 
 impl<'a> SlotColumn<'a> {
-    /// Gives `slot` to the first eligible replica of each row, and computes the shares.
+    /// Prepares `slot` for balancing. This changes the rows: in each, the first replica that the zones allow
+    /// (`is_eligible`) moves up into the slot. It then computes the shares.
     fn new(rules: &'a ZoneRules, rows: &'a mut [Replicas], slot: usize) -> Self {
-        // For each node, the number of rows in which its slot is not final yet.
+        // For each node, the number of rows in which it has this slot or a later one, and so could get this slot.
         let mut open_rows = vec![0_usize; rules.members()];
         let mut held = vec![Vec::new(); rules.members()];
 
         for (partition, row) in rows.iter_mut().enumerate() {
             let first_eligible = (slot..row.len()).find(|&at| is_eligible(rules, row, slot, at)).unwrap_or(slot);
+            // Move that replica to `slot`. The replicas that it passes keep their order.
             row[slot..=first_eligible].rotate_right(1);
 
             held[usize::from(row[slot])].push(partition as u16);
@@ -79,6 +90,7 @@ fn is_eligible(rules: &ZoneRules, row: &[u16], slot: usize, at: usize) -> bool {
     remaining.iter().all(|&other| earlier_in_zone_of(row[at]) <= earlier_in_zone_of(other))
 }
 
+/// The interface through which `balance` moves *units* between nodes. Here a unit is this slot in one partition.
 impl UnitExchange for SlotColumn<'_> {
     fn shares(&self) -> &[Share] {
         &self.shares
@@ -92,7 +104,7 @@ impl UnitExchange for SlotColumn<'_> {
         self.candidates(from, to).next().is_some()
     }
 
-    /// Chooses the partition in which `to` already has the earliest slot.
+    /// Chooses the partition in which `to` is closest to the front, and so moves up the least.
     fn best_partition(&self, from: u16, to: u16) -> Option<u16> {
         self.candidates(from, to).min().map(|(_, partition)| partition)
     }

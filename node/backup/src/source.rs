@@ -1,8 +1,11 @@
 //! The interface through which a backup reaches the cluster.
 //!
-//! The command line implements [`Source`] with HTTP requests, and a node implements it with direct calls. Rows arrive
-//! in *pages*. A request for a page lists the *known* rows, which an earlier backup has, so that the replica sends only
-//! their ids.
+//! The command line implements [`Source`] with HTTP requests, and a node implements it with direct calls. Several
+//! workers copy one partition each, in *pages* of rows that are sorted by token.
+//!
+//! An incremental backup does not fetch rows that have not changed. The request for a page lists the *known* rows,
+//! which the earlier backup has, each by the token of its key and the checksum of its content (a `RowId`). If the
+//! replica still has exactly such a row, it sends only that id.
 
 use bytes::Bytes;
 use rondo_api::backup::{
@@ -32,19 +35,23 @@ pub trait Source {
         request: PageRequest,
     ) -> impl Future<Output = Result<Bytes, Self::Error>>;
 
-    /// Lets one replica of each of these partitions catch up with the others. Returns that replica and the digest of
-    /// its rows for each partition, or `None` where no replica has caught up.
+    /// Lets one replica of each of these partitions catch up with the others, so that it holds all their writes.
+    /// Returns that replica and the digest of its rows for each partition, or `None` where no replica has caught up.
     fn survey(&self, request: SurveyRequest)
     -> impl Future<Output = Result<Vec<Option<PartitionSurvey>>, Self::Error>>;
 
     /// Returns the bucket properties and the access tokens.
     fn definitions(&self) -> impl Future<Output = Result<Definitions, Self::Error>>;
 
-    /// Returns each member's *mark*, a number that changes whenever the member stores an intent of a transaction.
+    /// Returns each member's *mark*, a number that changes whenever the member stores an intent of a transaction. By
+    /// comparing marks, a backup finds out whether transactions have run while it copied, so that it may hold half of
+    /// one.
+    ///
     /// Returns `None` if the cluster version has no transactions.
     fn marks(&self, request: MarksRequest) -> impl Future<Output = Result<Option<Marks>, Self::Error>>;
 
-    /// Takes, renews or releases a snapshot of the linearizable buckets.
+    /// Takes, renews or releases a snapshot of the linearizable buckets, which shows a moment at which no transaction
+    /// was half done. The members release it by themselves unless it is renewed.
     fn snapshot(&self, _request: SnapshotRequest) -> impl Future<Output = Result<SnapshotAnswer, Self::Error>> {
         async { Ok(SnapshotAnswer::Unsupported) }
     }

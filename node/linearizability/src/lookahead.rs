@@ -1,12 +1,23 @@
 //! Tells the search for a linearizable order what the later operations need, such as whether one of them must still
 //! read a certain value.
 //!
-//! The search uses the answers to skip orders that lead nowhere (the rules M3, M4 and M6 in `search.rs`). They do not
-//! depend on the order of the steps, so they are computed once, before it starts.
+//! The search follows a key's history in time, and tries the possible orders of operations that overlap. The answers
+//! let it skip orders that lead nowhere, or that make no difference (the rules M3, M4 and M6 in `search.rs`). For
+//! example:
+//!
+//! - The key holds "a", a later read has returned "a", and no operation can write "a" again. An order that replaces the
+//!   value now must fail (`is_required_later`, `is_written_later`).
+//! - A counter only rises, and a later read has returned 5. An order that takes it to 6 now must fail (`only_rises`,
+//!   `lowest_required_later`).
+//! - No later operation can see the value of a write. The search need not try each place for that write, and can put it
+//!   directly before another write, which *hides* it (`is_finished_write`).
+//!
+//! The answers do not depend on the order that is being tried, so they are computed once, before the search starts.
 //!
 //! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
-//! *effect* on the state. It is *certain* if it must happen. `now` is the moment that the search has reached, and
-//! *later* means after `now`.
+//! *effect* on the state. A read of "a" has the guard `Is("a")` and the effect `Keep`, which counts as no effect. A
+//! step is *certain* if it must happen, unlike one that got no response. `now` is the moment that the search has
+//! reached, and *later* means after `now`.
 
 use std::collections::HashMap;
 use std::iter::successors;
@@ -26,10 +37,12 @@ pub(crate) struct Lookahead {
     /// For each state, the last begin of a step that writes it.
     last_written: HashMap<State, Moment>,
 
-    /// The last begin of an addition whose sum is unknown, or 0 if there is none.
+    /// The last begin of an addition whose sum is unknown, or 0 if there is none. Only such an addition has
+    /// `Effect::Add`: one that has returned its sum counts as a write of that sum.
     last_unknown_sum: Moment,
 
-    /// After this moment, every step with an effect raises the key's number.
+    /// The last end of a step that can change the key in any other way than by raising its number, or 0 if there is
+    /// none.
     only_rises_after: Moment,
 
     /// An entry for each certain step that requires a number, in the order of their begins.
@@ -44,6 +57,7 @@ struct RequiredNumber {
 }
 
 impl Lookahead {
+    /// `part` is a piece of the key's history.
     pub(crate) fn new(part: &Part) -> Self {
         let steps = &part.steps;
         let unknown_sums = steps.iter().filter(|step| matches!(step.effect, Effect::Add(_)));
@@ -70,7 +84,8 @@ impl Lookahead {
         self.visibility.seen_until[step] > now
     }
 
-    /// Returns a step, and then the steps with an effect that must directly follow it in every order.
+    /// Returns a step, and then the steps with an effect that must directly follow it in every order. If only one step
+    /// writes "a", and one compare-and-set has replaced "a", those two form a chain.
     pub(crate) fn chain(&self, first: usize) -> impl Iterator<Item = usize> {
         successors(Some(first), |step| self.visibility.followers[*step])
     }

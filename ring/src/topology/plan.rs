@@ -5,8 +5,19 @@
 //!
 //! A partition moves from its replicas in the layout `current` to those in `next`, through four [phases](Phase): `Old`,
 //! `Filling` (the new replicas copy the data), `Filled` (reads have switched to them, but writes still need both sets)
-//! and `New`. The *goal* is `next` or, if nothing moves, `current`. The hard case is a change that arrives while
-//! partitions are still moving.
+//! and `New`. The *goal* is `next` or, if nothing moves, `current`.
+//!
+//! The hard case is a change that arrives while partitions are still moving. Say a partition is moving from the
+//! replicas abc to abd, and the new plan wants abe:
+//!
+//! ```text
+//! its phase        what `plan_moves` does                                   its move afterwards
+//! Old, Filling     cancels the move, since reads still go to abc            abc -> abe, in `Old`
+//! Filled           lets the move finish first, since reads go to abd        abc -> abd, in `Filled`
+//! New              makes abd the partition's replicas in `current`          abd -> abe, in `Old`
+//! ```
+//!
+//! A copy in `Filling` goes on if the new plan still wants abd.
 //!
 //! A *resize*, which changes the N of a bucket, takes every partition through the phases too. `resizes.pending` has the
 //! partitions that have yet to finish it.
@@ -99,7 +110,7 @@ impl Topology {
         let previous_goal = self.goal().clone();
 
         // Plan from where the data is: on the new replicas for partitions from `Filled` on, and otherwise on the old
-        // ones.
+        // ones. This must come first, because the next step replaces `current`.
         let data_layout = self.layout_switching_at(Phase::Filled);
 
         // The moves that have ended become part of `current`.
@@ -129,6 +140,7 @@ impl Topology {
         let Some(next) = &self.next else { return self.current.clone() };
         let has_switched = |partition: PartitionId| self.phase(partition) >= phase;
 
+        // If the result equals one of the two layouts, that layout itself is returned.
         if self.partitions().all(|partition| has_switched(partition) || !self.changes_replicas(partition)) {
             return next.clone();
         }
@@ -142,9 +154,10 @@ impl Topology {
     /// A balanced layout for the members that stay, which differs as little as possible from `layout`. Returns `layout`
     /// itself if nothing changes.
     fn successor_of(&self, layout: &Arc<Layout>) -> Arc<Layout> {
-        // Layouts have epochs of their own, apart from the topology's.
+        // Layouts have epochs of their own, apart from the topology's. The new one must be above all that are in use.
         let latest_epoch = layout.epoch().max(self.goal().epoch()).max(self.current.epoch());
         let members = self.normal_layout_members();
+        // `places` assigns the replica slots to regions.
         let successor = layout.successor_with(latest_epoch.next_layout(), members, self.n, &self.places);
 
         if successor.same_table(layout) { layout.clone() } else { Arc::new(successor) }

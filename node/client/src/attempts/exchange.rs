@@ -1,7 +1,14 @@
 //! Sends one attempt to one node, with the client's own headers and within the timeouts.
 //!
-//! `race.rs` calls this for each attempt, and for its *hedge*: the second attempt that runs beside a late one. A
+//! `race.rs` calls this for each attempt, and for its *hedge*: the second attempt that runs beside a late one. The
+//! result is `Ok` if the response is *final*, so that another attempt would not help. That includes a 404 or a 412. A
 //! response after which another attempt may succeed, such as a 503, comes back as an error.
+//!
+//! A write has up to three headers with which the nodes recognise its attempts as one write:
+//!
+//! - `Idempotency-Key` is the same in all attempts.
+//! - `Idempotency-Age` marks a retry. It says how long ago the first attempt that may have been applied began.
+//! - `Idempotency-Series` numbers the client's writes, so that nodes can forget a write once the next one arrives.
 //!
 //! `Attempts` is the state that all attempts of one request share: its `nodes`, its time limit and its idempotency key.
 
@@ -82,8 +89,8 @@ impl Attempts {
 
     /// Fails unless this response is the result of the request.
     fn require_final(&self, request: &Request, answer: &Answer) -> Result<()> {
-        // Outside the API, a caller of `send_once` wants the response as it is, such as the 503 of `/readyz` or a page
-        // of the console.
+        // `RetryPolicy::Once` is the policy of `Client::send_once`. Outside the API, its caller wants the response as
+        // it is, such as the 503 of `/readyz` or a page of the console.
         let is_outside_api = !request.path.starts_with("/v1/");
         if self.policy == RetryPolicy::Once && is_outside_api && answer.status != StatusCode::TOO_MANY_REQUESTS {
             return Ok(());
@@ -116,11 +123,12 @@ impl Attempts {
         let authorization = self.client.authorization(endpoint, self.file_token.as_deref())?;
         let key = if request.is_write { self.idempotency_key.as_deref() } else { None };
 
-        // An `Idempotency-Age` marks the attempt as a retry: another attempt may have been applied (K6).
+        // The attempt is a retry if another one may have been applied: the one that it races, or an earlier one (K6).
         let is_retry = key.is_some() && (attempt.is_hedge || self.maybe_applied());
         let age = is_retry.then(|| format_age(self.age_counts_from.elapsed()));
         self.has_resent.fetch_or(is_retry, Ordering::Relaxed);
 
+        // If the caller has set an `Idempotency-Age` itself, add the time that has passed since.
         let request = &*request.aged_by(self.began.elapsed());
         let series = if key.is_some() { self.series_header(request) } else { None };
 
@@ -154,8 +162,8 @@ impl Attempts {
 
     /// The value of `Idempotency-Series` for a write.
     fn series_header(&self, request: &Request) -> Option<String> {
-        // This header numbers the client's writes, so that nodes can forget a write once the next one arrives. But a
-        // caller that has chosen its own idempotency key may retry the write even after that, so it gets none (K1).
+        // A caller that has chosen its own idempotency key may retry the write even after later ones. The nodes must
+        // not forget it then, so it is not part of a series (K1).
         if request.has_header(KEY_HEADER) {
             return None;
         }

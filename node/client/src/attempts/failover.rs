@@ -2,7 +2,18 @@
 //! ends.
 //!
 //! Every node is tried once without a pause. After that, each has its own time for a retry (`retry_at`), and the node
-//! with the earliest one is next. An attempt is *in doubt* if it may have been applied although it failed.
+//! with the earliest one is next. For example:
+//!
+//! 1. n1 responds with 503 and `Retry-After: 1`. It may be retried after that second, plus a short backoff.
+//! 2. n2 is tried at once, and refuses the connection. It may be retried after the backoff alone.
+//! 3. No untried node is left, so the client pauses until n2 is due. If that is past the time limit, the request fails
+//!    with the error of n1, which says more than that of n2.
+//!
+//! An attempt is *in doubt* if it may have been applied although it failed. A write is then retried only if it is
+//! idempotent.
+//!
+//! Most calls have `RetryPolicy::Always`, and retry until their time limit. `Client::send_once` has
+//! `RetryPolicy::Once`: each node gets one attempt, unless a node asks the client to come back later.
 //!
 //! `Attempts` is the state of one request. Each of its `nodes` is an *endpoint* (an address that the program has
 //! configured) or a *member* (one from the routing table), and `current` is the node being tried. `best_delivery` is
@@ -26,8 +37,9 @@ impl Attempts {
     /// Records a failed attempt, moves to the next node, and waits until that may be tried. If there is no next
     /// attempt, returns the error of the whole request.
     pub async fn failed(&mut self, error: Error) -> Result<()> {
-        // A later write in the same `Idempotency-Series` would let the replicas forget this one. They must remember it,
-        // to recognise its attempts as one write.
+        // The header `Idempotency-Series` numbers the client's writes, so that the replicas can forget a write once the
+        // next one arrives. They must remember this one, to recognise its attempts as one write, so the series ends
+        // here.
         if let Some(series) = self.series.get_mut() {
             series.end();
         }
@@ -75,7 +87,8 @@ impl Attempts {
         }
     }
 
-    /// Returns the response, or else the error, that says most about a request that has had no success.
+    /// Chooses what to report of a request that has failed. `Ok` is no success: it is the error response that says
+    /// most. `Err` means that there is no such response.
     pub(crate) fn explain_failure(&self, last_error: Error) -> Result<Answer> {
         // An attempt in doubt says more than a later rejection, which may be the effect of that very attempt.
         let error = self.in_doubt.clone().unwrap_or(last_error);
@@ -98,6 +111,7 @@ impl Attempts {
         let count = self.nodes.len();
         let round_robin = (1..=count).map(|step| (self.current + step) % count);
 
+        // An untried node has no `retry_at`, and `None` sorts first.
         self.current = round_robin.min_by_key(|&node| self.nodes[node].retry_at).unwrap_or(0);
     }
 
@@ -129,8 +143,9 @@ impl Attempts {
         let backoff_ends_at = self.began.elapsed() + self.nodes[self.current].backoff.next_pause();
         let retry_at = backoff_ends_at.saturating_add(extra_wait);
 
-        // One address can be in `nodes` twice: as an endpoint and as a member. A failure usually counts for both. But a
-        // member can fail for reasons of routing alone, and its address may then still work as an endpoint.
+        // One address can be in `nodes` twice: as an endpoint and as a member. A failure usually counts for both. The
+        // exception is a member that has neither hung nor described a problem. It may only have failed the check that
+        // it belongs to the cluster, which an endpoint does not need.
         let is_fault_of_address = self.nodes[self.current].is_endpoint() || has_hung || error.problem().is_some();
         let address = self.endpoint(self.current).clone();
 

@@ -1,15 +1,20 @@
 //! Runs an attempt and, if it is late, races it against a *hedge*: a second attempt at another node or connection.
 //!
-//! A success ends the race at once. A rejection does not, because the other attempt may still be applied, so the client
-//! waits for that during a *grace period*. If the other attempt stays silent, the write is *in doubt*, and its error
-//! says `maybe_applied` (K6).
+//! Each result gets a `Verdict`. From worst to best, that is `Failure` (no response, or a node that cannot serve),
+//! `Rejection` (such as a failed condition) or `Success`. The better result wins. A success ends the race at once, but
+//! a rejection does not:
 //!
-//! Each result gets a `Verdict`: `Failure` (no response, or a node that cannot serve), `Rejection` (such as a failed
-//! condition) or `Success`. The higher one wins. [`crate::hedging`] decides when an attempt is late, and keeps a budget
-//! that limits the number of hedges.
+//! 1. A conditional PUT to n1 is late, so a hedge goes to n2.
+//! 2. n2 responds with 412. But the attempt at n1 may be, or may yet be, applied.
+//! 3. So the client waits for n1 during a *grace period*. If n1 succeeds in that time, so does the call.
+//! 4. If n1 stays silent, the write is *in doubt*, and its error says `maybe_applied` (K6).
 //!
-//! `Attempts` is the state of one request. Each of its `nodes` is an *endpoint* (an address that the program has
-//! configured, perhaps a proxy) or a *member* (one from the routing table), and `current` is the node being tried.
+//! [`crate::hedging`] decides when an attempt is late, and keeps a budget that limits the number of hedges.
+//!
+//! `Attempts` is the state of one request, and `current` is the one of its `nodes` that is being tried. A node is a
+//! *member* (one from the routing table) or an *endpoint* (an address that the program has configured). An endpoint may
+//! be a load balancer, whose next connection leads to the same frozen node. So a hedge goes to an endpoint only on a
+//! connection that has just responded to a *probe*, a request for `/readyz`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -71,9 +76,9 @@ impl RetrySettings {
     pub(super) fn hedged_kind(&self, request: &Request) -> Option<RequestKind> {
         self.hedge_after?;
 
-        // `Client::checking` (`check_timeout`) keeps requests from nodes that are cut off, but a hedge skips its check.
-        // That is safe only for a request on keys, for which such a node would lack a quorum. A count needs a quorum
-        // too, but costs too much to run twice.
+        // With `Client::checking`, which sets `check_timeout`, the client first checks that a node is not cut off from
+        // its cluster. A hedge skips that check. That is safe only for a request on keys, which such a node would fail
+        // for lack of a quorum. A count needs a quorum too, but costs too much to run twice.
         let may_bypass_check = request.path.starts_with("/v1/kv/") && !request.path.contains("count=");
         if self.check_timeout.is_some() && !may_bypass_check {
             return None;
@@ -125,6 +130,7 @@ impl Attempts {
         winner.response
     }
 
+    /// Records that the attempt which has lost the race may have been applied.
     fn record_loser_in_doubt(&mut self, winner: &FinishedAttempt, loser: &FinishedAttempt) {
         // A node's own description tells the caller more than the fact that there was a race.
         let described = winner.reported_unknown_outcome().or_else(|| loser.reported_unknown_outcome());
@@ -133,6 +139,7 @@ impl Attempts {
             None => abandoned(Delivery::Silent).infer_outcome(true).with_endpoint(self.endpoint(loser.node)),
         };
 
+        // `in_doubt` keeps the first such error of the whole request, and `loser_in_doubt` is about this race alone.
         self.in_doubt.get_or_insert_with(|| error.clone());
         self.loser_in_doubt = Some(error);
     }
@@ -158,8 +165,10 @@ impl Attempts {
         };
 
         // 3. Run both attempts.
-        // A later write in the same `Idempotency-Series` would let the replicas forget this one. They must remember it,
-        // to recognise the two attempts as one write.
+        //
+        // The header `Idempotency-Series` numbers the client's writes, so that the replicas can forget a write once the
+        // next one arrives. They must remember this one, to recognise its two attempts as one write, so the series ends
+        // here.
         if let Some(series) = self.series.lock().as_mut() {
             series.end();
         }
@@ -216,6 +225,7 @@ impl Attempts {
         }
     }
 
+    /// Chooses a member for the hedge if it can. Otherwise it probes the endpoints until one responds.
     async fn find_hedge_target(&self, late: &LateAttempt<'_>, delays: Delays) -> HedgeTarget {
         match self.member_for_hedge(late) {
             Some(node) => HedgeTarget { node, connection: None },
@@ -233,8 +243,9 @@ impl Attempts {
         let others = untried.filter(|&node| self.endpoint(node) != late.node);
 
         let best = others.min_by_key(|&node| {
-            // Prefer a node that never lost a race, or lost longest ago. Then prefer one of the same sort as the late
-            // node: an endpoint can be another name of a member, or a proxy for it, but two members are two nodes.
+            // Prefer a node that never lost a race, or lost longest ago. Then prefer a member if the late node is a
+            // member, and an endpoint if it is an endpoint. A node of the other sort may be the late node under another
+            // address.
             let may_be_late_node = is_member(node) != is_member(self.current);
             (hedging.lost_at(self.endpoint(node)), may_be_late_node)
         })?;
@@ -251,6 +262,7 @@ impl Attempts {
         delay: Duration,
     ) -> Duration {
         let verdict = finished.verdict(request);
+        // After a final rejection, the node guarantees that the other attempt cannot be applied either.
         if verdict == Verdict::Success || finished.is_final_rejection(request) {
             return Duration::ZERO;
         }
@@ -270,7 +282,8 @@ impl Attempts {
             return self.settings.attempt_timeout;
         }
 
-        // On a slow cluster, the first attempt takes about as long as the hedge did.
+        // If the hedge has finished first, the other attempt gets at least twice as long as the hedge took, because the
+        // whole cluster may be slow.
         let hedge_took = if other.is_hedge { Duration::ZERO } else { finished.ended - finished.began };
         GRACE_MIN.max(delay).max(2 * hedge_took)
     }

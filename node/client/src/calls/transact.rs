@@ -2,7 +2,15 @@
 //!
 //! It reads the keys, calls the caller's function, and sends the calls that this returns as one transaction. Each key
 //! that was read gets the condition that it is unchanged. If a condition fails, it starts over, but only if the
-//! transaction can no longer be applied (K2). A *line* is one call of a transaction, as JSON.
+//! transaction can no longer be applied (K2).
+//!
+//! A *line* is one call of a transaction, as JSON. Say `transact` reads a, with the ETag 7, and b, which has no value.
+//! If the function returns a put of a, the lines are:
+//!
+//! ```text
+//! put    a   if_match 7
+//! check  b   if_none_match *
+//! ```
 
 use serde_json::json;
 use tokio::time::sleep;
@@ -57,9 +65,15 @@ impl Client {
                 Err(error) => return Err(error),
             };
 
-            // An earlier attempt that got no response may still be on its way, and starting over could then apply the
-            // change twice. That attempt is certain to fail only if it needs an ETag that has been replaced, because an
-            // ETag never returns. "The key has no value", in contrast, can become true again.
+            // Starting over could apply the change twice if an earlier attempt is still on its way (`maybe_applied`):
+            //
+            // 1. An attempt gets no response, because a node holds it up.
+            // 2. Another client creates b, so the retry is rejected.
+            // 3. `transact` starts over, and commits.
+            // 4. b is deleted. The first attempt now finds b without a value, as it requires, and may commit too.
+            //
+            // That cannot happen if the changed key had an ETag when it was read, because a replaced ETag never
+            // returns.
             let changed = index_of_changed_key(&error, keys);
             let has_lost_etag = changed.is_some_and(|index| seen[index].version.etag.is_some());
             if error.maybe_applied() && !has_lost_etag {
@@ -69,8 +83,9 @@ impl Client {
             sleep(backoff.next_pause()).await;
             let current = self.run_transaction(None, &reads).await?;
 
-            // Return a rejection for another cause only if the keys are still as they were read. A node names only one
-            // of the lines that fail, and `decide` may have derived that line from an outdated value.
+            // If the error names no key that was read, the node has rejected one of the caller's calls. But `decide`
+            // may have derived that call from an outdated value, and a node names only one of the lines that fail. So
+            // the error is returned only if all keys are still as they were read.
             if changed.is_none() && have_same_etags(&current, &seen) {
                 return Err(error);
             }
@@ -93,8 +108,10 @@ impl Client {
         let call_count = calls.len();
         let lines = with_conditions(calls, keys, seen)?;
 
-        // A slow request is sent twice (*hedged*). If one attempt is rejected, a replaced ETag rules out the other too.
-        // A key without a value has no ETag, so the client must then wait for the other attempt's outcome.
+        // The client sends a slow request twice. If one attempt is rejected, it normally waits only briefly for the
+        // other, and then reports `maybe_applied`. `transact` can start over in spite of that only if the changed key
+        // had an ETag. So if any key has none, `needing_certainty` makes the client wait a whole timeout for the other
+        // attempt.
         let lacks_etag = seen.iter().any(|entry| entry.version.etag.is_none());
         let client = if lacks_etag { &self.needing_certainty() } else { self };
         let mut results = client.run_transaction(None, &lines).await?;
@@ -178,7 +195,8 @@ fn index_of_changed_key(error: &Error, keys: &[BucketAndKey<'_>]) -> Option<usiz
         return None;
     }
 
-    // A put whose expiry time has passed gets this problem too, with the name of a parameter. It would get it again.
+    // A put whose expiry time has passed gets this problem too, but with the name of a parameter. Its key has not
+    // changed, so starting over would not help.
     if error.problem().is_some_and(|problem| problem.parameter.is_some()) {
         return None;
     }

@@ -1,8 +1,18 @@
 //! Chooses and sets the properties that a bucket has during and after a restore.
 //!
-//! A bucket's limits on rates and sizes may throttle or reject the very keys that it once held. The restore then
-//! *lifts* the limits while it writes, and puts them back at the end. If the restore is interrupted, they stay lifted
-//! until the next restore, which recognises them by the special value `LIFTED`.
+//! A bucket gets its properties from the backup, unless the operator has configured it in this cluster. But its limits
+//! on rates and sizes may throttle or reject the very keys that it once held. The restore then *lifts* the limits while
+//! it writes, and puts them back at the end:
+//!
+//! ```text
+//!                        saved    before    during    after
+//! a new bucket           100      none      LIFTED    100      (requests per second)
+//! after an interruption  100      LIFTED    LIFTED    100
+//! a configured bucket    100      500       500       500
+//! ```
+//!
+//! An interrupted restore leaves the limits lifted. The next one recognises that by the special value `LIFTED`, and so
+//! does not mistake them for the operator's choice.
 //!
 //! The type `Bucket` holds the properties of a bucket.
 
@@ -37,7 +47,8 @@ pub(super) struct Properties {
 }
 
 impl Properties {
-    /// Chooses between the saved properties and those that the bucket has in the cluster.
+    /// Chooses between the saved properties and those that the bucket has in the cluster. This lifts no limits: the
+    /// caller does that with `lift_limits`.
     pub(super) fn choose(saved: Bucket, before: Bucket, defaults: &Bucket) -> Self {
         // The properties that the operator has given the bucket in this cluster.
         let own = without_lifted_limits(&before, &saved);
@@ -46,14 +57,16 @@ impl Properties {
             // The bucket has not been configured in this cluster.
             saved.clone()
         } else if saved.is_linearizable() && !own.is_linearizable() {
-            // Keys that were linearizable must stay so. `restored_over` takes the saved properties, and keeps only
-            // certain ones that the operator has set here.
+            // Keys that were linearizable must stay so, which overrides the operator's choice of mode. `restored_over`
+            // takes the saved properties, but keeps some that the operator has set here, such as the TTL and the
+            // limits.
             saved.restored_over(&own, defaults)
         } else {
             own.clone()
         };
 
-        // Limits that an interrupted restore has left lifted stay so until the end.
+        // If the bucket keeps its own properties, nothing is changed before the end. `before` differs from `own` only
+        // by the limits that an interrupted restore has left lifted.
         let during = if after == own { before.clone() } else { after.clone() };
 
         Self { saved, before, during, after }
