@@ -1,7 +1,14 @@
 //! The parts of an orderly shutdown: the signals that start it, and the drain that closes the node's connections.
 //!
 //! `Node::run` waits for [`StopSignals`], and later calls [`drain_node`]. The drain closes connections and ports in
-//! stages, so that clients have time to move to other nodes without losing a request.
+//! stages, so that clients have time to move to other nodes without losing a request:
+//!
+//! 1. At once: the peer port closes, and each client connection closes after its next response.
+//! 2. After 0.5 s: the idle connections of peers close.
+//! 3. Once no new connection has arrived for 0.5 s, but at most 5 s later: the client port closes.
+//! 4. The drain waits up to 20 s for the connections that are still open.
+//!
+//! This file only announces the stages (`DrainSignals`). The tasks that own the ports and connections close them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +17,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// How long a drain waits before it closes the idle connections of peers.
+/// The time between closing the peer port and closing the idle connections of peers.
 const PEER_NOTICE: Duration = Duration::from_millis(500);
 /// The client port closes once no client has connected for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);

@@ -3,6 +3,9 @@
 //! When a client asks about the whole cluster, as with `GET /v1/nodes`, the node sends a [`ReportRequest`] to each member
 //! and combines the responses. These types are encoded with postcard, so the order of their fields and variants is a
 //! wire format (`docs/internals/peers.md`). A node id is a `u128` here.
+//!
+//! During an upgrade, a member may not know a request. So some requests are sent only from a certain cluster version
+//! on. Others are sent anyway, and an older release sends an empty response in place of the data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,10 +28,12 @@ pub enum ReportRequest {
     /// Requests the member's [`NodeReport`].
     Report,
 
-    /// Requests the member's copy of the key with this row key. The response is an `Option<KeyCopy>`.
+    /// Requests the member's copy of one key, given in the encoding of the storage engine (its *row key*). The response
+    /// is an `Option<KeyCopy>`.
     Copy(Bytes),
 
-    /// Drains a member, or ends its drain. Every receiver records this in its event history. The response is `true`.
+    /// Drains a member (takes it out of service for clients), or ends its drain. Every receiver records this in its
+    /// event history. The response is `true`.
     Drain(Drain),
 
     /// Requests the member's problems as [`WordedFindings`]. Used in cluster versions 7 to 10.
@@ -65,11 +70,13 @@ pub enum ReportRequest {
     /// Requests the member's problems as a [`ProblemReport`]. From cluster version 11 on.
     Problems,
 
-    /// Drains the member for a few seconds (`true`), or ends such a drain (`false`). The response is the progress of
-    /// its handover. Releases up to 0.5.0 send an empty response.
+    /// Begins or extends (`true`), or ends (`false`), a drain that expires by itself after a few seconds. The response
+    /// is a `Handover`: how far the member has copied the writes that only it may have. Releases up to 0.5.0 send an
+    /// empty response.
     ProvisionalDrain(bool),
 
-    /// Asks which replicas lack writes, as far as the member knows. Releases up to 0.5.0 send an empty response.
+    /// Asks which replicas lack writes, as far as the member knows. The response is anti-entropy's `BacklogReport`, not
+    /// the `Backlog` of this file. Releases up to 0.5.0 send an empty response.
     Backlogs,
 
     /// Requests the member's [`DiskSpace`]. Releases up to 0.5.0 send an empty response.
@@ -89,8 +96,8 @@ pub struct DiskSpace {
     /// The part of `data_bytes` that belongs to partitions that it is still receiving.
     pub arrived_bytes: u64,
 
-    /// The bytes that moving partitions may still add. Negative if the disk is already fuller than moves may make it,
-    /// and `None` if the disk's size is unknown.
+    /// The bytes that moving partitions may still add before the disk reaches the fill limit for moves. Negative if it
+    /// is already above that limit, and `None` if the disk's size is unknown.
     pub room_bytes: Option<i64>,
 }
 
@@ -144,7 +151,10 @@ pub struct Reach {
     pub silent_regions: Vec<String>,
 
     /// The partitions whose refill is incomplete, each with the greatest N for which the member's reads already count
-    /// towards a quorum. For example, `7 → 3` means that in partition 7 they count for buckets with an N up to 3.
+    /// towards a quorum.
+    ///
+    /// A bucket uses only the first N replicas of a partition. So `7 → 3` means that the member has refilled partition
+    /// 7 from its first three replicas, and still waits for later ones, such as those in a silent region.
     pub partly_trusted: BTreeMap<u16, u8>,
 }
 

@@ -1,19 +1,30 @@
 //! Finds out whether any transaction has run while a backup copied the rows. If none has, the backup cannot contain
 //! half of one, even though it was not made from a snapshot (invariant B8 in `lib.rs`).
 //!
-//! Each member has a *mark*, a number that changes whenever it stores an intent of a transaction that writes. A member
-//! is *quiet* if it has no such intent and coordinates no such transaction. The marks are read before and after the
-//! copy.
+//! A transaction stores an *intent*, its pending change, on the replicas of each of its keys. Each member has a *mark*,
+//! a number that changes whenever it stores an intent of a transaction that writes. The backup reads the `Marks` of all
+//! members before the copy (`begin`, `settle`) and after it (`end`), and compares them (`verdict`):
 //!
-//! A transaction commits when a majority of replicas store that decision in its *primary* intent. The primary is
-//! released last, after all other keys have their new versions. Suppose that every majority includes a member that
-//! responds to both reads (`Marks::meets_majorities`). Then one such member stores each commit, at one of three times:
+//! ```text
+//!           n1   n2   n3
+//! before     5    8    2    and quiet: no member has such an intent, or coordinates such a transaction
+//! after      5    8    -    Whole: n3 is silent, but every majority includes n1 or n2
+//! after      5    9    2    MaybeSplit: n2 has stored an intent
+//! ```
 //!
-//! - Before its first response. If the member was quiet, the primary was already released, so the backup has all of the
+//! # Why that is enough
+//!
+//! A transaction commits when a majority of replicas store that decision in one of its intents, the *primary*. The
+//! primary is removed last, after all other keys have their new values. Suppose that every majority includes a member
+//! that responds to both reads (`Marks::meets_majorities`). Then one such member stores each commit, at one of three
+//! times:
+//!
+//! - Before its first response. If the member was quiet, the primary was already removed, so the backup has all of the
 //!   transaction.
-//! - Between its responses. Its mark has then changed, and the backup counts as possibly inconsistent.
-//! - After its last response. The backup has none of the transaction, unless it copied the primary from a faster
-//!   replica. That row shows the commit, and `copy.rs` notices it.
+//! - Between its responses. Its mark has then changed, and the verdict is `MaybeSplit`.
+//! - After its last response. The transaction has changed no value during the copy, so the backup has none of it. At
+//!   most, the backup has copied the committed primary from a faster replica. The caller (`copy.rs`) looks for such
+//!   rows, and then reports `MaybeSplit` without asking for a verdict.
 
 use std::time::Duration;
 
@@ -30,6 +41,9 @@ const SETTLING_PAUSE: Duration = Duration::from_millis(200);
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The marks from before and after a copy. They are `None` while the cluster version has no transactions.
+///
+/// Within `Marks::of_members`, a member that has not responded has no entry, and one that has never stored an intent
+/// has the mark `None`.
 pub(crate) struct TransactionWitness {
     before: Option<Marks>,
     after: Option<Marks>,
@@ -42,7 +56,8 @@ impl TransactionWitness {
         Ok(Self { before, after: None })
     }
 
-    /// Reads the marks again until they stop changing and the cluster is quiet, or until the timeout.
+    /// Reads the marks again until they stop changing and the cluster is quiet, or until the timeout. The last ones
+    /// become `before`. Does nothing if the cluster has never had a transaction.
     pub(crate) async fn settle<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
         let deadline = Instant::now() + SETTLING_TIMEOUT;
 
@@ -73,6 +88,9 @@ impl TransactionWitness {
     }
 
     /// Whether the marks prove that each transaction is whole in the rows that were copied between them.
+    ///
+    /// The caller asks only if `has_seen_any`. So `before` is missing only if an upgrade enabled transactions during
+    /// the copy, and then nothing is proved.
     pub(crate) fn verdict(&self) -> Transactions {
         if let Some(before) = &self.before
             && let Some(after) = &self.after

@@ -1,8 +1,13 @@
 //! The configurations of the search for a linearizable order, and the set of those that it has visited.
 //!
-//! The search puts the operations on a key, called *steps*, in order one at a time. A *configuration* is the key's
-//! state, together with the steps that have happened so far. It omits their order, so many orders share one
-//! configuration, and the search continues from it only once.
+//! The search follows the history of a key in time, and puts its operations, called *steps*, in order one at a time. A
+//! *configuration* is the key's state, together with the steps that have happened so far. It omits their order: after
+//! `write a, write b, write c` and after `write b, write a, write c`, the configuration is the same, and the search
+//! continues from it only once.
+//!
+//! The search passes the end of a step only once that step has happened (or was dropped as optional). So a
+//! configuration need not list steps that have ended. A step that got no response is *endless*: it may happen at any
+//! later time, or never.
 
 use std::collections::HashMap;
 
@@ -11,8 +16,8 @@ use smallvec::SmallVec;
 use crate::slots::Slots;
 use crate::step::State;
 
-/// A class of interchangeable *endless* steps, which got no response and so may happen at any later time, or never. The
-/// steps of a class have the same condition and effect. The number is the index of the first of them.
+/// Identifies a class of interchangeable endless steps, such as all `write a` without a response. They have the same
+/// condition and effect, so it is enough to count them. The number is the index of the first of them in the history.
 pub(crate) type EndlessKind = u32;
 
 /// Everything that the rest of the search depends on.
@@ -21,8 +26,8 @@ pub(crate) struct Configuration {
     /// The state of the key.
     pub(crate) state: State,
 
-    /// The steps that have happened, and whose end is still to come. Each is identified by its *slot*, a small number
-    /// that it holds from its begin to its end.
+    /// The steps that have happened, and whose end is still to come. This is a set of *slots*: small numbers, of which
+    /// each step holds one from its begin to its end.
     pub(crate) done: Slots,
 
     /// The endless steps that have happened.
@@ -54,7 +59,8 @@ impl EndlessCounts {
 /// The configurations that the search has visited.
 ///
 /// Of two configurations that differ only in their endless steps, one is *better* if it has used a subset of the
-/// other's: it can still do all that the other can (rule M5 in `search.rs`). Only the best ones are kept.
+/// other's. For example, one that has used no endless `write a` is better than one that has: it can do all that the
+/// other can, and still has that write to spare. Only the best ones are kept (this is the search's rule M5).
 #[derive(Default)]
 pub(crate) struct Visited(HashMap<VisitedKey, SmallVec<EndlessCounts, 1>>);
 

@@ -2,6 +2,20 @@
 //!
 //! `violation.rs` calls [`explain`] with the *culprits*: the few operations that the search has proved to contradict
 //! each other. This file only matches them against common patterns, so it has no influence on the verdict.
+//!
+//! The most common pattern is an outdated value. Here, each operation ends before the next begins:
+//!
+//! ```text
+//! write "a"     the writer of the value that the culprit saw
+//! write "b"     the newer operation, which proves "a" outdated
+//! read → "a"    the culprit
+//! ```
+//!
+//! This is a stale read if any operation saw "b", and a lost write if none did. With a delete in place of `write "b"`,
+//! a deleted value came back.
+//!
+//! An operation's `action` holds both its request and its response: `Read(value)` returned that value, and `Add`
+//! returned `sum`. A value of `None` means that the key has none. Without an `end`, the operation got no response.
 
 use std::fmt;
 
@@ -275,7 +289,8 @@ fn find_newer<'a>(
     candidates.max_by_key(|operation| operation.end)
 }
 
-/// Returns true if all `writers` of a value have taken effect before this time.
+/// Returns true if all `writers` of a value have taken effect before this time. That is also true if there are none, as
+/// for the absence of a value with which every key starts.
 fn is_written_before(time: Time, value: &Value, shown: &[&Operation], writers: &[&Operation]) -> bool {
     if writers.iter().all(|writer| ends_before(writer, time)) {
         return true;

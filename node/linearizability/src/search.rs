@@ -1,16 +1,28 @@
 //! Searches for an order of the operations in which every response is right.
 //!
-//! This is the search of Wing and Gong (1993), with the memoisation of Lowe, *Testing for linearizability* (2017). It
-//! tries one order after the other, and never continues twice from the same *configuration*: the key's state together
-//! with the operations that have happened.
+//! Each operation on a key must seem to happen at one moment between its begin and its end. The search follows the
+//! history in time, and makes a choice only when it must: at the end of an operation that has not happened yet.
 //!
-//! The search follows the history in time, and makes a choice only when it must: at the end of an operation that has
-//! not happened yet. At a moment when no operation is in progress, a configuration is little more than the state. A
-//! long history therefore costs no more than the sum of its parts.
+//! ```text
+//! time       1   2   3   4   5   6   7
+//! write a    |-----------|
+//! write b        |---------------|
+//! read → b                   |-------|
+//! ```
+//!
+//! The first choice is at time 4, when `write a` ends. If `write b` goes before it, the key keeps `a`, and the read
+//! cannot return `b`: a dead end. If `write a` goes alone, the next choice is at time 6, where `write b` and then the
+//! read happen. So this history is linearizable.
+//!
+//! This is the search of Wing and Gong (1993), with the memoisation of Lowe, *Testing for linearizability* (2017). It
+//! never continues twice from the same *configuration*: the key's state together with the operations that have
+//! happened. At a moment when no operation is in progress, a configuration is little more than the state. A long
+//! history therefore costs no more than the sum of its parts.
 //!
 //! # Terms
 //!
 //! - A *step* is an operation, reduced to a *guard* (the states in which its response is right) and an *effect*.
+//!   `read → a` has only a guard, `write a` only an effect, and the compare-and-set `cas a → b` has both.
 //! - A step is *open* from its begin to its end. A step without a response is *endless*, and stays open.
 //! - A *certain* step must happen. An *optional* one need not. Every endless step is optional.
 //! - A *witness* of a state is a step without an effect whose guard accepts that state, such as a read of it.
@@ -19,24 +31,29 @@
 //!
 //! There can still be exponentially many configurations. These rules skip most of them. Each rule is safe: if the
 //! remaining steps have an order from a configuration that it skips, they have one from a configuration that it keeps.
-//! `moves.rs` applies most of them.
+//! To follow the code in this file, M1 (in `advance`) and M5 (in `Visited::insert`) are enough. The others specify
+//! which choices `moves::successors` returns.
 //!
 //! - **M1** *A step without an effect happens as soon as it can.* It changes nothing for the others, and everything
 //!   that must come before it has ended.
-//! - **M2** *Of two open steps that lead from this state to the same state, the one that ends first happens first.* The
-//!   other one can take its place later. It must be possible there, which holds in two cases: both have the same guard,
-//!   or the first one accepts only this state, so that the key has this state at that later place too.
-//! - **M3** *Finished writes ride along.* An open write without a guard is *finished* if every step that can see its
-//!   value has begun, and if no step with a guard can replace that value. Directly before another write without a
-//!   guard, the finished write and its witnesses can all happen at once, and the other write hides them. They never
-//!   need a later place: the steps around that place would not miss them, because the next step with an effect has no
-//!   guard. So a finished write happens on its own only if it ends now, or if the step that ends now is its witness.
-//!   The same holds for a *chain*: a write, then the only step that requires its value and replaces it, and so on.
+//! - **M2** *Of two open steps that lead from this state to the same state, the one that ends first happens first.*
+//!   Take two `write a` that end at times 5 and 9. An order that starts with the second stays valid if the two swap
+//!   places, because the second is open for at least as long. The swap also needs its guard to hold at the later place.
+//!   That is so if both have the same guard, or if the first accepts only this state, which the key then has there too.
+//! - **M3** *Finished writes ride along.* Take an open `write a` whose only `read → a` has begun. When a `write b`
+//!   happens, both can go directly before it, where `b` hides them from all other steps. That is *riding along*.
+//!
+//!   In general, an open write without a guard is *finished* if every step that can see its value has begun, and no
+//!   step with a guard can replace that value. It rides along, with its witnesses, with the next write without a guard.
+//!   It never needs a later place: the next effect after that place has no guard, so no step would miss it there. A
+//!   finished write therefore happens on its own only if it ends now, or if the step that ends now is its witness. The
+//!   same holds for a *chain* such as `write a`, `cas a → b`, `cas b → c`, in which each step is the only one that
+//!   requires the previous value and replaces it.
 //! - **M4** *An optional step happens only if an open step with a guard accepts the new state.* Otherwise the next step
 //!   with an effect has no guard, and the optional step makes no difference. An optional step with an end is also tried
 //!   at its end, if a step that begins later can see its state.
 //! - **M5** *Of two configurations that differ only in the endless steps that have happened, the one with fewer is
-//!   enough.* The other endless steps may never happen.
+//!   enough.* Fewer means a subset. That configuration can still use the other endless steps later, or never.
 //! - **M6** *A state that is still required is not left for good.* The search does not leave a state if a certain step
 //!   requires it, and no step can lead back to it. On a counter that only rises, no step leads back to any lower
 //!   number. Every addition with a response returned its sum, so hardly a choice is left.
@@ -82,7 +99,8 @@ struct Event {
 /// How configurations record that a step has happened.
 #[derive(Clone, Copy)]
 enum Tracking {
-    /// A step with an end has a slot in [`Configuration::done`], which no other step has while this one is open.
+    /// A step with an end has a *slot*, a small number that no other step has while this one is open.
+    /// [`Configuration::done`] is the set of the slots whose steps have happened.
     Slot(usize),
 
     /// An endless step is counted with the others of its kind, which have the same guard and effect.
@@ -116,10 +134,12 @@ pub(crate) struct Search<'a> {
     /// The steps that are open just before the event at `cursor`.
     open: OpenSteps,
 
+    /// An index in `events`. It moves back when the search backtracks.
     cursor: usize,
 }
 
 impl<'a> Search<'a> {
+    /// Prepares a search of `part`: the steps of a history or of an excerpt, and the states that the key can start in.
     pub(crate) fn new(part: &'a Part) -> Self {
         let steps = &part.steps[..];
         let events = events(steps);
@@ -199,7 +219,7 @@ impl<'a> Search<'a> {
     }
 
     /// Takes a configuration through the events from `first_event` on, for as long as they need no choice. It becomes
-    /// pending at the first end of a step that has not happened.
+    /// pending at the first end of a step that has not happened. If there is no such end, the search has succeeded.
     fn advance(&mut self, first_event: usize, mut configuration: Configuration) {
         for (index, event) in self.events.iter().enumerate().skip(first_event) {
             // An endless step has no end, and always has an effect, so its begin changes nothing here.

@@ -1,15 +1,21 @@
 //! Finds the buckets that a node must not keep, although the layout lists the node as a replica of the partition.
 //!
-//! A bucket uses only the first N replica slots of a partition. The third replica, for example, stores the buckets with
-//! N = 3, but not those with N = 1 or 2. Those are *foreign* to it.
+//! A bucket uses only the first N replicas of a partition. To the later replicas, the bucket is *foreign*:
+//!
+//! ```text
+//! replica          a      b         c
+//! slot             0      1         2
+//! bucket, N = 3    kept   kept      kept
+//! bucket, N = 1    kept   foreign   foreign
+//! ```
 //!
 //! A bucket becomes foreign when the node gets a later slot, or when a *resize* lowers the bucket's N. The node's rows
-//! of that bucket miss deletes from then on, so they must be gone before the node is a replica of the bucket again. The
-//! partition transfers in `antientropy` use this file to find the rows to remove.
+//! of that bucket miss deletes from then on. If it became a replica of the bucket again with those rows, deleted keys
+//! would come back. So the partition transfers in `antientropy` use this file to find the rows, and remove them.
 //!
-//! A resize moves each partition from its old replicas to its new ones. In the phase `Filling`, the new replicas take
-//! writes and copy the data, while reads still ask the old ones (the *read set*). A `Replication` holds a bucket's N
-//! before and after the resize.
+//! A resize proceeds partition by partition. While a partition is in the phase `Filling`, its new replicas take writes
+//! and copy the data, but reads still ask the old replicas (the *read set*). What is foreign always depends on the N
+//! that reads use. If the N = 1 above is being raised to 3, that bucket is foreign to b and c until they are filled.
 
 use std::collections::BTreeMap;
 
@@ -26,18 +32,25 @@ pub struct ForeignBuckets {
 }
 
 impl ForeignBuckets {
-    /// Whether a bucket is foreign. `first` is the N with which the bucket was created.
+    /// Whether a bucket is foreign.
+    ///
+    /// `first` is the N with which the bucket was created. It also says whether that is the bucket's own N, or the
+    /// cluster's default N, which can be resized too.
     pub fn contains(&self, bucket: &str, first: impl Into<FirstN>) -> bool {
         let first = first.into();
-        // A bucket that follows the default N, and has no entry of its own, uses the entry of the default.
+        // The bucket's N is its entry in `resized`, or else the default's entry there if it follows the default.
+        // Without either, it still has the N of its creation.
         let n = first.resize_entry(bucket, &self.resized).unwrap_or(first.n());
         n.get() <= self.slot
     }
 }
 
 impl Topology {
-    /// The buckets that are foreign to a replica of this partition. `None` if there can be none, or if reads of the
-    /// partition do not ask the node at all. `n_min` is the smallest N of the buckets that were never resized.
+    /// The buckets that are foreign to a replica of this partition. `n_min` is the smallest N of the buckets that were
+    /// never resized.
+    ///
+    /// Returns `None` in two cases: the node's slot is low enough for every bucket, or reads of the partition do not
+    /// ask the node at all. `place_of` tells them apart.
     pub fn foreign_buckets(
         &self,
         partition: PartitionId,
@@ -56,8 +69,11 @@ impl Topology {
         Some(ForeignBuckets { slot, resized })
     }
 
-    /// The N that reads of a resized bucket use in this partition: the old or the new one.
+    /// The N that reads of a resized bucket use in this partition. `n` holds the bucket's N before and after the
+    /// resize. Reads use the former until the partition's new replicas are filled, and the latter from then on.
     fn n_of_reads(&self, partition: PartitionId, n: Replication) -> ReplicationFactor {
+        // If this partition has finished its part of the resize, `placement` sets both numbers to the new N. Its phase
+        // may by then belong to another move.
         let n_in_partition = self.placement(partition, n).n;
         let (n_of_reads, _) = n_in_partition.in_phase(self.phase(partition));
         n_of_reads
@@ -69,7 +85,8 @@ impl Topology {
             return false;
         }
 
-        // Tries each N that a bucket can have, and each change of N that is under way in this partition.
+        // The topology does not list all buckets, so try each N that one can have, and each change of N that is under
+        // way in this partition. A node that takes a bucket's writes but serves none of its reads is being filled.
         self.possible_replications(partition).any(|n| {
             let placement = self.placement(partition, n);
             placement.takes_writes(node) && !placement.read_set().contains(&node)
@@ -79,6 +96,7 @@ impl Topology {
     /// The node's slot, counted from 0, among the replicas that reads of a partition ask. `None` if it is not among
     /// them.
     pub fn place_of(&self, partition: PartitionId, node: NodeId) -> Option<u8> {
+        // `self.n` is the greatest N of all buckets, so this list has every slot.
         let replicas = self.placement(partition, self.n).read_set();
         let slot = replicas.iter().position(|replica| *replica == node)?;
         Some(slot as u8)

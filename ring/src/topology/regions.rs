@@ -1,15 +1,23 @@
-//! The regions of a topology, and the checks that `changes.rs` applies to membership changes that involve them.
+//! The regions of a topology: queries about them, and the checks that membership changes must pass (`changes.rs`).
 //!
-//! Each region has a number of replica slots in every partition, which the code also calls `places` ([`ReplicaSlots`]).
-//! A member's region is the prefix of its zone, as in `eu/a`. Two rules always hold: either all members have a region
-//! or none has, and a region with slots has at least one *normal* member, which is neither leaving nor lost.
+//! Each region has a number of replica slots, which the code also calls `places` ([`ReplicaSlots`]). They are ordered,
+//! and the same in every partition. A bucket uses the first N of them. With `eu=3, us=2`:
 //!
-//! A cluster without regions gets them through its first [`Change::Regions`]. From then on, no member changes its
-//! region.
+//! ```text
+//! slot             1    2    3    4    5
+//! region           eu   eu   eu   us   us
+//! bucket, N = 3    x    x    x
+//! bucket, N = 4    x    x    x    x
+//! ```
 //!
-//! The file also has queries about regions, a proposal of slots that gives every region a copy of each key, and the
-//! removal of lost regions in a *recovery* (`rondo recover`). Regions need cluster version 8, which the code calls
-//! `REGIONS`. The version also limits the total of slots (`version.replicas_max()`): seven, or nine from version 9 on.
+//! A member's region is the prefix of its zone, as in `eu/a`. A cluster without regions has empty `places`, and gets
+//! its regions through its first [`Change::Regions`]. From then on, no member changes its region.
+//!
+//! Two rules always hold: either all members have a region or none has, and a region with slots has at least one
+//! *normal* member. That is one that is neither leaving nor *lost* (declared gone for good).
+//!
+//! Regions need cluster version 8 (`ClusterVersion::REGIONS`). The version also limits the total of slots
+//! (`version.replicas_max()`): seven, or nine from version 9 on.
 
 use std::collections::BTreeSet;
 
@@ -126,7 +134,8 @@ impl Topology {
         self.members.iter().filter(|member| member.role != Role::Lost)
     }
 
-    /// The fewest members that this node's region must keep, or that the cluster must keep if it has no regions.
+    /// The fewest members that this node's region must keep: one for each of its slots. Without regions, it is the
+    /// fewest that the cluster must keep: the greatest N of any bucket.
     pub fn members_needed(&self, node: NodeId) -> usize {
         match self.region(node) {
             Some(region) => self.places.of(region).into(),
@@ -134,8 +143,8 @@ impl Topology {
         }
     }
 
-    /// How many replicas a bucket with this N has in a region, or in a cluster without regions. `None` if it has none
-    /// there.
+    /// How many replicas a bucket with this N has in a region, or `None` in place of 0. A cluster without regions
+    /// passes `None` as the region, and gets N.
     pub fn replicas_in(&self, region: Option<&str>, n: crate::ReplicationFactor) -> Option<usize> {
         let replicas = match region {
             Some(region) => self.places.of_bucket(n).of(region),
@@ -153,16 +162,20 @@ impl Topology {
         self.places.iter().map(|(region, slots)| self.members_in(region).count().min(slots.into())).sum()
     }
 
-    /// Proposes replica slots with which every region has a copy of each key. No region loses a slot. If the new slots
-    /// do not all fit, the first regions take precedence.
+    /// Proposes replica slots in which every region has a share, so that a bucket that uses all slots has a copy
+    /// everywhere. It changes nothing.
+    ///
+    /// No region loses a slot. If the limit on the total does not allow all new slots, the first regions take
+    /// precedence. For example, if eu, us and asia have three members each and the limit is seven, `eu=3` becomes
+    /// `eu=3, asia=3, us=1`.
     pub fn places_everywhere(&self) -> ReplicaSlots {
         let size_of = |region| self.normal_members_in(Some(region)).count();
         let regions = self.regions().into_iter().filter(|region| size_of(region) > 0);
         let mut proposal = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
         let mut free_slots = usize::from(self.version.replicas_max()).saturating_sub(self.places.total());
 
-        // First every region gets one slot. Then each gets up to three, as far as it has members, so that a local
-        // quorum survives the failure of a node.
+        // First every region gets one slot. Then each gets up to three (`FAULT_TOLERANT`), as far as it has members, so
+        // that a local quorum survives the failure of a node.
         for target in [1, FAULT_TOLERANT] {
             for (region, slots) in &mut proposal {
                 let missing = target.min(size_of(region)).saturating_sub(*slots);
@@ -183,7 +196,8 @@ impl Topology {
         let mut after = self.clone();
         after.apply(&Change::Regions(places.clone()))?;
 
-        // Without a majority of the voters that the new slots call for, nothing could be decided any more.
+        // The voters are chosen from the regions with slots, so new slots can call for other voters, the *final* ones.
+        // If no majority of those is up, nothing could be decided once they take over.
         let can_decide = after.are_final_voters_up(down);
 
         // The moves need every region that has slots before or after the change, so none of these may be wholly down.
@@ -316,7 +330,8 @@ impl Topology {
         Ok(())
     }
 
-    /// Refuses a change after which a region has more replica slots without a member than it has now.
+    /// Refuses a change after which a region has more replica slots without a member than it has now. A shortage that
+    /// already exists does not block a change.
     pub(super) fn check_slots_filled(
         &self,
         members_after: &[TopologyMember],
@@ -337,8 +352,8 @@ impl Topology {
         Ok(())
     }
 
-    /// During a recovery, takes the replica slots away from regions without a surviving member. If no slots remain, the
-    /// survivors get them as in a new cluster.
+    /// During a recovery (`rondo recover`), takes the replica slots away from regions without a surviving member. If no
+    /// slots remain, the survivors get them as in a new cluster.
     pub(super) fn drop_lost_regions(&mut self) {
         self.places = self.places.only(|region| self.has_normal_member_in(region));
         if self.places.is_empty() {

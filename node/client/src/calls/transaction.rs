@@ -1,6 +1,7 @@
 //! Sends calls on several keys of which all take effect, or none (docs/reference/api-transactions.md).
 //!
-//! As in a batch, each call is a *line* of JSON. But a transaction is always one request, and is retried as a whole.
+//! The request's body has one *line* of JSON for each call, as in a batch, and the response has one for each result.
+//! Unlike a batch, a transaction is always one request, and is retried as a whole.
 
 use std::borrow::Cow;
 
@@ -64,14 +65,15 @@ impl Client {
 
     /// Sends a transaction, and returns the result of each line as JSON.
     ///
-    /// Every cluster that has transactions also recognises retries by their `Idempotency-Key`. So a transaction is
-    /// retried like a put, even if it has additions (K2).
+    /// A retry must not apply a transaction twice (the client's invariant K2). Every write gets an `Idempotency-Key`, a
+    /// generated one if `key` is `None`, and every cluster that has transactions recognises retries by it. So a
+    /// transaction can always be retried, even if it adds to a counter.
     async fn send_transaction(&self, key: Option<IdempotencyKey>, lines: &[Line]) -> Result<Vec<Bytes>> {
         let body = Vec::from_iter(lines.iter().map(|line| &line.text[..])).join(&b'\n');
 
         let mut request = Request::new(Method::POST, PATH).header("Content-Type", "application/x-ndjson").body(body);
         request.is_write = lines.iter().any(|line| line.verb != Verb::Get);
-        // For the same reason, a second attempt may run beside a slow one.
+        // The idempotency key also makes it safe to start a second attempt while a slow one is still running.
         request.may_overlap = true;
         request.keys = lines.len().max(1);
         // The request is routed to a replica of the key with this hash.
@@ -118,10 +120,11 @@ pub(super) fn transaction_lines(calls: impl IntoIterator<Item = impl Into<BatchL
     calls.into_iter().map(|call| call.into().0.and_then(adapt_to_transaction)).collect()
 }
 
-/// Turns a delete on the condition that the key has no value into a check of that condition.
+/// Turns a delete or a renewal on the condition that the key has no value into a check of that condition.
 ///
-/// Outside a transaction, such a delete has an `if_match` that always fails, and the client reads the outcome from the
-/// rejection (`condition.rs`). Here, that rejection would abort the whole transaction.
+/// Such a write changes nothing even if its condition holds, so nodes do not accept it. For a batch, the line was
+/// therefore built with an `if_match` that always fails: a rejection without an ETag shows that the key has no value.
+/// In a transaction, that rejection would abort all other lines.
 fn adapt_to_transaction(line: Line) -> Result<Line> {
     if !line.only_confirms_absence {
         return Ok(line);
@@ -163,6 +166,7 @@ impl<'a> PrimaryRank<'a> {
         }
 
         let Fields { op, bucket, key } = serde_json::from_slice(&line.text).ok()?;
+        // A check that was built from JSON has `Verb::Put`, so only its `op` identifies it.
         let only_reads = line.verb == Verb::Get || rondo_text::is_word(&op, "check");
 
         Some(Self { only_reads, bucket, key })

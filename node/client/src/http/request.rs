@@ -1,4 +1,14 @@
 //! Builds a request of the HTTP API, together with what the client must know to route and retry it.
+//!
+//! A *retry* follows an attempt that has failed. A *hedge* is a second attempt that starts while a slow one is still
+//! running. Three private flags say what is safe:
+//!
+//! ```text
+//!                                  is_write   sets_key   may_overlap
+//! GET of a key                     no         no         no (hedged anyway, as a read)
+//! PUT, PATCH or DELETE of a key    yes        yes        yes
+//! a POST, by default               yes        no         no
+//! ```
 
 use std::borrow::Cow;
 
@@ -34,10 +44,11 @@ pub struct Request {
     /// Whether it can change anything. A write gets an `Idempotency-Key`.
     pub(crate) is_write: bool,
 
-    /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a retry harmless.
+    /// Whether it is a PUT, PATCH or DELETE of one key. `Client::send` relies on the `Idempotency-Key` to make a retry
+    /// harmless only for these writes.
     pub(crate) sets_key: bool,
 
-    /// Whether two attempts may run at once, as in a hedge, even if the HTTP method is not a safe one.
+    /// Whether it may be hedged. Reads of keys are hedged without this flag.
     pub(crate) may_overlap: bool,
 
     /// The number of keys for which the response can have values, at least 1. It sets the limit on the response's size.
@@ -113,8 +124,8 @@ impl Request {
         }
     }
 
-    /// Adds a query parameter, unless `value` is `None`. Nodes of earlier releases reject parameters that they do not
-    /// know.
+    /// Adds a query parameter, unless `value` is `None`. Pass `None` for a default, because nodes of earlier releases
+    /// reject parameters that they do not know.
     #[must_use]
     pub fn query(mut self, name: &str, value: Option<&str>) -> Self {
         if let Some(value) = value {

@@ -4,7 +4,17 @@
 //! order, the reads, and real time each say that one transaction must come before another. These dependencies form a
 //! graph, and the history is strictly serializable exactly if it has no cycle.
 //!
-//! Transactions are identified by their indices in the history, which are also their nodes in the graph.
+//! For example, T1 and T2 each read the empty list and append to it, and T3 later reads `[1, 2]`:
+//!
+//! ```text
+//! T1: reads [], appends 1      T1 → T2, because 1 is before 2 in the longest read
+//! T2: reads [], appends 2      T2 → T1, because T2 has not seen the 1
+//! ```
+//!
+//! That is a cycle, so no serial order explains the history.
+//!
+//! Transactions are identified by their indices in the history, which are also their nodes in the graph. The graph also
+//! has *junctions*, helper nodes that save edges: m edges into a junction and n out of it stand for m × n dependencies.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -49,7 +59,8 @@ struct List<'a> {
     /// The longest of the reads.
     longest: Read<'a>,
 
-    /// The transactions that appended the numbers of the longest read, in the order of that read.
+    /// The transactions that appended the numbers of the longest read, in the order of that read. `add_dependencies`
+    /// finally extends it with the appends that no read shows.
     order: Vec<usize>,
 
     /// The transactions of `order` as a set.
@@ -117,6 +128,7 @@ fn collect_appenders(history: &[Transaction]) -> Result<Lists<'_>, Anomaly> {
 /// A transaction with an unknown outcome has happened if its append shows in a read that is known to have happened. Its
 /// own reads then count too. Otherwise it is assumed not to have happened: including it could only add dependencies.
 fn collect_reads<'a>(history: &'a [Transaction], lists: &mut Lists<'a>) -> Result<Vec<bool>, Anomaly> {
+    // Only a transaction whose success was reported to its client has an end.
     let mut has_happened: Vec<bool> = history.iter().map(|transaction| transaction.end().is_some()).collect();
 
     // The transactions whose reads are still to be added. It is a stack, with the first transaction on top.
@@ -195,15 +207,17 @@ impl<'a> List<'a> {
         let mut unseen: Vec<usize> = self.appenders.values().copied().filter(is_unseen).collect();
         unseen.sort_unstable();
 
-        // If one of them read the whole known list before it appended, its append must come directly after that list.
+        // A transaction reads and appends in one atomic step. So if one of them read the whole known list, its append
+        // comes directly after that list. If two did, the first is put there. The second has then missed that append
+        // and also follows it, and the edges below report this lost update as a cycle.
         let whole_reads = self.reads.iter().filter(|read| read.items.len() == self.order.len());
         let next_appender = whole_reads.filter_map(|read| unseen.binary_search(&read.reader).ok()).min();
         if let Some(position) = next_appender {
             self.order.push(unseen.remove(position));
         }
 
-        // The remaining unseen appends come last, in any order. A *junction*, a helper node that is not a transaction,
-        // stands for all of them at the end of `order`.
+        // The remaining unseen appends come last, in any order. A junction stands for all of them at the end of
+        // `order`. It also gives a read of the whole list a `first_missed` below.
         let before_unseen = graph.add_junction();
         self.order.push(before_unseen);
         for appender in unseen {

@@ -28,6 +28,7 @@ struct Verification<'a> {
 }
 
 pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
+    // `target` reads the folder's files. `catalogue` is the list of its backups, not the cluster's catalogue.
     let (target, catalogue) = open_folder(&args.folder).await?;
     if let Some(name) = &args.name {
         check_name(&catalogue, &args.folder, name)?;
@@ -61,7 +62,8 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
     }
 }
 
-/// Verifies the backup named `only`, or else all backups. It consumes the verifier, which removes its progress bar.
+/// Verifies the backup named `only`, or else all backups, and prints their warnings. It takes the verifier by value,
+/// because dropping that removes its progress bar before the result is printed.
 async fn verify<'a>(
     catalogue: &'a StoredBackups,
     mut verifier: Verifier,
@@ -74,6 +76,8 @@ async fn verify<'a>(
             continue;
         }
 
+        // A *manifest* is the file that describes a complete backup. A backup whose manifest is unreadable is not
+        // skipped: the verifier below reports that as damage.
         let manifest = match state {
             State::Complete(manifest) => Some(manifest),
             State::Unreadable(_) => None,
@@ -83,6 +87,7 @@ async fn verify<'a>(
             }
         };
 
+        // This also checks the earlier backups on which an incremental one builds.
         let damage = verifier.damage(catalogue, name, Depth::Content).await?;
         if damage.is_empty() {
             verification.intact.push(name);

@@ -6,6 +6,21 @@
 //!
 //! The scanner only counts brackets. Its caller validates each record with serde. Serde's own stream cannot limit the
 //! size of a record, and cannot continue after a bad one.
+//!
+//! # Lines that are cut off
+//!
+//! In JSON Lines, one unclosed bracket must not swallow the rest of the file. So outside an array, a piece also ends
+//! before a line that begins with `{` where JSON allows no value. There are two cases:
+//!
+//! ```text
+//! {"a":1      No value can follow the 1, so the piece ends before line 2.
+//! {"b":2}
+//! {"c":       A value can follow, so line 4 is read as that value, and the piece ends only before line 5.
+//! {"d":4}     It still has an open bracket, so `scan` splits line 4 off again and keeps it in `read_ahead`.
+//! {"e":5}
+//! ```
+//!
+//! The caller thus rejects lines 1 and 3, and gets the other three intact.
 
 use std::io::BufRead;
 
@@ -50,7 +65,8 @@ pub(crate) struct RecordText {
 }
 
 impl RecordText {
-    /// Splits off everything after the first line, if the next line that is not blank begins with `{`.
+    /// Shortens this piece to its first line, and returns the rest as a new piece. Does nothing unless the next line
+    /// that is not blank begins with `{`.
     fn split_after_first_line(&mut self) -> Option<Self> {
         let line_end = self.text.iter().position(|byte| *byte == b'\n')?;
         let rest_start = self.text.len() - self.text[line_end..].trim_ascii_start().len();
@@ -146,7 +162,8 @@ impl Scanner {
         }
     }
 
-    /// Reads a record. Returns `None` if it turns out to be the start of an envelope, or only a byte order mark.
+    /// Reads a record. Returns `None` if it is only a byte order mark, or turns out to be the start of an envelope. The
+    /// scanner is then inside that envelope's array.
     fn scan_record(&mut self) -> Result<Option<RecordText>, FatalReadError> {
         let mut piece = RecordText { line: self.line, position: self.position, text: Vec::new() };
 
@@ -262,7 +279,8 @@ struct Nesting {
 
     line_ends: u64,
 
-    /// The length so far of a *stray* piece, one that does not begin with `{`. Its brackets are not counted.
+    /// The length so far of a *stray* piece, one that does not begin with `{`. Its brackets and quotes are not counted,
+    /// and it ends with its line.
     stray_bytes: u64,
 
     previous_byte: u8,
@@ -321,7 +339,9 @@ impl Nesting {
             _ if self.is_escaped => self.is_escaped = false,
             b'"' if self.in_string => self.in_string = false,
             _ if self.in_string => self.is_escaped = byte == b'\\',
+            // A `{` opens an object, unless it is in a stray piece.
             b'{' if self.stray_bytes == 0 => self.depth += 1,
+            // No bracket is open, so the piece did not begin with `{`. The arms below are thus only for objects.
             _ if self.depth == 0 => {
                 self.stray_bytes += 1;
 

@@ -1,11 +1,15 @@
 //! Suggests flags with which a file would load, after `rondo load` has rejected it.
 //!
-//! The search works on a *sample*, the start of the file. It guesses sets of flags from the sample's shape, and
-//! suggests the first one with which the reader accepts the sample. A guess is never used to load the file, because
-//! only the user knows which field is the key.
+//! The search works on a *sample*, the start of the file. It guesses sets of flags from the sample's shape, reads the
+//! sample with each, and suggests the first set with which every record is valid. A guess is never used to load the
+//! file, because only the user knows which field is the key.
 //!
-//! A set of flags is a `ReadOptions`, whose fields are named after the flags: `key` is `--key`, the fields or columns
-//! that form the key, and `records` is `--records`, a JSON Pointer to the records. `Lines` is the loader's own reader.
+//! For example, `{"users":[{"name":"Ann","id":1},{"name":"Bob","id":2}]}` is rejected, because it has no field `key`.
+//! The submodule `lists` finds the array `/users`. The submodule `names` puts `id` before `name`, because it is named
+//! like a key. So the advice is `--records /users --key id`.
+//!
+//! A set of flags is a `ReadOptions`, whose fields are named after the flags. `key` lists the fields or columns that
+//! form the key, and `records` is a JSON Pointer to the records. `Lines` is the loader's own reader, for every format.
 
 mod lists;
 mod names;
@@ -90,7 +94,8 @@ impl Search<'_> {
                     first_key.get_or_insert(record.key);
                 }
                 Err(bad_line) => {
-                    // A sample that is only a part of its file always ends with this error.
+                    // A sample that is only a part of its file always ends with the error `SAMPLE_ENDS`. That one does
+                    // not count against the options.
                     is_valid = bad_line.what.ends_with(SAMPLE_ENDS);
                     break;
                 }
@@ -179,7 +184,7 @@ impl Search<'_> {
         }
     }
 
-    /// Combines each possible key with each way to split the rows.
+    /// Returns the options to try for a CSV or TSV file: each possible key, with each way to split a row into cells.
     fn table_candidates(&self) -> Vec<ReadOptions> {
         let mut base = ReadOptions { records: None, ..self.given.clone() };
 
@@ -193,7 +198,8 @@ impl Search<'_> {
 
         let HeaderGuess { delimiter, names: mut columns } = detection::guess_header(&self.sample.bytes, &base);
 
-        // If the first row is a record, it would be lost as a header. Suggest `--columns c1,c2,…` instead.
+        // If the supposed header looks like data, the file has no header, and its first record would be lost. Suggest
+        // `--columns c1,c2,…` then, unless `--key` names a cell of that row, which shows that it is a header.
         let names_key = base.key.iter().any(|key| columns.iter().any(|name| rondo_text::is_word(name, key)));
         if base.columns.is_empty() && !names_key && names::look_like_data(&columns) {
             columns = (1..=columns.len()).map(|number| format!("c{number}")).collect();
@@ -229,6 +235,8 @@ impl Search<'_> {
 
     /// Returns the dialect of cqlsh, Cassandra's shell, if it explains all backslashes in the sample and there is
     /// reason to assume that cqlsh wrote the table.
+    ///
+    /// cqlsh escapes with backslashes in its CSV. It has two dialects, and the newer one also doubles each backslash.
     fn likely_cqlsh_dialect(&self) -> Option<CqlshDialect> {
         let rows = self.sample.bytes.split_inclusive(|byte| *byte == b'\n');
         let complete_rows = rows.filter(|row| self.sample.is_whole || row.ends_with(b"\n"));
@@ -271,7 +279,15 @@ impl Search<'_> {
         with_each_key(&ReadOptions { format: Some(Format::Consul), ..options.clone() }, keys)
     }
 
-    /// Tries the user's key in every list of records, then the fields that are named like keys, and then all others.
+    /// Returns the options to try for a JSON file whose first record is invalid. `bare` has no flags that control
+    /// parsing.
+    ///
+    /// They come in this order:
+    ///
+    /// 1. `same_key`: the user's `--key`, with another `--format` or `--records`.
+    /// 2. No flags at all.
+    /// 3. `likely`: the user's key with one more part, and fields that are named like keys, such as `id`.
+    /// 4. `fallbacks`: the names of an object's members, any other fields, and lists that may not be the records.
     fn json_candidates(&self, bare: &ReadOptions, detected_format: Format) -> Vec<ReadOptions> {
         let ReadOptions { key, value, allow_duplicates, records, .. } = self.given.clone();
         let base = ReadOptions { key, value, allow_duplicates, ..bare.clone() };
@@ -303,6 +319,7 @@ impl Search<'_> {
                 likely.extend(with_each_key(&options, names::extended_keys(&base.key, &field_names)));
 
                 let with_likely_keys = with_each_key(&options, names::likely_keys(&field_names));
+                // A list is unlikely if it seems to be a part of one record, or a wrapper around the records.
                 if list.is_likely {
                     likely.extend(with_likely_keys);
                 } else {

@@ -1,10 +1,21 @@
 //! Reads the records of a JSON file for `rondo load`: plain objects, a dump, or an etcd, Consul or DynamoDB export.
 //!
-//! Unless `--format` is given, the first record decides the format of the whole file. If each record were judged alone,
-//! a file could end up with some values decoded from base64 and others not. The fields of `ReadOptions` are the flags.
+//! ```text
+//! Json       {"key":"a","value":1}, or any object if --key names its key field
+//! Dump       {"op":"put","key":"a","value":1} … {"end":true,"count":1}
+//! Etcd       {"header":{…},"kvs":[{"key":"YQ==","value":"MQ==",…}],"count":1}
+//! Consul     [{"key":"a","flags":0,"value":"MQ=="}]
+//! Dynamodb   {"Items":[{"id":{"S":"a"}}],"Count":1}, or one {"Item":{…}} to a line
+//! ```
 //!
-//! Two kinds of object are not records, but say how many records there should be: the *end line* of a dump, and the
-//! *envelope* around a page of an export, such as `{"kvs":[…],"count":2}`.
+//! Two kinds of object here are not records, but say how many records there should be: the *end line* of a dump, and
+//! the *envelope* around a page of etcd or DynamoDB. The scanner returns an envelope after its records, with its array
+//! emptied.
+//!
+//! Unless `--format` is given, the first record decides the format of the whole file. If each record were judged alone,
+//! a file could end up with some values decoded from base64 and others not.
+//!
+//! The fields of `ReadOptions` are the command's flags. `Fields` is one object, split into its top-level fields.
 
 mod completeness;
 mod native;
@@ -107,7 +118,8 @@ impl JsonReader {
         Interpretation { format: self.format.unwrap_or_default(), notes }
     }
 
-    /// Returns the next record, or `None` at the end of the file.
+    /// Returns the next record, or `None` at the end of the file. An invalid record is an error inside the
+    /// `ParsedLine`, and reading can continue after it.
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, FatalReadError> {
         while let Some(NamedPiece { name, piece }) = self.source.next()? {
             if let Some(record) = self.read_piece(name, &piece, options).transpose() {
@@ -134,6 +146,7 @@ impl JsonReader {
         options: &ReadOptions,
     ) -> Result<Option<RawRecord>, String> {
         let text = checked_text(piece)?;
+        // Under `--records`, a record may be any JSON value. Otherwise it must be an object.
         let fields = match self.source {
             PieceSource::WholeFile(_) => Fields::parse(text).map_err(|why| format!("{why}; {SCHEMA}"))?,
             PieceSource::Nested(_) => Fields::parse_any(text)?,
@@ -195,13 +208,15 @@ impl JsonReader {
         position: PiecePosition,
         options: &ReadOptions,
     ) -> Result<Format, String> {
+        // A plain file or a dump keeps its format, even if a later record looks like one from an export.
         if let Some(plain @ (Format::Json | Format::Dump)) = self.format {
             return Ok(plain);
         }
 
         let export = self.recognise_export(fields, position);
 
-        // If the first record is not from an export, a later one that resembles an envelope is a record too.
+        // The first record is not from an export. Tell the scanner to stop looking for envelopes, or it would split a
+        // later record such as `{"kvs":[…]}` into the elements of its array.
         if self.format.is_none()
             && export.is_none()
             && let PieceSource::WholeFile(scanner) = &mut self.source
@@ -288,6 +303,7 @@ impl JsonReader {
         let must_be_dump = options.format == Some(Format::Dump);
 
         if native::is_end_line(fields) {
+            // A dump can be split into pages, each with an end line. `next` says that another page follows.
             let has_next_page = must_be_dump && fields.read::<String>("next")?.is_some();
             self.completeness.see_end_line(has_next_page);
             self.completeness.compare_count(fields.read("count")?, "the end line");
@@ -317,8 +333,8 @@ fn checked_text(piece: &RecordText) -> Result<&str, String> {
     std::str::from_utf8(piece.text.trim_ascii_end()).map_err(|_| NOT_UTF8.into())
 }
 
-/// Extends an error about a record's key if the record is an item of DynamoDB. Without a wrapper or an envelope, such
-/// an item is not detected.
+/// Extends an error about a record's key if the record is a bare item of DynamoDB, such as `{"id":{"S":"a"}}`. That
+/// format is detected only inside `{"Item":…}` or an envelope.
 fn with_dynamodb_advice(why: String, text: &str, fields: &Fields<'_>) -> String {
     if !fields.entries.is_empty() && dynamodb::is_item(text) {
         return format!("{why}; DynamoDB items need --format dynamodb");
