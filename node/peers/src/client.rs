@@ -1,16 +1,22 @@
 //! Sends a coordinator's operations to the replicas on other nodes.
 //!
-//! Each worker thread has one [`Peers`]. It keeps a *channel* for each peer and *traffic class* (a kind of operation,
-//! such as reads or synced writes). A channel is a queue, and the tasks that send the queued operations in batches
-//! (`connection_worker.rs`). A channel is created when it is first used. Sending an operation only queues it, and the
-//! result arrives later through its reply callback.
+//! Each worker thread has one [`Peers`], and what all workers share is in [`Network`]. A `Peers` keeps a *channel* for
+//! each peer and *traffic class* (a kind of operation, such as reads or synced writes). A channel is a queue, and the
+//! connections that send its operations in batches:
 //!
-//! What all workers share is in [`Network`]. That includes each peer's *pace*: how long it has recently taken to
-//! respond to a read (`WorkKind::Answer`) or to sync a write (`WorkKind::Sync`). A *probe* is an operation that is sent only to
-//! measure the pace. A peer's *distance* is its round trip time if it is far away, and otherwise zero.
+//! ```text
+//! send(to: B, a read) -> queue of (B, Read) -+-> regular connections: a fixed number
+//!                                            +-> further connections: temporary
+//! ```
 //!
-//! A channel has a fixed number of *regular* connections, each with one batch in flight. While they are all busy, it
-//! can open temporary *further* connections, for example to a far peer.
+//! `send` only queues the operation, and creates the channel if this is its first use. The result arrives later through
+//! a reply callback. A connection has one batch in flight. So if all are busy with long waits, as with a *far* peer
+//! (one in a distant data centre), the channel opens further ones.
+//!
+//! The coordinator also asks this file how slow the nodes are, to tell one failing replica from a cluster that is slow
+//! as a whole. A node's *pace* is how long it has recently taken to respond to a read (`WorkKind::Answer`) or to sync a
+//! write (`WorkKind::Sync`). A *probe* is an operation that is sent only to measure that. The paces are among the
+//! statistics of each peer, in `network.health`.
 
 mod network;
 
@@ -90,6 +96,7 @@ impl Peers {
     /// Keeps a connection open to each reachable far peer, in the classes that most client requests use.
     fn connect_to_far_peers(&self) {
         for (&node, stats) in self.network.health.all().iter() {
+            // `distance` is the round trip time of a far peer, and zero for any other.
             let is_near = stats.distance().is_zero();
             if is_near || self.is_silent(node) || self.network.addresses.get(node).is_none() {
                 continue;
@@ -119,7 +126,8 @@ impl Peers {
         }
     }
 
-    /// After each call of [`Network::forget`], drops the channels to the peers whose statistics it has removed.
+    /// Closes this worker's channels to nodes that have left the cluster. [`Network::forget`] removes such a node's
+    /// statistics, and then signals `forgotten`.
     async fn drop_forgotten(this: Weak<Self>, mut forgotten: watch::Receiver<()>) {
         while forgotten.changed().await.is_ok()
             && let Some(this) = this.upgrade()
@@ -127,7 +135,8 @@ impl Peers {
             let health = &this.network.health;
             this.peers.rcu(|old| {
                 let mut new = BTreeMap::clone(old);
-                // A peer that was forgotten and has connected since has new statistics, so the pointers are compared.
+                // Keep a peer only if its channels still use its current statistics. A node that has connected again
+                // since it was forgotten has new ones, so the pointers are compared.
                 new.retain(|node, peer| health.get(*node).is_some_and(|stats| Arc::ptr_eq(&stats, &peer.stats)));
                 new
             });
@@ -150,16 +159,19 @@ impl Peers {
     ) {
         let peer = self.channels_to(to);
         let channel = peer.channels[class as usize].get_or_init(|| self.open(&peer, class, to));
+        // A `Now` is the time since `origin`.
         let deadline = tokio::time::Instant::from_std(self.network.origin + deadline);
 
         if let Err(reply) = channel.queue.push(request, planned, trace, deadline, Reply::new(reply)) {
-            // A reply callback must never run inside this call (P1), so it gets a task of its own.
+            // The queue has refused the operation. Callers rely on their callback never running inside this call
+            // (invariant P1 of the crate), so a new task reports the failure.
             let channel = Arc::clone(channel);
             let refuse = async move { channel.queue.fail([reply], ReplicaError::NotSent) };
             self.runtime.spawn(rondo_host::task(refuse));
             return;
         }
 
+        // The number of further connections that the channel may have. It is 0 while a connection is free.
         let wanted = channel.further_connections_wanted();
         if wanted > 0 {
             self.add_connection(&peer, channel, wanted);
@@ -168,8 +180,7 @@ impl Peers {
 
     /// Sends a probe, unless the peer's pace was measured recently. Only the response time matters, not the result.
     fn probe(&self, node: NodeId, work: WorkKind, key: &Key) {
-        // `health` holds the statistics of each peer. If several callers want a probe at once, `claim_probe` is true
-        // for only one.
+        // If several callers want a probe at once, `claim_probe` is true for only one.
         if self.network.health.entry(node).claim_probe(work) {
             self.send_probe(node, work, key, Box::new(drop));
         }
@@ -178,11 +189,12 @@ impl Peers {
     /// Sends an operation that makes the peer do this kind of work. `reply` is dropped if the cluster version is too
     /// low for the peer to understand the probe.
     pub(super) fn send_probe(&self, node: NodeId, work: WorkKind, key: &Key, reply: ReplyTo) {
-        // Peers understand a request that only syncs their disk from `CONFIRMATIONS` on.
+        // Releases before the cluster version `CONFIRMATIONS` do not know the request `Sync`.
         if work == WorkKind::Sync && self.network.identity.cluster_version() < ClusterVersion::CONFIRMATIONS {
             return;
         }
 
+        // `Sync` only makes the peer sync its disk. It is a message of the register protocol, but names no key.
         let request = match work {
             WorkKind::Answer => ReplicaRequest::Read { key: key.clone(), want: ReplyContent::Digest },
             WorkKind::Sync => ReplicaRequest::Register(Box::new(RegisterMessage::Sync)),
@@ -263,7 +275,8 @@ impl Replicas for Peers {
         self.network.evidence(node).suspect()
     }
 
-    /// Finds out whether the replica `awaited` still responds, and measures the pace of this node and of `others`.
+    /// Called when a request for `key` is late because of the replica `awaited`. Probes whether that replica still
+    /// responds. Also measures this node and the replicas in `others`, whose pace shows whether the wait is unusual.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]) {
         self.network.probe_own_disk();
         self.probe(awaited, WorkKind::Answer, key);
@@ -284,8 +297,8 @@ impl Replicas for Peers {
         WorkKind::ALL.into_iter().map(slower_of_both).max().unwrap_or_default()
     }
 
-    /// Notes that a peer has asked this node to let other replicas lead registers for a while, because it keeps
-    /// stalling. The health monitor finds the request in its next sample.
+    /// Notes a peer's complaint that this node keeps stalling, and should let other replicas lead linearizable keys for
+    /// a while. This only records the time, which the health monitor finds in its next sample.
     fn step_down(&self) {
         *self.network.asked_to_step_down_at.lock() = Some(self.network.now());
     }
@@ -294,6 +307,7 @@ impl Replicas for Peers {
     /// node's disk, unless that was done recently.
     fn pace(&self) -> Duration {
         self.network.probe_own_disk();
+        // The closure selects the peers for the median.
         self.network.pace(&WorkKind::ALL, |_| true)
     }
 }

@@ -1,4 +1,5 @@
-//! A connection to a peer, on the connecting side. Both batches and control messages use it.
+//! A connection to a peer, on the connecting side. It carries either batches of replica operations, or control messages
+//! such as gossip.
 //!
 //! [`Connection`] sends one HTTP request at a time, over TCP or over the simulator's link. [`Attempt`] creates one in
 //! these steps, whose time limits are in `connection/opening.rs`:
@@ -9,8 +10,9 @@
 //!    the version of the format of batches.
 //! 4. Exchange *proofs* that both nodes know the cluster's secret, which itself is never sent (P3).
 //!
-//! A peer whose address has a host name can also *announce* its IP address and port through gossip. Step 1 tries the
-//! announced address first, and after 100 ms also the addresses from DNS.
+//! A peer whose address is a host name, such as `node-b:7001`, also *announces* its IP address and port through gossip,
+//! so that it can be reached without DNS. The announcement may be outdated, however. So `Attempt::open` runs all four
+//! steps at the announced address, and 100 ms later also at the addresses from DNS. The first connection wins.
 
 pub(super) mod opening;
 
@@ -83,7 +85,8 @@ impl Connection {
 
     /// Sends one request, and returns the body of the response, which may be up to `max` bytes long.
     ///
-    /// `NotSent` means that no part of the request was sent (P2). After any other error, the connection is unusable.
+    /// `NotSent` means that no part of the request was sent, so the peer cannot have begun it. After any other error,
+    /// the connection is unusable.
     pub(super) async fn post(&mut self, route: &'static str, body: Bytes, max: usize) -> Result<Bytes, PeerError> {
         match &mut self.transport {
             Transport::Http(http) => http.post(route, body, max).await,
@@ -125,7 +128,8 @@ impl Http {
         };
 
         let status = response.status();
-        // The caller limits the time.
+        // The last two arguments are a time limit and a callback for progress. Neither is needed: the caller limits the
+        // time.
         let read = |max| body::read(response.into_body(), max, Duration::MAX, || ());
         if status == StatusCode::OK {
             return read(max).await;
@@ -157,7 +161,8 @@ struct Attempt {
 }
 
 impl Attempt {
-    /// Opens the connection, and records a success or a refusal.
+    /// Opens the connection. A success counts as a sign that the peer is alive. A refused handshake, such as one with
+    /// the wrong secret, is noted for the log.
     async fn run(&self) -> Result<Connection, PeerError> {
         let opened = self.open().await;
 
@@ -181,6 +186,7 @@ impl Attempt {
         }
 
         let look_up = || self.network.resolver().look_up(&self.address);
+        // `socket` is the announced address. Without one, there is nothing to race.
         let Some(socket) = self.network.resolver().socket(&self.address) else {
             return self.connect(&look_up().await?).await;
         };
@@ -188,9 +194,9 @@ impl Attempt {
         let named = async {
             let found = look_up().await?;
 
-            // If the name resolves to the announced address, wait while the direct attempt's handshake there is in
-            // progress. Otherwise a slow peer would get two handshakes for each connection, and its overload would
-            // cause more load (P9).
+            // If DNS returns the announced address too, and the other branch of the race is connected there, wait until
+            // that branch fails. Otherwise a slow peer would get two handshakes for each connection, which would add to
+            // its overload.
             while found.contains(&socket) && self.steps.is_accepted() {
                 sleep(HEAD_START).await;
             }
@@ -237,6 +243,9 @@ impl Attempt {
         for (index, candidate) in found.iter().enumerate() {
             let time_left = self.steps.due() - Instant::now();
             let candidates_left = (found.len() - index) as u32;
+            // The last address gets all the time that is left. With three addresses and 900 ms, the first gets 300 ms.
+            // A step can be allowed more than `connect_timeout`, as on a congested link, but that extra time is kept
+            // for the last address.
             let share = if candidates_left == 1 {
                 time_left
             } else {
@@ -247,7 +256,8 @@ impl Attempt {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true).map_err(|error| self.connect_error(error))?;
 
-                    // A loopback address is of no use to other machines.
+                    // The socket's local end shows this node's own IP address, which it announces through gossip. A
+                    // loopback address would be of no use to other machines.
                     if let Ok(from) = stream.local_addr()
                         && !from.ip().is_loopback()
                     {
@@ -278,6 +288,7 @@ impl Attempt {
         let mut builder = http1::Builder::new();
         builder.writev(true).max_buf_size(READ_BUFFER_BYTES_MAX);
 
+        // `progress.of` wraps the stream, to note the time whenever bytes move.
         let io = TokioIo::new(progress.of(stream));
         let (sender, http) = builder.handshake(io).await?;
         let driver = tokio::spawn(async move {
@@ -327,6 +338,8 @@ impl Attempt {
         let challenge = Challenge::decode(&mut received.clone()).map_err(refused)?;
         hello.check(&challenge)?;
 
+        // A proof is a hash of the transcript, keyed with the secret. There are two secrets while the cluster changes
+        // its secret, and one match is enough.
         let secrets = identity.secrets();
         let transcript = Transcript { hello: &sent, challenge: &received, exporter };
 

@@ -11,6 +11,10 @@
 //! layouts are in docs/internals/peers.md.
 //!
 //! If a check fails, the accepting node responds with a *refusal* instead, which names the `Cause`.
+//!
+//! An `Identity` is this node's id, cluster and secrets. It has two ranges of wire versions. If the release knows 2 to
+//! 9 and the cluster version is 7, `wire()` is 2 to 9, and `wire_of_members()` is 7 to 9. Members use the second, so a
+//! member whose release is too old for the cluster's features cannot connect.
 
 use bytes::{Buf, Bytes};
 use rondo_ring::{ClusterVersion, NodeId};
@@ -58,7 +62,9 @@ impl WireVersions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum ConnectionPurpose {
+    /// Gossip, and all other messages that are not replica operations.
     Control = 0,
+    /// Batches of replica operations.
     Operations = 1,
 }
 
@@ -67,6 +73,7 @@ pub(super) enum ConnectionPurpose {
 pub(super) struct Hello {
     pub(super) purpose: ConnectionPurpose,
     pub(super) node: NodeId,
+    /// The id of the sender's cluster. `None` if it has not yet joined or formed one.
     pub(super) cluster: Option<u128>,
     /// The node that the sender expects at this address. `None` if any node will do.
     pub(super) expects: Option<NodeId>,
@@ -124,8 +131,8 @@ impl Hello {
         let highest = input.try_get_u8().map_err(malformed)?;
         let wire = WireVersions { lowest, highest };
 
-        // A hello from the first release has no wire versions. Its purpose byte (0 or 1) stands where `lowest` is
-        // expected, and no wire version is that low.
+        // Refuse the first release with the right cause. Its hello has no wire versions, so the byte that was read as
+        // `lowest` is its purpose, 0 or 1. No real wire version is that low.
         if wire.lowest <= ConnectionPurpose::Operations as u8 {
             return Err(Cause::Version);
         }
@@ -150,9 +157,9 @@ impl Hello {
         let cluster = identity.cluster();
         check_clusters(self.purpose, self.cluster, cluster).map_err(refused)?;
 
-        // A member must know the cluster version, so `wire_of_members` omits the versions below it. A node without a
-        // cluster may use any version that this release knows. Even if it is too old to join, it must learn that a
-        // cluster exists, or it would bootstrap another one.
+        // `self` is the other node's hello. If that node has a cluster, it must know the cluster version. If it has
+        // none, any version will do: even a node that is too old to join must learn that a cluster exists, or it would
+        // bootstrap another one.
         let ours = if self.cluster.is_some() { identity.wire_of_members() } else { identity.wire() };
         let wire = ours.agree(self.wire).map_err(refused)?;
 

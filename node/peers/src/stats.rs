@@ -1,14 +1,18 @@
 //! Statistics of each peer, for the metrics and the failure detector. All workers share them.
 //!
-//! Connections record their batches of operations and their failures in the peer's [`PeerStats`], without waiting for
-//! a lock. Routing and the health monitor read the resulting [`LivenessEvidence`] on whether the peer is alive.
-//! [`PeerStatsTable`] holds the statistics of all peers.
+//! Connections record their batches of operations and their failures in the peer's [`PeerStats`], without waiting for a
+//! lock. Most figures are kept for each *traffic class*: a kind of operation, such as reads or writes.
+//! [`PeerStatsTable`] holds the statistics of all peers. A `Now` is a time on this process's monotonic clock.
 //!
-//! Two measurements keep a slow response from making a peer suspect:
+//! Routing and the health monitor read the resulting [`LivenessEvidence`], and avoid a peer that has an *overdue*
+//! batch. A batch is overdue when it has been unanswered for longer than both of these limits:
 //!
-//! - A peer's *distance* is the network round trip to it, or zero if it is near. It extends the time limits.
-//! - A node's *pace* is the time that it currently takes for one [`WorkKind`]: to respond, or to sync its disk. If the
-//!   other nodes are just as slow, a slow response is no reason to suspect this peer.
+//! - The fixed `suspect_after` of its class, such as 300 ms for reads.
+//! - A multiple of the other nodes' *pace*: the time that they currently take for one [`WorkKind`], which is to respond
+//!   or to sync the disk. If all nodes are slow, a slow response is no reason to suspect this peer.
+//!
+//! Both limits grow by four times the peer's *distance*, which is the round trip time of a far peer and zero for a near
+//! one. At a distance of 50 ms, in a cluster that is otherwise quick, a read is overdue after 300 + 4 * 50 = 500 ms.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,7 +117,8 @@ pub struct PeerStats {
     origin: Instant,
     last_success: AtomicU64,
     last_failure: AtomicU64,
-    /// When the peer last connected to this node. A connection to it is worth an attempt then, but may still fail.
+    /// When the peer last opened a connection to this node. That shows that it is alive, but not that this node can
+    /// reach it, so it is kept apart from `last_success`.
     last_greeting: AtomicU64,
     /// Whether the peer's last message reported that its disk is stuck.
     says_it_is_stuck: AtomicBool,
@@ -183,9 +188,10 @@ impl PeerStats {
             let age = now.saturating_sub(since);
             evidence.oldest_unanswered = evidence.oldest_unanswered.max(Some(age));
 
-            // For a forwarded write, even a near peer may have to wait for far replicas.
+            // A forwarded write is one that the peer coordinates. Even a near peer may then have to wait for far
+            // replicas.
             let distance = || if class.is_forward() { farthest() } else { self.distance() };
-            // With a limit of 300 ms and a distance of 50 ms, a batch is late after 300 + 4 * 50 = 500 ms.
+            // This is `age > limit + 4 * distance`, written so that `distance` is called only once `limit` has passed.
             let exceeds = |limit: Duration| age >= limit && age - limit > distance() * OVERDUE_TRIPS;
             let is_overdue = exceeds(options.class(class).suspect_after) && exceeds(excused(class));
 
@@ -205,7 +211,7 @@ impl PeerStats {
         took.saturating_sub(self.distance() * OVERDUE_TRIPS)
     }
 
-    /// How long the oldest batch of a class has waited, beyond the distance.
+    /// How long the oldest unanswered batch of a class has waited, less the allowance for the distance.
     pub(super) fn lateness(&self, class: TrafficClass) -> Option<Duration> {
         let since = self.waiting_since(class)?;
         let waited = self.now().saturating_sub(since);
@@ -220,18 +226,19 @@ impl PeerStats {
         let measured = self.paces[work as usize].at(self.now());
         let unanswered = self.lateness(class);
 
-        // An unanswered batch counts only if the peer has shown that it is alive since the batch was sent. Otherwise
-        // peers that are cut off would look merely slow, and each would excuse the silence of the others.
+        // An unanswered batch counts only if the peer has shown that it is alive since the batch was sent. Otherwise,
+        // if B and C were both cut off, the growing wait for B would count as a slow pace and excuse C, and the other
+        // way round. Neither would become overdue.
         if has_shown_life { measured.max(unanswered) } else { measured }
     }
 
-    /// The pace of the batches of writes that have been answered.
+    /// The peer's pace for syncs, from answered batches only. Unlike `pace`, it ignores a batch that is still waiting.
     pub(super) fn answered_write_time(&self) -> Duration {
         self.paces[WorkKind::Sync as usize].at(self.now()).unwrap_or_default()
     }
 
-    /// The time that batches of writes have reached in each of the last three periods of 200 ms, so that a single stall
-    /// does not count. `None` if one of the periods has no sample.
+    /// How slow writes have been throughout the last three periods of 200 ms. If the slowest batches of these periods
+    /// took 80, 900 and 70 ms, it is 70 ms, so a single stall does not count. `None` if a period has no sample.
     pub(super) fn sustained_write_time(&self) -> Option<Duration> {
         self.paces[WorkKind::Sync as usize].sustained(self.now())
     }
@@ -241,15 +248,18 @@ impl PeerStats {
         self.paces[work as usize].latest()
     }
 
-    /// Notes the time from the departure of a batch to its answer.
+    /// Records the time from sending a batch to its response as a sample of the pace. Ignores classes other than reads
+    /// and writes.
     pub(super) fn note_pace(&self, class: TrafficClass, took: Duration) {
         if let Some(work) = WorkKind::ALL.into_iter().find(|work| class_of(*work) == class) {
             self.paces[work as usize].note(self.beyond_distance(took), self.now());
         }
     }
 
-    /// Whether the caller should send a probe, which is an operation sent only to measure the pace. None is needed
-    /// while another batch measures this work, or if it was measured or probed lately.
+    /// Whether the caller should send a probe, which is an operation sent only to measure the pace. If so, the probe
+    /// counts as sent, and other callers get false.
+    ///
+    /// None is needed while another batch measures this work, or if it was measured or probed lately.
     pub(super) fn claim_probe(&self, work: WorkKind) -> bool {
         self.waiting_since(class_of(work)).is_none() && self.paces[work as usize].claim_probe(self.now())
     }
@@ -359,7 +369,8 @@ fn from_stamp(stamp: u64) -> Option<Now> {
 /// 2. Batch B is sent. The cell keeps A's start, which is older.
 /// 3. A is answered, and clears the cell, although B is still waiting.
 ///
-/// Each waiting batch therefore calls [`Self::refresh`] at every tick, which puts B's start into the cell.
+/// The connection of a waiting batch therefore calls [`Self::refresh`] periodically, which puts B's start into the
+/// cell.
 pub(super) struct InFlightBatch {
     peer: Arc<PeerStats>,
     class: TrafficClass,

@@ -12,9 +12,18 @@
 //! | 16 to 62 | a hash of the `Idempotency-Key` |
 //! | 0 to 15 | a hash of the value and the metadata |
 //!
+//! A retry has the same id. If a client reuses its key for another value, only the low bits differ, which reveals the
+//! mistake.
+//!
 //! These hashes are so short that two different writes could get the same id, and one would be dropped as a retry. So
-//! the id is paired with a 64-bit hash, the *fingerprint*. The pair is the write's *name* ([`WriteName`]). How the id
-//! is computed must not change, because the attempts of one write can reach nodes of different releases.
+//! the id is paired with a 64-bit hash, the *fingerprint*. The pair is the write's *name* ([`WriteName`]):
+//!
+//! ```text
+//! IdempotencyKey::read(headers) -> .of(value, metadata) -> WriteName { id, fingerprint }
+//! ```
+//!
+//! The attempts of one write can reach nodes of different releases, so how the id is computed must not change. Anything
+//! else that should distinguish two writes goes only into the fingerprint (`with_detail` and `of_kind`).
 //!
 //! Two more headers can accompany an `Idempotency-Key`. `Idempotency-Age` marks a retry. `Idempotency-Series` numbers
 //! the writes that a client sends one at a time, and so tells the replicas that the earlier ones will not be retried.
@@ -98,9 +107,10 @@ pub(crate) struct IdempotencyKey {
     age: Option<(Duration, Instant)>,
     /// The `Idempotency-Series`.
     series: Option<Series>,
-    /// For a line of a batch, its position there.
+    /// If this key belongs to one operation (a *line*) of a batch, the line's position. Replicas record it, so that a
+    /// retried batch cannot apply an earlier line after a later one.
     place: Option<LinePosition>,
-    /// A hash of whatever else a retry must share with its first attempt, apart from the value and the metadata.
+    /// A hash of everything that was passed to `with_detail`. 0 for most writes.
     details: u64,
 }
 
@@ -144,12 +154,13 @@ impl IdempotencyKey {
         Self { place, ..self }
     }
 
-    /// Adds a further detail that a retry must share with its first attempt. It changes only the fingerprint, because
-    /// the first attempt may have gone to an earlier release, which computes the id without the detail.
+    /// Adds something besides the value and the metadata that a retry must share with its first attempt. For example, a
+    /// line that stores several siblings adds a hash of each. This changes only the fingerprint, not the id.
     pub(crate) fn with_detail(self, detail: u64) -> Self {
         Self { details: hash_pair(self.details, detail), ..self }
     }
 
+    /// The hash of the `Idempotency-Key` alone.
     pub(crate) fn hash(self) -> u64 {
         self.hash
     }
@@ -158,7 +169,8 @@ impl IdempotencyKey {
         self.place
     }
 
-    /// The name of a TTL renewal with this key. It does not depend on the value that an attempt finds.
+    /// The name of a TTL renewal with this key. It leaves out the content, because a renewal has none of its own, and
+    /// each attempt may find another stored value.
     pub(crate) fn of_renewal(self) -> WriteName {
         // Inverting the hash keeps the renewal from being mistaken for another write with the same key.
         let inverted = Self { hash: !self.hash, ..Self::default() };
@@ -170,7 +182,8 @@ impl IdempotencyKey {
         self.series
     }
 
-    /// The time since the first attempt, if the client has marked this request as a retry.
+    /// The time since the first attempt, if the client has marked this request as a retry: the `Idempotency-Age`, plus
+    /// the time that the request has spent on this node.
     pub(crate) fn age(self) -> Option<Duration> {
         self.age.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
     }

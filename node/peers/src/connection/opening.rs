@@ -1,14 +1,20 @@
-//! Puts time limits on opening a connection to a peer. [`ConnectAttempt`] is a connection that is being opened, and
-//! [`ConnectSteps`] has the limit of its current step.
+//! Puts time limits on opening a connection to a peer.
 //!
-//! What a missed limit means depends on whether the peer's operating system has accepted the TCP connection:
-//! - Before that, the attempt has cost the peer nothing, and a new attempt finds a repaired link soonest. So the
-//!   attempt ends.
-//! - After that, a new attempt would only wait behind this one, and add to the peer's load. So the handshake is *late*:
-//!   requests stop waiting for it, but it continues, and later requests can use the connection (P9).
+//! Opening takes four steps: the name lookup with TCP, then TLS, then the two requests of the handshake (*hello* and
+//! *proof*). An `Attempt` takes these steps, and reports each to a [`ConnectSteps`], which times the current one.
+//! [`ConnectAttempt`] is the running attempt, as its caller holds it.
 //!
-//! An `Attempt` does the work: it connects, begins TLS, and exchanges the two requests of the handshake, the *hello*
-//! and the *proof*. It reports each step to `ConnectSteps`.
+//! What a missed limit means depends on whether the peer's operating system has *accepted* the TCP connection. With a
+//! limit of 1 s for each step:
+//!
+//! - TCP has not connected after 1 s. The attempt ends. It has cost the peer nothing, and a new attempt finds a
+//!   repaired link soonest.
+//! - TCP has connected, but the hello has no response after 1 s. The handshake is *late*. A new attempt would only wait
+//!   behind this one and add to the peer's load, so this one continues until the step has taken 10 s (`LATE_MAX`). The
+//!   caller checks `is_late`, and lets its requests turn to other replicas. Later requests can still use the
+//!   connection.
+//!
+//! A caller can also drop an attempt early, if `seems_lost` says that its packets do not get through.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -29,21 +35,23 @@ use crate::stats::PeerStats;
 /// The round trips of a new connection: one for TCP, one for TLS, and two for the handshake.
 pub(crate) const CONNECT_TRIPS: u32 = 4;
 
-/// The progress of an attempt. Its steps are the name lookup with TCP, TLS, hello and proof.
+/// The progress of an attempt, which the attempt updates and its caller reads.
 pub(crate) struct ConnectSteps {
     /// The time allowed for each step.
     limit: Duration,
     /// The congestion on the link: how much longer than usual gossip with this peer took before the attempt. It is read
-    /// only once, because a later measurement may only show how long the link was cut.
+    /// only once, because gossip that gets through later may have waited for a cut link, which is no congestion.
     delay: Duration,
     /// When the current step began.
     began: Mutex<Instant>,
-    /// The number of connected sockets. There can be one for the announced address, and one for the host name.
+    /// The number of connected sockets. There can be two, because an attempt races the IP address that the peer has
+    /// announced through gossip against the addresses of its host name.
     accepted: AtomicU8,
 }
 
 impl ConnectSteps {
-    /// Each step gets `limit` anew, so the round trip to the peer need not be known. A congested link raises the limit.
+    /// Gives each step `limit`, plus twice the link's congestion. Steps are timed separately, so that the caller need
+    /// not know how long all round trips to a far peer take.
     pub(crate) fn new(network: &Network, peer: Option<NodeId>, limit: Duration) -> Arc<Self> {
         let stats = peer.and_then(|node| network.health().get(node));
         let delay = stats.map(|stats| stats.round_trips.delay()).unwrap_or_default();
@@ -80,10 +88,12 @@ impl ConnectSteps {
     }
 
     /// Whether the attempt's packets seem to be lost: the current step has taken longer than `limit`, although the peer
-    /// has been active on other connections in that time.
+    /// has been active on other connections since the step began.
+    ///
+    /// `limit` is the caller's own threshold for this question, and is independent of `self.limit`.
     pub(crate) fn seems_lost(&self, peer: &PeerStats, limit: Duration) -> bool {
-        // Once the connection is accepted, allow for a busy peer, which delays a handshake as it delays gossip. Before
-        // that no allowance is needed, because the operating system accepts at once.
+        // After TCP has connected, the steps depend on the peer's process. If that is busy, it delays them as it delays
+        // gossip, so allow for that. The TCP step needs no allowance, because the operating system accepts at once.
         let limit = if self.is_accepted() { limit + CONNECT_TRIPS * self.delay } else { limit };
 
         let silence = self.began.lock().elapsed();

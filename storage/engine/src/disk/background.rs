@@ -1,17 +1,20 @@
 //! The engine's background threads, which flush memtables and merge tables.
 //!
-//! - The flush thread ([`flush_loop`]) writes full memtables to tables, and then removes the segments of the commit log
-//!   that are no longer needed.
-//! - The compaction threads ([`merge_loop`]) each serve some keyspaces. They merge tables into deeper levels
-//!   (`merges.rs`), and rewrite tables in which many rows are overwritten or deleted (`reclaim.rs`).
+//! The engine is an LSM tree with four separate maps, the *keyspaces*. A *set* of memtables has one for each:
 //!
-//! Each thread sleeps until it is signalled, or for at most a second. Work that fails loses no data, and is tried
-//! again when the thread next wakes. An *erasure* (`erasure.rs`), which rids all files of replaced and removed rows,
-//! also rewrites tables, but on its caller's thread.
+//! ```text
+//! active set --full--> waiting sets --flush--> new tables --merge--> deeper levels
+//! ```
 //!
-//! A *keyspace* is one of the engine's four separate maps, and a *set* of memtables has one for each. The *active* set
-//! takes new rows, and full sets are *waiting* for the flush. `core.table_set` is the engine's record of its memtables
-//! and tables, which `now()` returns. `core.signal.request()` wakes the background threads.
+//! - The flush thread ([`flush_loop`]) writes the waiting sets to tables. It then releases the *segments* (files) of
+//!   the commit log that only had those rows.
+//! - The compaction threads ([`merge_loop`]) each serve some keyspaces. They merge tables into deeper levels. They also
+//!   run a `Reclaimer`, which rewrites tables in which many rows are overwritten or deleted.
+//!
+//! Each thread sleeps until `core.signal.request()` wakes it, or for at most a second. Work that fails loses no data,
+//! and is tried again when the thread next wakes. `core.table_set.now()` returns the current memtables and tables.
+//!
+//! An *erasure*, which rids all files of replaced and removed rows, also rewrites tables, but on its caller's thread.
 
 mod erasure;
 mod garbage;
@@ -51,15 +54,16 @@ pub(super) fn flush_loop(core: &Core) {
         if !core.table_set.now().waiting().is_empty() {
             attempt_flush(core);
         }
-        // If the store has accepted the loss of a damaged part of the log, this records it in the manifest, the file
-        // that lists all tables.
+        // The manifest, the file that lists all tables, has a flag for a damaged commit log. If the store (the engine's
+        // user) has accepted that loss, this clears the flag, so that the next start does not report it again.
         if let Err(error) = core.table_set.note_given_up() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
         release_log(core, &mut demand);
 
-        // Note whether the memtables still fit on the disk. That can be checked only here, between flushes, because a
-        // running flush has already taken a part of the space that it needs.
+        // Note whether the memtables are larger than the free space (an *overdraft*). If so, deletes are admitted more
+        // readily, because they make the flush smaller. This can be checked only between flushes, because a running
+        // flush has already taken a part of the space that it needs.
         core.measure_space();
         core.space.check_overdraft();
     }
@@ -67,7 +71,8 @@ pub(super) fn flush_loop(core: &Core) {
 
 /// Flushes the waiting memtables, and tells the other threads how that has ended.
 fn attempt_flush(core: &Core) {
-    // The `Reclaimer` leaves tables from this id on alone while the flush runs. `u64::MAX` means that none runs.
+    // Publish the lowest table id that this flush can use, or `u64::MAX` while none runs. The `Reclaimer` joins tables
+    // of large values with neighbouring ids, and must not join 7 and 9 while the flush still writes 8.
     core.flushing_from.store(core.table_set.next_id(), Ordering::SeqCst);
     let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
     core.flushing_from.store(u64::MAX, Ordering::SeqCst);
@@ -76,14 +81,18 @@ fn attempt_flush(core: &Core) {
         core.counters.flushes.fetch_add(1, Ordering::Relaxed);
         core.signal.request();
     } else if would_fit_with_later_writes(core) {
-        // Asks the writer to add the active memtables to the waiting ones.
+        // Asks the writer thread to add the active set to the waiting ones, so that the next attempt includes it.
         core.wants_smaller_flush.store(true, Ordering::Relaxed);
     }
 }
 
-/// True if the flush would shrink and fit on the disk if it included the active memtables, because these delete rows of
-/// the waiting ones. This is the way out after the disk was filled by another program, or by a release that accepted
-/// batches without checking that their flush had room (E8).
+/// True if the flush would be smaller, and would fit on the disk, if it included the active set.
+///
+/// For example, the waiting sets hold 100 MB and the disk has 50 MB free. If the active set deletes 80 MB of those
+/// rows, a flush of both writes only 20 MB.
+///
+/// The engine accepts a write only if its flush has room. So this is needed only if another program has filled the
+/// disk, or an earlier release without that check.
 fn would_fit_with_later_writes(core: &Core) -> bool {
     let available = core.measure_space().available;
     let contents = Arc::clone(&core.table_set.now());
@@ -111,8 +120,8 @@ fn newest_rows(sets: &[Arc<Memtables>], keyspace: Keyspace) -> MergeIterator<'_>
     MergeIterator::new(sources)
 }
 
-/// Takes the segments whose batches are in tables out of the log. Their files are kept for reuse as *spares*, but only
-/// as many as the log will soon need, and only while the disk has ample room.
+/// Takes the segments whose writes are all in tables out of the log. Their files are kept for reuse as *spares*, but
+/// only as many as the log will soon need, and only while the disk has ample room.
 fn release_log(core: &Core, demand: &mut LogDemand) {
     let last_batch_in_tables = core.table_set.released.load(Ordering::Acquire);
     core.log.release(last_batch_in_tables);
@@ -128,10 +137,11 @@ fn release_log(core: &Core, demand: &mut LogDemand) {
 fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.table_set.now().waiting().to_vec();
 
-    // A flush usually writes `Gently`, so that it does not delay the syncs of the commit log. But rows that are copied
-    // from another node may bypass the log, and no later write is logged until they are flushed. A flush of such rows
-    // has no syncs to delay, and keeps writes waiting, so it runs at full speed.
+    // Rows that are copied in bulk from another node may bypass the log. Their sequence numbers are then above the
+    // log's last one, and no later write is logged until they are flushed.
     let has_unlogged_rows = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
+    // `Gently` syncs the table in small pieces, so that it does not delay the syncs of the log. A flush of unlogged
+    // rows has no such syncs to delay, and keeps writes waiting, so it runs at full speed.
     let write_back = if has_unlogged_rows { WriteBack::AtFullSpeed } else { WriteBack::Gently };
     let codec = if has_unlogged_rows { Codec::Lz4 } else { Codec::Plain };
 
@@ -143,9 +153,11 @@ fn flush(core: &Core) -> Result<(), EngineError> {
         tables[keyspace as usize] = written.pop();
     }
 
+    // The store uses this call to save its Merkle trees, just before the new tables become current.
     if let Some(observer) = core.observer.get() {
         observer.flushing();
     }
+    // `values` lists the new value tables.
     new_tables.commit(|values| core.table_set.commit_flush(waiting, tables, values))
 }
 
@@ -177,6 +189,7 @@ fn compact_once(core: &Core, keyspace: Keyspace, reclaimer: &mut Reclaimer<'_>) 
     // Only the holder of this lock may replace the keyspace's tables.
     let rewriting = core.rewriting[keyspace as usize].lock();
     let has_merged = merges::step(core, keyspace);
+    // A merge also removes dead rows. So just after one, the `Reclaimer` examines only the tables of large values.
     let has_reclaimed = reclaimer.step(has_merged);
 
     // A fair unlock hands the lock to an erasure that waits for it, before this thread can take it again.

@@ -1,19 +1,25 @@
-//! The commit log, which keeps batches durable until a flush has written them to tables.
+//! The commit log, which keeps writes durable until a flush has written them to tables.
 //!
-//! The writer thread commits batches in groups. Each group becomes one checksummed *record*, followed by one
-//! `fdatasync` if any of its batches asks for that. Records are appended to numbered files, the *segments*:
+//! A *batch* is a list of writes that are applied together. Batches have consecutive *sequence numbers*. The writer
+//! thread commits batches in groups. Each group becomes one checksummed *record*, followed by one `fdatasync` if any of
+//! its batches asks for that. Records are appended to numbered files, the *segments*:
+//!
+//! ```text
+//!    closed          closed          current            next
+//! [ batches 1-40 ][ batches 41-90 ][ batches 91-...  ][ zeros      ]
+//! ```
+//!
 //! 1. The [`syncer`] thread prepares the next segment in advance. It reuses an old file (a *spare*) or creates one, and
 //!    may fill it with zeros, because a sync is cheaper if the write has not made the file longer.
 //! 2. The writer appends to the current segment until it is full, and then closes it.
-//! 3. When all batches of a closed segment are in tables, the flush thread releases it, and its file becomes a spare.
+//! 3. When the tables have all batches up to 40, the flush thread releases the first segment. Its file becomes a spare.
 //!
 //! The writer thread owns [`Log`]. Other threads use [`LogShared`].
 //!
 //! After a failed sync, it is unknown what is on disk: the kernel reports the failure once and then treats the pages as
 //! written. So the process ends, and the next start reads the log ([`recovery`](super::recovery)).
 //!
-//! A *batch* is a list of writes that are applied together. Batches have consecutive *sequence numbers*. Bulk copies
-//! from other nodes may bypass the log, which then *skips* their numbers once they are in tables.
+//! Bulk copies from other nodes may bypass the log, which then *skips* their numbers once they are in tables.
 
 pub(super) mod syncer;
 #[cfg(test)]
@@ -38,11 +44,12 @@ use super::spares::{self, Spares};
 use super::table_set::log_dir;
 use crate::Durability;
 
-/// Filling a segment with zeros makes each sync cheaper, by about the time that the disk needs to write this many
-/// zeros. So zeros pay off if the log is synced at least once for this many bytes.
+/// The break-even point of filling a segment with zeros. That costs one more write of the whole segment, and each sync
+/// then saves about as much time as writing this many bytes takes. So a segment of 64 MiB needs 256 syncs to gain.
 const ZEROS_PER_SYNC: u64 = 256 << 10;
-/// Replaces [`ZEROS_PER_SYNC`] if the batches are large, so that zeros are used less readily. Merges do not copy large
-/// values, so the disk writes them only twice: to the log and to a table. Zeros would be a third write.
+/// Replaces [`ZEROS_PER_SYNC`] if the batches are large, so that eight times as many syncs are needed. The disk writes
+/// a large value only twice, to the log and to a table, because merges do not copy it. Zeros would add half as much
+/// again.
 const ZEROS_PER_LARGE_SYNC: u64 = 32 << 10;
 /// The average size from which the batches of a segment count as large.
 const LARGE_BATCH_BYTES: u64 = 4 << 10;
@@ -153,7 +160,8 @@ impl LogShared {
         self.progress.lock().written
     }
 
-    /// Takes one step in preparing the next segment. Returns true if more steps are needed.
+    /// Takes one step in preparing the next segment, such as writing some of its zeros. Returns true if more steps are
+    /// needed. The lock is free between the steps, so the writer can take the segment at any time.
     ///
     /// # Errors
     /// The disk returned an error. The file is removed.
@@ -161,6 +169,7 @@ impl LogShared {
         let mut next = self.next.lock();
         let mut segment = next.take_or_create(&self.dir, &self.spares)?;
 
+        // How much of the file to fill with zeros.
         let zeroed_bytes = if self.needs_zeros.load(Ordering::Relaxed) { self.segment_bytes } else { 0 };
         let has_more = segment.prepare(&self.dir, zeroed_bytes)?;
 
@@ -394,7 +403,8 @@ impl Log {
     pub(super) fn rotate(&mut self) -> io::Result<Segment> {
         let next = self.shared.writes.time(|| self.shared.take_next())?;
 
-        // Later syncs cover only the next segment, but its records will state that everything before them is on disk.
+        // Finish the current segment with a sync. A later sync covers only the new file, but counts all earlier batches
+        // as durable.
         self.shared.sync();
 
         if let Some(previous) = self.current.replace(next.clone()) {
@@ -424,6 +434,7 @@ impl Log {
         let batches = self.last - self.last_before_segment;
         self.last_before_segment = self.last;
 
+        // The average batch has at least `LARGE_BATCH_BYTES`.
         let has_large_batches = batches * LARGE_BATCH_BYTES <= closed_bytes;
         let zeros_per_sync = if has_large_batches { ZEROS_PER_LARGE_SYNC } else { ZEROS_PER_SYNC };
         let zeros_pay_off = syncs * zeros_per_sync >= closed_bytes;

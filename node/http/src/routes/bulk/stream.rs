@@ -5,6 +5,14 @@
 //! them holds one piece, so a slow client slows the task down instead of filling the node's memory.
 //!
 //! The status is 200 before the work is done. A later failure is therefore reported in a [last line](push_error).
+//!
+//! A piece can hold several lines, or a part of one. For a JSON array, the task still sends lines, and the pieces are
+//! converted on their way out:
+//!
+//! ```text
+//! the task sends:        A\nB\n     C\n
+//! the client gets:   [   A,\nB      ,\nC    ]\n
+//! ```
 
 use std::future::ready;
 use std::io;
@@ -82,8 +90,8 @@ fn lines_to_array(lines: Body) -> Body {
 
 /// Puts commas between the lines of a piece, and drops its last newline.
 fn with_commas(piece: Bytes) -> Bytes {
-    // A piece without a newline needs no change, and must not be copied. Its buffer may keep memory reserved until it
-    // has been sent, which a copy would not do.
+    // A piece without a newline needs no change, and must not be copied. Dropping the original can be the signal that
+    // it has been sent, as in `send_line_and_wait`. With a copy, that signal would come too early.
     if !piece.contains(&b'\n') {
         return piece;
     }
@@ -94,6 +102,9 @@ fn with_commas(piece: Bytes) -> Bytes {
 }
 
 /// Sends one line that ends in a newline, and returns once the line has left this node's memory.
+///
+/// A dump uses this for a large line, which it counts towards the node's memory budget until then. An ordinary send
+/// returns as soon as the piece is in the channel.
 pub(crate) async fn send_line_and_wait(pieces: &BodySender, mut line: Vec<u8>) -> Result<(), StopReason> {
     // The newline is a piece of its own, so that `with_commas` need not copy the line.
     let newline = line.split_off(line.len().saturating_sub(1));

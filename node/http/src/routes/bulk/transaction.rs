@@ -1,13 +1,19 @@
 //! `POST /v1/transaction`: operations on keys of linearizable buckets, of which either all take effect or none.
 //!
 //! The body has the format of a batch: each operation is a JSON object, called a *line*. A transaction either only
-//! reads, or writes and checks conditions. The protocol is in `coordinator/src/transaction.rs`. This file checks all
-//! lines (`line`), takes the transaction through the node's limits (`admission`), and renders one result for each line.
-//! If any line fails, the response is a single problem instead (`failure`).
+//! reads, or writes and checks conditions. `answer` takes three steps:
 //!
-//! An increment that would remove a key's TTL by accident carries a *TTL guard*, which makes the transaction fail.
-//! Unless the bucket is set to refuse likely mistakes, the transaction then runs again without it, and the client gets
-//! a warning.
+//! 1. `Transaction::read` checks all lines. It keeps each in two forms: as a `protocol::Line` for the coordinator, and
+//!    as a `CheckedLine` for rendering its result.
+//! 2. `carry_out` passes the request to `admission::run`, which waits for the node's limits and then runs the protocol
+//!    (`coordinator/src/transaction.rs`).
+//! 3. `render_writes` or `render_reads` returns one result for each line. If the transaction has failed, the response
+//!    is a single error instead.
+//!
+//! An increment replaces the key's TTL along with its value. If the client has said nothing about the TTL, removing it
+//! is probably a mistake, so the line carries a *TTL guard*, which fails the transaction if the key has a TTL. In a
+//! `strict` bucket, the client gets that error. Otherwise the transaction runs again without the guard, and the client
+//! gets a warning.
 
 mod admission;
 mod failure;
@@ -62,7 +68,7 @@ struct Transaction {
     request: TransactionRequest,
     /// Whether the body is a JSON array or newline-delimited JSON. The response has the same form.
     framing: Framing,
-    /// Counts the body among the node's uploads.
+    /// Counts the body towards the node's limit on uploads, until it is dropped.
     _upload: Permit,
 }
 
@@ -74,6 +80,8 @@ pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
     let Call { state, parts, id, timing, .. } = call;
 
     let began = state.service().now();
+    // The transaction's share of the node's memory budget. It is empty at first, and `admission::run` fills it. All
+    // lines have the same client.
     let memory = Arc::new(state.reservation(&lines[0].request.client));
     let result = carry_out(state, &mut lines, request, memory.clone(), timing).await;
     timing.quorum = Some(state.service().now().saturating_sub(began));
@@ -88,9 +96,10 @@ pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
             render_writes(&lines, writes, results).await.into()
         }
         TransactionAnswer::Read { reads, now_us } => {
-            // Decides whether the result for a missing key gets an ETag. Clients of early releases would misread it.
+            // Whether the result for a missing key gets the ETag `absent`. Clients of early releases would misread it.
             let absent_etag = AbsentETag::of(state, &parts.headers);
             let body = render_reads(state, &lines, reads, now_us, id, absent_etag, results).await;
+            // The body holds the values, so it keeps its size reserved in `memory` until it has been sent.
             budget::until_sent(memory, body)
         }
     };
@@ -137,7 +146,9 @@ impl Transaction {
         }
 
         let request = protocol_request(state, &lines, operations, timeout);
+        // The protocol's own rules for the lines as a whole.
         request.check().map_err(|refused| failure::problem(state, &lines, refused))?;
+        // Counts each line as a request towards the rate limits, which may refuse the transaction.
         line::count_towards_limits(state, &mut lines)?;
         Ok(Self { lines, request, framing, _upload: upload })
     }
@@ -173,9 +184,8 @@ fn protocol_request(
     // All lines have the same `Idempotency-Key`, so the first one stands for the transaction.
     let first = lines.first().map(|line| &*line.request);
 
-    // A retry is recognised by that header together with all keys and what is written to them. So the same header with
-    // other lines is not taken for a retry.
-    // `write_name` holds the transaction's id and a `fingerprint` of its content.
+    // The id and the `fingerprint` (a longer hash) in `write_name` are derived from that header and from a digest of
+    // each line's key and content. So a retry gets the same id, but the same header with other lines does not.
     let write_name = first.and_then(|first| first.idempotency_key).map(|key| {
         let content = Bytes::from_iter(lines.iter().flat_map(CheckedLine::digest));
         key.of(Some(&content), &Metadata::default()).of_kind(KIND_OF_WRITE)
@@ -201,7 +211,8 @@ async fn carry_out(
     memory: Arc<Reservation>,
     timing: &RequestTiming,
 ) -> Result<TransactionAnswer, Problem> {
-    // A backup can pause transactions that write. This one counts as running until the guard is dropped.
+    // A backup can pause transactions that write. This waits for such a pause to end. The transaction then counts as
+    // running until `_running` is dropped.
     let has_writes = lines.iter().any(|line| line.kind.write_kind().is_some());
     let _running = if has_writes {
         let admitted = state.service().backups().admit_transaction(request.deadline).await;
@@ -215,10 +226,13 @@ async fn carry_out(
         line.request.note_bytes(state, || line.bytes);
     }
 
+    // The request for a second run, made now because the first run consumes `request`. `None` if no line has a guard
+    // that may be removed.
     let unguarded = guards::without_guards(lines, &request);
     let mut result =
         admission::run(state, &lines[0].request.client, request, memory.clone(), timing.trace.clone()).await?;
 
+    // If a removable guard has caused the failure, `downgrade_to_warning` gives its line the warning and returns true.
     if let Err(failed) = &result
         && guards::downgrade_to_warning(lines, failed)
         && let Some(request) = unguarded

@@ -1,7 +1,9 @@
 //! Enforces bucket quotas: once a bucket is full, the writes that could make it grow are refused.
 //!
-//! Every write that could grow a bucket passes [`check`] before it goes to the coordinator. Two kinds of write to a
-//! full bucket need a read first:
+//! A bucket's size is measured periodically, and [`check`] compares the last measurement with the quota before a write
+//! goes to the coordinator. A `Write` has the client's `request`, and the `change` that the replicas will store.
+//!
+//! Two kinds of write to a full bucket need a read first:
 //!
 //! - A PUT that replaces a linearizable key's value with one that is no larger is allowed after all ([`excuse`]).
 //! - A delete is always allowed. But if its key does not exist, its tombstone would be a new row, so the delete
@@ -38,9 +40,10 @@ pub(crate) fn check(state: &HttpState, write: &Write<'_>) -> Result<(), Problem>
     }
 
     let content_bytes = change.value_bytes() + metadata_bytes(&change.metadata);
-    // The footprint adds the overhead that each key counts towards the quota. If `admit` refuses, it returns the bytes
-    // that the bucket already uses.
+    // The footprint adds the overhead that each key counts towards the quota.
     let bytes = request.bucket.footprint().bytes(&request.key, content_bytes);
+    // `admit` refuses only if the bucket is already full, and then returns its size. Otherwise it adds up `bytes`,
+    // which only brings the next measurement forward.
     let Err(used) = state.service().usage().quotas().admit(bucket, quota, bytes) else { return Ok(()) };
 
     // If this is a retry, its first attempt may have succeeded, and may be what has filled the bucket.
@@ -61,6 +64,7 @@ pub(super) async fn excuse(
     let Write { request, kind, change, .. } = write;
 
     let is_register_put = *kind == WriteKind::Put && request.bucket.is_linearizable();
+    // `AnyOf` is an `If-Match` with ETags.
     let names_version = matches!(change.condition, Some(Condition::AnyOf(_))) || change.context.is_some();
     if !is_register_put || !names_version {
         return Err(refusal);
@@ -98,7 +102,7 @@ pub(super) async fn read_absence(
     timing: &mut RequestTiming,
 ) -> Option<ReadAnswer> {
     // The read must reach all the versions that the delete would replace. So its R is the delete's W, raised to a
-    // majority if W is less.
+    // majority if W is less. The second argument makes that a local majority if W is a regional level.
     let mut request = request.clone();
     request.options.r = request.options.w.at_least_quorum(request.bucket.n, request.options.w);
 
@@ -107,7 +111,8 @@ pub(super) async fn read_absence(
     request.deadline = now + request.deadline.saturating_sub(now) / 2;
 
     let read = get::fetch(state, &request, timing).await.ok()?;
-    // An unwritten register has a row, but only refused or undecided requests have touched it.
+    // An *unwritten* register is a linearizable key that has a row but never had a value, because only refused or
+    // undecided requests have touched it.
     let is_absent = read.object.siblings.is_empty() || read.object.is_unwritten_register();
     is_absent.then_some(read)
 }
@@ -117,13 +122,14 @@ fn can_grow(kind: WriteKind, change: &Change) -> bool {
     let deletes_or_renews = matches!(kind, WriteKind::Delete | WriteKind::Renew);
     let renews_document = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
 
-    // A put whose `expires` has passed gets an `If-Match` (`AnyOf`) without ETags, which never holds.
+    // A line of a batch or transaction can put a value whose `expires` time has passed. It is sent with an `If-Match`
+    // (`AnyOf`) without ETags, which never holds, so nothing is stored.
     let stores_nothing = matches!(&change.condition, Some(Condition::AnyOf(etags)) if etags.is_empty());
 
     !deletes_or_renews && !renews_document && !stores_nothing
 }
 
-/// Whether the client has marked the request as a retry, with `Idempotency-Age` or `repeats`.
+/// Whether the client has marked the request as a retry, with the header `Idempotency-Age` or the option `repeats`.
 fn is_retry(request: &ObjectRequest) -> bool {
     request.idempotency_key.is_some_and(|key| key.age().is_some()) || request.document.repeats.is_some()
 }

@@ -1,9 +1,14 @@
-//! Describes what a change of the default bucket properties does, for the response of `POST /v1/admin/defaults` and
+//! Describes what a change of the default bucket properties would do, for the response of `POST /v1/admin/defaults` and
 //! `POST /v1/admin/spread`. Nothing here changes the cluster.
 //!
 //! The description has the N, R, W and regions of each bucket before and after the change (its [`Copies`]), the bytes
-//! that must be copied, and warnings about what clients can notice. *Places* are the regions' replica slots, and are
-//! empty in a cluster without regions.
+//! that must be copied, and warnings about what clients can notice.
+//!
+//! *Places* are the regions' replica slots, and are empty in a cluster without regions. A bucket uses the first N of
+//! them. For example, a change takes the default N from 3 to 6, and the places from `eu=3` to `eu=3 us=3`:
+//!
+//! - A bucket of 10 GB that follows the default gets three new replicas in `us`, so 30 GB are copied.
+//! - A bucket with its own N of 3 stays in `eu`, and gets a note that says so.
 //!
 //! `Defaults::bucket` returns the properties of a bucket that follows all the defaults. A *level* is a value of R or W:
 //! `local-quorum` is a majority of the replicas in the client's site, and `each-quorum` a majority in every site.
@@ -44,10 +49,12 @@ impl Effects<'_> {
 
         // The replica slots are listed only if they change.
         let places = if self.places == self.topology.places() { Vec::new() } else { by_region(self.places) };
+        // The caller sets `changed` if it goes on to apply the change.
         DefaultsChange { changed: false, before, after, places, buckets, warnings }
     }
 
     fn describe_bucket(&self, name: &str, bucket: &Bucket, bytes: u64) -> AffectedBucket {
+        // The bucket keeps the properties that it has set itself, and takes the others from the new defaults.
         let changed = self.after.applied_to(bucket.clone());
         let before = copies_of(bucket, self.topology.places());
         let after = copies_of(&changed, self.places);
@@ -68,6 +75,7 @@ impl Effects<'_> {
     /// The number of replicas that a key really gets. It is less than N if there are too few members or replica slots.
     fn replicas(&self, copies: &Copies) -> u8 {
         if self.places.is_empty() {
+            // Without regions, `replicas_max` is the number of members.
             return self.topology.replicas_max().min(copies.n.into()) as u8;
         }
         copies.regions.iter().map(|region| region.copies).sum()
@@ -81,7 +89,7 @@ impl Effects<'_> {
         let writes_locally = w == ConsistencyLevel::LocalQuorum;
         let mut warnings = Vec::new();
 
-        // Without regions, a local quorum is local to a zone.
+        // Without regions, a local quorum is local to a zone, so the warning can apply there too.
         let may_span_sites = spans_regions || self.places.is_empty();
         if may_span_sites && can_miss_remote_writes(r, w) {
             warnings.push(
@@ -157,6 +165,7 @@ impl Effects<'_> {
         warnings
     }
 
+    /// A warning if the property `strict` changes, which makes a bucket refuse requests that are probably mistakes.
     fn strictness_warning(&self) -> Option<String> {
         let effect = match (self.before.bucket().is_strict(), self.after.bucket().is_strict()) {
             (false, true) => "become strict: requests that currently get a Rondo-Warning will get a 400",
@@ -166,6 +175,7 @@ impl Effects<'_> {
         Some(format!("Buckets that follow the default {effect}."))
     }
 
+    /// A warning if the API switches between the behaviour of an earlier release (`Release4`) and the current one.
     fn compatibility_warning(&self) -> Option<String> {
         let after = self.after.compatibility(self.topology);
         if after == self.before.compatibility(self.topology) {
@@ -205,7 +215,8 @@ fn can_miss_remote_writes(r: ConsistencyLevel, w: ConsistencyLevel) -> bool {
     misses_local_write || local_read_misses
 }
 
-/// A bucket uses the first N replica slots, so new slots can take it out of a region even though its N stays the same.
+/// A warning if a bucket keeps its N but leaves a region. For example, when `eu=2 us=1` becomes `eu=3 us=3`, the first
+/// three slots are all in `eu`, so a bucket with N=3 leaves `us`.
 fn fewer_regions_warning(AffectedBucket { name, before, after, .. }: &AffectedBucket) -> Option<String> {
     if after.n != before.n {
         return None;

@@ -1,12 +1,22 @@
 //! A listing with `watch=true`, which returns an id from which the client can watch the bucket afterwards.
 //!
-//! A client that keeps a copy of a bucket in this way is called a *follower*. It must get every write from either the
-//! listing or the watch. So the node subscribes to the bucket's writes before it reads the first page, and the pages
-//! must show all writes from before that moment. If they may not, the id makes the watch begin with a `gap` event,
-//! which tells the client to list again.
+//! A *follower* is a client that keeps a copy of a bucket in this way. It must get every write from either the listing
+//! or the watch:
 //!
-//! In a bucket with a change feed, a subscription is *provisional* if it cannot use the feed at present, and reports
-//! writes that may not be on a majority. A watch from its id always begins with a gap.
+//! 1. Ann writes `a`.
+//! 2. The node subscribes to the bucket's writes, at id 40 (`prepare_watch`).
+//! 3. Bob writes `b`, which gets id 41.
+//! 4. The node returns the pages of the listing, with the watch id 40.
+//! 5. The follower watches from 40, and gets `b`.
+//!
+//! The watch never reports `a`, so the pages must show it. They therefore normally read a majority of the replicas. If
+//! too few are up for that, the listing may still succeed, but with an id that *leads to a gap*: a watch from it begins
+//! with a `gap` event, which tells the follower to list again. There are two such cases:
+//!
+//! - The bucket has a change feed, and too few replicas are up to read the feed. The subscription is then
+//!   *provisional*: it does without the feed, and its own id leads to a gap.
+//! - The bucket has no change feed, and the listing is of one group. Such a listing must be as available as a GET, so
+//!   it falls back from a majority to its own R. `force_gap_if_incomplete` then replaces the id.
 
 use rondo_coordinator::{ConsistencyLevel, ListVotes};
 use rondo_ring::KeyGroup;
@@ -23,8 +33,11 @@ use crate::state::HttpState;
 const ID_OF_A_GAP: u64 = 1;
 
 impl ListingRequest {
-    /// Subscribes to the bucket's writes, and chooses the listing's quorum and watch id. From now on the replicas
-    /// record the writes, and keep them for a while after each page.
+    /// Subscribes to the bucket's writes, and chooses the listing's quorum and watch id. Called before the request
+    /// reads its first page.
+    ///
+    /// The subscription makes the replicas record the writes. They keep them for a while after each page, for the
+    /// client's watch.
     pub(super) async fn prepare_watch(
         &mut self,
         state: &HttpState,
@@ -36,18 +49,22 @@ impl ListingRequest {
         let subscription = watch::subscribe(state, &self.bucket, group).await?;
 
         if self.needs_follower_quorum(&subscription, query, headers) {
-            // If the bucket has a change feed, this asks for a strict majority, and makes reads wait for their repairs.
+            // With a change feed, no later event would correct a stale page, or a value that is lost with its only
+            // replica. So `for_follower` asks for a strict majority, and makes reads wait for their repairs. In a
+            // bucket without a feed, it changes nothing.
             self.options = self.options.for_follower(&state.service().bucket(&self.bucket));
         }
 
-        // A listing that continues from a cursor keeps the id of its first page.
+        // `scope.watch_id` is already set if this request continues a listing from a cursor. The id of the first page
+        // must stay, so that the watch covers the writes made between the pages.
         if self.scope.watch_id.is_none() {
             self.scope.watch_id = Some(subscription.id);
         }
         Ok(subscription)
     }
 
-    /// Whether the pages must be read as a follower of a change feed needs them: from a strict majority.
+    /// Whether the pages need a strict majority, in case the bucket has a change feed. False only if the subscription
+    /// is provisional, no earlier page has returned an id from the feed, and the client has chosen a quorum itself.
     fn needs_follower_quorum(
         &self,
         subscription: &Subscription,
@@ -59,7 +76,8 @@ impl ListingRequest {
             return true;
         }
 
-        // The same holds if the client continues from a cursor whose watch id came from the change feed.
+        // An earlier page has returned an id from the change feed. The client will watch from that id, also without a
+        // gap.
         if self.scope.watch_id.is_some_and(|id| WatchPosition::of_id(id).is_from_feed()) {
             return true;
         }
@@ -74,7 +92,8 @@ impl ListingRequest {
     /// Replaces the watch id with one that leads to a gap, if the first page may lack an earlier write. No watch from
     /// now on would report that write.
     ///
-    /// `preferred_r` is the R that the first page tried to reach, and `votes` tells which replicas it has reached.
+    /// `preferred_r` is the majority that the first page tried before it could fall back to its own R. `votes` is the
+    /// quorum that it got: `acks` of `n` replicas, and `sloppy` if a fallback was among them.
     pub(super) fn force_gap_if_incomplete(
         &mut self,
         state: &HttpState,
@@ -83,17 +102,19 @@ impl ListingRequest {
     ) {
         let bucket = state.service().bucket(&self.bucket);
 
-        // Only the listing of a group has votes. Any other has read a majority.
+        // Only the listing of a group has votes. Any other listing cannot fall back, so it has read a majority.
         let Some(votes) = votes else { return };
 
-        // With a change feed, the id of an incomplete page is provisional, and leads to a gap anyway.
+        // With a change feed, either the page has read a strict majority, or the subscription is provisional and its id
+        // leads to a gap anyway.
         if bucket.keep_changes.is_some() {
             return;
         }
 
-        // `options.r` is the R that the first page has used. A page without the preferred majority is still complete if
-        // it overlaps the replicas of every write: for example, one replica is enough with N = 3 and W = 3.
+        // `options.r` is the R that the first page has used, so a difference means that it has fallen back.
         let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
+        // Such a page is still complete if R + W > N: one replica is enough with N = 3 and W = 3. `count` is `None` for
+        // a W that is not a fixed number, such as `local-quorum`.
         let overlaps_every_write = bucket.w.count(bucket.n).is_some_and(|w| votes.acks + w > votes.n);
         if votes.sloppy || (lacks_majority && !overlaps_every_write) {
             self.scope.watch_id = Some(ID_OF_A_GAP);

@@ -1,14 +1,19 @@
-//! Sends a watcher's client the events that it has missed, from the members' logs or from the bucket's change feed.
+//! Sends a watch's client the events that it has missed, before it gets live events.
 //!
-//! Catching up holds pages of changes in memory, so the node lets only a few watchers do it at a time. They take
-//! [*turns*](crate::admission::catch_ups), and a turn ends after a while if others are waiting. The watcher then queues
-//! for another turn, and continues from its *position*, the point up to which the client has everything.
+//! A `Watcher` serves one client. Suppose that the client resumes from event id 40, and the watcher's *live*
+//! subscription to new writes begins at 100:
 //!
-//! Meanwhile the live subscription collects events too, some of which the catch-up also finds. The watcher therefore
-//! remembers for a while [what it has sent](RecentlySent).
+//! 1. The watcher queues for a [*turn*](crate::admission::catch_ups). Catching up holds pages of changes in memory, so
+//!    the node lets only a few watchers do it at a time.
+//! 2. It sends the events from 41 on. They come from the bucket's change feed or, without a feed, from the members'
+//!    logs of recent writes. Each event advances `self.position`, the point up to which the client has everything. The
+//!    position's `id` is what the client resumes from.
+//! 3. At 70 the turn is over, because other watchers are waiting. The watcher queues again, and continues from 70.
+//! 4. The catch-up ends at 103, because writes went on meanwhile. The subscription has collected 101 to 103 too, so the
+//!    watcher remembers [what it has sent](RecentlySent) for a while, and drops those repeats.
 //!
-//! A position includes the *id* that every event carries, from which the client can resume. A *comment* is a message
-//! that has the current id but no event. `pieces` is the channel to the client, and holds one chunk of the response.
+//! The response is a stream of server-sent events. `send_comment("")` sends a message with the current id and no event.
+//! `self.pieces` is the channel to the client. It holds one chunk, so a send waits while the client is not reading.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{COMMENT_INTERVAL, Stopped, Watcher, text};
 use crate::admission::catch_ups::CatchUpTurn;
 
-/// How long after a missed event was sent the same event can still arrive live.
+/// How long `RecentlySent` is kept: the time in which an event of the catch-up can still arrive again as a live event.
 const SENT_KEPT: Duration = Duration::from_secs(60);
 /// How often a watcher whose client is not reading checks whether its turn is over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,6 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The turn in which a watcher is catching up.
 pub(super) struct ActiveTurn {
     turn: CatchUpTurn,
+    /// The watcher's position when the turn began.
     began_at: WatchPosition,
 }
 
@@ -45,7 +51,8 @@ impl RecentlySent {
         self.at.elapsed() > SENT_KEPT
     }
 
-    /// The event to send for a live event. `None` if it would tell the client nothing new.
+    /// Filters a live event. Returns `None` if the catch-up has already sent its writes. Otherwise merges it with the
+    /// state that the catch-up has sent for its key, so that the client never goes back to an older state.
     pub(super) fn unless_sent(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
         self.sent.keys.after_these(event)
     }
@@ -54,7 +61,8 @@ impl RecentlySent {
 impl Watcher {
     /// Sends everything between the client's position and the live subscription, in as many turns as that takes.
     pub(super) async fn send_missed(&mut self, live: &Subscription) -> Result<(), Stopped> {
-        // The id of the next live event. It is `None` unless the subscription follows the change feed.
+        // The id that the subscription has reached in the change feed, and so the id that the catch-up should reach.
+        // `None` if the subscription uses no feed.
         let feed_id = live.feed_id();
         self.recently_sent = None;
 
@@ -66,18 +74,20 @@ impl Watcher {
 
             match result {
                 Ok(()) => break,
-                // This send blocks until the client reads, so a stalled client does not queue for another turn.
+                // The comment waits until the client reads. A stalled client therefore waits here, and does not take
+                // another turn that it could not use.
                 Err(Stopped::TurnIsOver) => self.send_comment("").await?,
                 Err(Stopped::Ended) => return Err(Stopped::Ended),
             }
         }
 
-        // If the client's id has not reached the subscription's, a replica was down, and the client may lack changes
-        // that only this replica has. Live events must then not advance the id, or a client that resumes from it would
-        // skip those changes.
+        // If the catch-up has stopped short of `feed_id`, a replica was down, and the client may lack changes that only
+        // this replica has. A client that resumed from a later id would skip them. So while `id_held_until` is set,
+        // live events do not advance the client's id. Once the subscription has passed that id, the watcher catches up
+        // again.
         self.id_held_until = feed_id.filter(|feed_id| *feed_id > self.position.id);
 
-        // A client that saves its position in the change feed need not wait for the next regular comment.
+        // Send the id that the catch-up has reached, so that the client can save it at once.
         if feed_id.is_some() {
             self.send_comment("").await?;
         }
@@ -88,6 +98,7 @@ impl Watcher {
     async fn next_turn(&self) -> Result<CatchUpTurn, Stopped> {
         let state = &self.reader.state;
         let mut turn = pin!(state.shared.catch_ups.clone().turn());
+        // Completes when this node shuts down.
         let mut drained = pin!(state.service().drained());
 
         loop {
@@ -114,22 +125,27 @@ impl Watcher {
         loop {
             match missed.recv().await.ok_or(Stopped::Ended)? {
                 MissedChanges::Events(events) => self.send_events(events).await?,
+                // Writes up to the id `oldest` may be missing. The client is told so, and continues from there.
                 MissedChanges::Gap(oldest) => {
                     self.position = WatchPosition::of_id(oldest);
 
-                    // `sent_ahead` suppresses events whose writes the client has already got. After a gap, writes may
-                    // be lost and a key may return to an older state, and the client needs that event.
+                    // A key that is read for an event can show later writes too. `sent_ahead` lists those, so that
+                    // their own events are dropped. But after a gap a key may have lost writes and returned to an older
+                    // state, and the client needs that event.
                     self.reader.sent_ahead.clear();
                     self.send(text::gap(oldest)).await?;
                 }
-                // With a prefix, days of the change feed may have no event to send. A comment reports the progress.
+                // There is no event up to `position`. With a prefix, that can be true of days of the change feed, so a
+                // comment reports the progress.
                 MissedChanges::Passed(position) => {
                     self.wait_for_client_in_turn().await?;
                     self.position = position;
                     self.send_comment("").await?;
                 }
+                // The client has caught up. `sent` describes the last events that it got.
                 MissedChanges::End(position, mut sent) => {
-                    // This may forget a part of `sent` to fit the limit. The client can then get those events twice.
+                    // `make_room` shrinks `sent` until it fits the node's memory limit. The client can get the
+                    // forgotten events twice.
                     let room = state.shared.catch_ups.make_room(&mut sent);
                     self.position = position;
                     self.recently_sent = Some(RecentlySent { sent, at: Instant::now(), _room: room });
@@ -139,8 +155,8 @@ impl Watcher {
         }
     }
 
-    /// During a turn, waits until the client can take another piece of the response, or fails with
-    /// [`Stopped::TurnIsOver`]. Outside a turn, returns at once.
+    /// Waits until the client can take another chunk, but fails with [`Stopped::TurnIsOver`] if the turn ends first.
+    /// This keeps a slow client from holding its turn in a blocked send. Outside a turn, returns at once.
     pub(super) async fn wait_for_client_in_turn(&self) -> Result<(), Stopped> {
         let Some(ActiveTurn { turn, began_at }) = &self.active_turn else { return Ok(()) };
 

@@ -1,6 +1,12 @@
 //! Renders the events of a watch in the format of server-sent events. `docs/reference/api-watches.md` describes them.
 //!
-//! An event has the lines `id`, `event` and `data`, and ends with a blank line. The data is JSON on a single line.
+//! An event ends with a blank line, and its data is JSON on a single line:
+//!
+//! ```text
+//! id: 41
+//! event: put
+//! data: {"key":"apple","etag":"…","context":"…","modified":"…"}
+//! ```
 
 use bytes::Bytes;
 use rondo_lines::{JsonSpelling, push_siblings, push_version};
@@ -34,7 +40,7 @@ struct GapData {
 /// What the data of an event has besides [`ChangeData`].
 pub(super) enum ExtraFields<'a> {
     Nothing,
-    /// The values, written byte for byte, for easy reading, or both.
+    /// The key's values. `JsonSpelling` chooses how a JSON value appears: byte for byte, in a readable form, or both.
     Values(JsonSpelling),
     /// Why the key could not be read.
     Error {
@@ -43,8 +49,8 @@ pub(super) enum ExtraFields<'a> {
     },
 }
 
-/// The text of an event that shows `object` as the state of its key. That is either the event's own object, which has
-/// no values, or one that was read for the event.
+/// Renders an event about a key. `object` is the state to show: either the object that came with the event, which has
+/// no values, or one that was read afterwards to get them.
 pub(super) fn change(
     state: &HttpState,
     bucket: &str,
@@ -52,13 +58,15 @@ pub(super) fn change(
     object: &Object,
     extra: &ExtraFields<'_>,
 ) -> Bytes {
-    // The replica that reports an expiry may have a clock that is ahead of this node's.
+    // `expired_us` is set if the event reports an expiry. The reporting replica's clock may be ahead of this node's,
+    // and the value must count as expired here too.
     let now_us = state.service().wall_us().max(event.expired_us.unwrap_or_default());
+    // Whether the bucket keeps siblings, or the last writer wins.
     let conflict = state.service().bucket(bucket).conflict;
     let context = sealed_context(state, bucket, &event.key, object, extra);
 
-    // A client removes the key after an `expire`. So if only one of several siblings expires, the event shows the rest.
-    // `shown` has the versions that a GET would return.
+    // `shown` has the versions that a GET would return. If only one of several siblings expires, the event is a `put`
+    // or a `conflict` with the rest, because an `expire` would make the client remove the whole key.
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
         0 if event.expired_us.is_some() => "expire",
@@ -90,7 +98,8 @@ pub(super) fn change(
     text.into()
 }
 
-/// The event's `context`, with which a client can replace the versions of `object`.
+/// The event's `context`, with which a client can replace the versions of `object`. It is *sealed*: encoded as text and
+/// signed, like a `Rondo-Context` header.
 fn sealed_context(
     state: &HttpState,
     bucket: &str,
@@ -99,11 +108,16 @@ fn sealed_context(
     extra: &ExtraFields<'_>,
 ) -> Option<String> {
     let key = Key::new(bucket, key).ok()?;
+    // `tokens` signs contexts. It has nothing to do with access tokens.
     let tokens = state.service().tokens()?;
+    // The vector clock of all versions of the object.
     let seen = object.seen();
 
-    // If the client gets a document's value, the context records which fields it has seen. Otherwise the same part of
-    // the context carries the key's receipts, by which retries are recognised.
+    // Besides the clock, a context has one extra part, called `seen_fields`, which has two uses:
+    // - If the client gets a document's value, it records the fields that the client has seen. `seen_fields_version`
+    //   picks an encoding that all members can read.
+    // - Otherwise it carries *citations*: the receipts of the writes that the client has seen, so that its next write
+    //   also replaces late retries of those.
     let shows_document = object.is_document() && matches!(extra, ExtraFields::Values(_));
     let seen_fields = if shows_document {
         object.seen_fields_at(seen_fields_version(state), &seen)
@@ -113,7 +127,8 @@ fn sealed_context(
     Some(tokens.seal_with_seen_fields(&key, &seen, &seen_fields))
 }
 
-/// Appends the values as the fields of a dump's line. These contain no newline, which would end the event's data.
+/// Appends the JSON fields for one value or for a list of siblings, in the same form as in a dump of the bucket. They
+/// contain no newline, which would end the event's data.
 fn push_values(text: &mut Vec<u8>, versions: &[&Sibling], spelling: JsonSpelling) {
     match versions {
         [] => {}
