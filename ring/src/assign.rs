@@ -14,7 +14,8 @@
 //! have few neighbours (invariant R7 in `lib.rs`).
 //!
 //! The *zone rules* say how many replicas of a row each zone may have, so that they are spread as evenly as the sizes
-//! of the zones allow. A *slot* is one position in a row.
+//! of the zones allow. With N = 3 and two large zones, each has at least 1 and at most 2. A *slot* is one position in a
+//! row.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -27,8 +28,8 @@ use crate::table::{Replicas, Table};
 /// A cluster is small up to this many members per replica. There, every node may share partitions with every other.
 const SMALL_CLUSTER: usize = 4;
 
-/// The number of [deals](deal) in a new cluster's table. Each deal gives a node about 2 (N − 1) neighbours. With only
-/// one deal, the load of these few neighbours would grow a lot when the node fails.
+/// The number of [deals](deal) in a new cluster's table. A deal assigns a part of the partitions, and gives a node
+/// about 2 (N − 1) neighbours. With only one deal, these few would take all of the node's load when it fails.
 const DEALS: usize = 2;
 
 /// The number of deals in a small cluster, where the number of members limits the neighbours anyway.
@@ -48,8 +49,8 @@ pub(crate) fn successor(members: &[Member], previous: &[Vec<Option<u16>>], n: us
     let partitions = previous.len();
     let mut rules = ZoneRules::new(members, n.min(members.len()));
     let shares = shares(members, &rules, partitions);
-    // If the shares of a zone add up to the most or the least that the rules allow, every row must have exactly that
-    // many replicas there. The rules are narrowed to say so.
+    // The shares may leave a zone no choice. If it may have 1 or 2 replicas of each of 64 partitions, and its shares
+    // add up to 128, every row must have 2 there. `tighten` narrows the rules to say so.
     rules.tighten(&shares, partitions);
 
     let survivors: Vec<Replicas> = previous.iter().map(|row| row.iter().flatten().copied().collect()).collect();
@@ -58,8 +59,9 @@ pub(crate) fn successor(members: &[Member], previous: &[Vec<Option<u16>>], n: us
     table.drop_disallowed();
     table.fill_free_slots(previous);
 
-    // First balance without making any more nodes copy a partition. This can only reassign the slots that have just
-    // been filled, whose data must be copied anyway.
+    // A node that gets a partition has to copy its data, so balancing has two passes. The first may only reassign the
+    // slots that have just been filled, whose data must be copied anyway. The second removes the remaining imbalance by
+    // moving other replicas too.
     table.forbid_extra_copies();
     balance(&mut table);
 
@@ -97,13 +99,14 @@ fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usi
     let deals_wanted = if is_small { DEALS_SMALL } else { DEALS };
     let deals = deals_wanted.min(partitions);
 
-    // Both numbers are powers of two, so all deals have the same size.
+    // `partitions` and `deals` are powers of two, so all deals have the same size.
     let strip_length = partitions / deals;
     let line = replicas_in_line(rules, shares, partitions);
 
     let mut rows = Vec::with_capacity(partitions);
     for deal in 0..deals {
         // Take every `deals`-th replica, so that each deal gets its part of every node and zone, rounded up or down.
+        // With two deals, the line `a a a a b b` gives `a a b` to each.
         let mut dealt: Vec<u16> = line.iter().skip(deal).step_by(deals).copied().collect();
         shuffle_runs(&mut dealt, members, rules, deal as u64);
 
@@ -111,7 +114,7 @@ fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usi
             let mut row: Replicas = (0..rules.width()).map(|strip| dealt[strip * strip_length + column]).collect();
 
             // A run touches at most two strips. Without this rotation, its node would always be at the same one or two
-            // positions in its rows.
+            // positions in its rows: in the diagram, `a` would always be first.
             row.rotate_left(column % rules.width());
             rows.push(row);
         }

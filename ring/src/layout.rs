@@ -1,8 +1,18 @@
 //! The layout: a table that lists the replicas of each partition, in order.
 //!
 //! The table has one *row* for each partition. It is computed for the greatest N of all buckets, and a bucket with a
-//! smaller N uses only the start of each row. `blocks.rs` and `assign.rs` choose the replicas. This file holds the
-//! result, looks partitions up in it, and checks a layout that is read from a file or a message.
+//! smaller N uses only the start of each row. For four partitions and N = 3:
+//!
+//! ```text
+//! partition   row          a bucket with N = 2 uses
+//! 0           n1 n2 n3     n1 n2
+//! 1           n2 n4 n1     n2 n4
+//! 2           n3 n1 n4     n3 n1
+//! 3           n4 n3 n2     n4 n3
+//! ```
+//!
+//! `blocks.rs` and `assign.rs` choose the replicas. This file holds the result, looks partitions up in it, and checks a
+//! layout that is read from a file or a message.
 //!
 //! A [`Topology`](crate::Topology) has one layout, or two while partitions move.
 //!
@@ -273,9 +283,11 @@ impl Layout {
     }
 
     /// Mixes two layouts: a partition gets its row from `other` if `takes_other` returns true, and otherwise from this
-    /// layout. The new epoch is above both. `members` are valid, sorted by id, and include all replicas of these rows.
+    /// layout. This describes a cluster in which only some partitions have finished their move to `other`.
     ///
-    /// Rows can have different lengths, because a cluster with fewer than N members gets more replicas as it grows.
+    /// The new epoch is above both. `members` are valid, sorted by id, and include all replicas of these rows. The rows
+    /// can have different lengths: if a cluster with N = 3 grows from two members to three, only those from `other`
+    /// have three replicas.
     pub(crate) fn mixed(&self, other: &Self, members: Vec<Member>, takes_other: impl Fn(PartitionId) -> bool) -> Self {
         let member_index = |replica: &NodeId| index_of(&members, *replica).expect("invariant: replicas are members");
         let mut rows = Vec::with_capacity(self.rows.len());
@@ -331,7 +343,7 @@ impl Layout {
         self.partitions
     }
 
-    /// The N of the table. A bucket with another N uses as many nodes of the preference list as it needs.
+    /// The N for which the table was computed.
     pub fn n(&self) -> ReplicationFactor {
         self.n
     }
@@ -395,8 +407,8 @@ impl Layout {
         first_n(nodes, n)
     }
 
-    /// The number of partitions of which this node is a replica. The numbers of all members add up to
-    /// Q · min(N, members).
+    /// The number of partitions of which this node is a replica. If all rows are full, the numbers of all members add
+    /// up to Q · min(N, members).
     pub fn owned_partitions(&self, node: NodeId) -> usize {
         index_of(&self.members, node).map_or(0, |index| self.owned[usize::from(index)])
     }

@@ -1,7 +1,8 @@
 //! Encodes and decodes the *index* that a backup stores for a partition: the list of all rows that the partition had.
 //!
-//! An incremental backup stores only the rows that earlier backups lack, but its index lists the others too. A restore
-//! takes only the listed rows from the earlier backups, so deleted keys do not come back.
+//! An incremental backup stores only the rows that earlier backups lack, but its index lists the others too. Say
+//! Monday's backup has `a` and `b`. Then `b` is deleted and `c` is written. Tuesday's backup stores only `c`, and its
+//! index lists `a` and `c`. A restore takes only the listed rows from Monday's backup, so `b` does not come back.
 //!
 //! | bytes | content (numbers are little-endian) |
 //! |---|---|
@@ -38,13 +39,16 @@ pub(crate) struct Summary {
     /// The number and size of the live values in all rows, by bucket.
     pub(crate) buckets: BTreeMap<String, LiveCount>,
 
-    /// The Merkle root of the rows, by which a later backup recognises that the partition is unchanged. It is the XOR
-    /// of the digests of the responses in which the rows arrived, or `None` if one of those had no usable digest.
+    /// A hash of all rows, by which a later backup recognises that the partition is unchanged, and skips it. The
+    /// cluster sends the rows in pages with a digest each, and this is the XOR of those.
+    ///
+    /// `None` if the next backup must read the partition again: a page had no digest, or showed a transaction that had
+    /// committed but not finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<u64>,
 
-    /// Whether a new row has a version that a conditional restore wrote. Older releases cannot decode such a version,
-    /// so the backup then gets a later format number.
+    /// Whether a new row has a version that is marked as restored, as those from `rondo restore --missing` are. Older
+    /// releases would report such a version as damaged, so the backup then gets a later format number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_restored: bool,
 }

@@ -1,9 +1,15 @@
 //! Sends a request to one node after another until one of them gives a final response.
 //!
 //! Every call creates an [`Attempts`] for each of its requests. It lists the nodes that could serve the request, and
-//! remembers how each has failed. All attempts of a write have one `Idempotency-Key` (K1). An attempt is *in doubt* if
-//! it may have been applied although it got no success. Later attempts are then marked as retries, and an error of the
-//! call says `maybe_applied`.
+//! remembers how each has failed. All attempts of a write have one `Idempotency-Key` (K1). For example:
+//!
+//! 1. A put goes to n1, and times out. The attempt is *in doubt*: it may have been applied.
+//! 2. The put goes to n2, marked as a retry. If the first attempt was applied, the cluster recognises the key, and
+//!    *replays* that attempt's response instead of writing again.
+//! 3. If n2 and all other nodes fail too, the call's error says `maybe_applied`, because of step 1.
+//!
+//! The client need not wait for the timeout in step 1. When an attempt is late, it may send a second one beside it, a
+//! *hedge*. The two *race*, and the one whose response is not used is the *loser*.
 //!
 //! Nodes are reached in two ways. An *endpoint* is an address that the program has configured, and may be a proxy. A
 //! *member* is a node whose address the client has learnt from the cluster's routing table.
@@ -13,7 +19,7 @@
 //! | file | step |
 //! |---|---|
 //! | `check.rs` | If the caller asks for it, skips nodes that are frozen or cut off. |
-//! | `race.rs`, `probe.rs` | Runs the attempt. If it is late, runs a second one beside it: a *hedge*. |
+//! | `race.rs`, `probe.rs` | Runs the attempt, and its hedge if it is late. |
 //! | `exchange.rs` | Sends each of those to its node. |
 //! | `tokens.rs` | After a 401, tries another access token. |
 //! | `failover.rs` | After a failure, chooses the next node and the pause, or gives up. |
@@ -56,7 +62,8 @@ pub struct Attempts {
 
     began: Instant,
 
-    /// When the time limit began to count, measured from `began`. Under [`TimeLimit::RetryFor`], progress restarts it.
+    /// When the request's time limit began to count, measured from `began`. A [`TimeLimit::RetryFor`] limits the time
+    /// without progress, so it starts again whenever there is some.
     limit_counts_from: Duration,
 
     /// The random key that all attempts of a write share.
@@ -65,8 +72,10 @@ pub struct Attempts {
     /// The access token of the current attempt, if the client has a token file.
     file_token: Option<String>,
 
-    /// The write's *series*, a sequence of writes that are sent one at a time. Its `Idempotency-Series` header tells
-    /// the nodes that the earlier writes will not be retried. A retry or a hedge [ends](Series::end) the series.
+    /// The *series* that this write has borrowed from the client, and gives back on drop. The writes of a series are
+    /// numbered and sent one at a time. The header `Idempotency-Series: NAME:12` tells the nodes that writes 1 to 11
+    /// will not be retried, so that they can forget them. A retry or a hedge [ends](Series::end) the series, because
+    /// replicas that have applied different attempts must remember this write in order to see that those are the same.
     series: Mutex<Option<Series>>,
 
     /// The failure of the first attempt that is in doubt.
@@ -79,13 +88,15 @@ pub struct Attempts {
     /// Whether another attempt may follow one that is in doubt.
     is_idempotent: bool,
 
-    /// The farthest that any attempt has got, from `Distrusted` (the certificate was rejected) up to `Sent`.
+    /// The farthest that any attempt has got. It starts at the lowest value, `Distrusted` (the node's certificate was
+    /// rejected), and rises up to `Sent`.
     best_delivery: Delivery,
 
     /// The last failure for which a node sent an error response. It is reported in preference to a later timeout.
     described_failure: Option<Error>,
 
-    /// Set if the last attempt was hedged, and the loser of that race may have written something.
+    /// Set if the last attempt was hedged, and the loser may have written something that the winner's response does not
+    /// show. A batch gives this error to its lines that have no final result.
     pub(crate) loser_in_doubt: Option<Error>,
 
     /// Whether an attempt was marked as a retry.
@@ -95,11 +106,11 @@ pub struct Attempts {
 /// When a request gets a further attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RetryPolicy {
-    /// After every temporary failure. The caller knows that this is safe.
+    /// After every temporary failure. This is for calls that know that their request is safe to retry.
     Always,
 
-    /// Only if the request cannot be applied twice. Each endpoint gets one attempt, unless a node asks the client to
-    /// try again later.
+    /// Only if that cannot apply the request twice. This is for raw requests, such as those of the command line. Each
+    /// endpoint gets one attempt, unless a node asks the client to try again later.
     Once,
 }
 
@@ -164,7 +175,8 @@ impl Attempts {
                 replicas = router.replicas(client, token);
             }
 
-            // Without replicas, any other members will do as targets for a hedge.
+            // If the request has no known replicas but may be hedged, add some other members (`spares`), so that the
+            // hedge has a node to go to.
             if replicas.is_empty() && client.settings.hedged_kind(request).is_some() {
                 spares = router.spares();
             }
@@ -172,7 +184,7 @@ impl Attempts {
 
         let mut attempts = Self::with_members(client, replicas, spares);
 
-        // Begin at the first node that was not recently so slow that a hedge overtook it.
+        // Begin at the first node that has not recently lost a race.
         let hedging = client.shared.hedging.lock();
         let is_healthy = |&node: &usize| !hedging.is_avoided(attempts.endpoint(node), attempts.began);
         attempts.current = (0..attempts.nodes.len()).find(is_healthy).unwrap_or(0);
@@ -188,8 +200,8 @@ impl Attempts {
         // Only for a write that sets or deletes a key does the `Idempotency-Key` make a retry harmless.
         attempts.is_idempotent = request.sets_key;
 
-        // The caller gets a raw `Answer`, which cannot say that another attempt is in doubt. So if one attempt of a
-        // hedged write is rejected, wait for the outcome of the other.
+        // If one attempt of a hedged write is rejected, the other may still be applied. The caller gets the rejection
+        // as a raw `Answer`, which has no `maybe_applied`. So `needs_certainty` makes the race wait for the other.
         attempts.settings.needs_certainty |= request.is_write;
 
         attempts
@@ -315,7 +327,7 @@ impl Attempts {
                 self.age_counts_from = Instant::now();
             }
 
-            // The *kind* groups requests of similar latency. A request without one is not hedged.
+            // Whether an attempt is late is judged by earlier requests of the same *kind*. `None` means no hedge.
             let may_run_twice = self.is_idempotent || !request.is_write;
             let hedged_kind = if may_run_twice { self.settings.hedged_kind(request) } else { None };
             let (answer, lines) = self.race(request, hedged_kind, self.settings.attempt_timeout, body_mode).await?;
@@ -326,6 +338,7 @@ impl Attempts {
                 self.in_doubt = None;
             }
 
+            // After a 401, the loop repeats the attempt if the token file has a token that was not rejected yet.
             let has_new_token = self.replace_token(request, &answer, &mut rejected_tokens).await;
             if !has_new_token {
                 return Ok((answer, lines));

@@ -60,7 +60,7 @@ pub use violation::{Culprit, Violation};
 use part::Part;
 use search::{Outcome, Search};
 
-/// A limit for [`check`] with which it takes a few seconds at most.
+/// A limit on the work of [`check`], with which it takes a few seconds at most.
 pub const STEPS_MAX: u64 = 2_000_000;
 
 /// The fixed part of the first round's budget. With [`FIRST_BUDGET_PER_OPERATION`], it is enough for a search that
@@ -88,15 +88,18 @@ pub enum Verdict {
 
 /// Checks the history of one key, which has no value at the beginning. The operations may be in any order.
 ///
-/// `steps_max` limits the work of the search, of which a unit takes about a microsecond. Looking for the few operations
-/// that contradict each other can take twice as much.
+/// `steps_max` is the budget of the search. It counts units of work of about a microsecond each, and not the steps of
+/// the history. Looking for the few operations that contradict each other can take up to twice that in addition.
 #[must_use]
 pub fn check(history: &[Operation], steps_max: u64) -> Verdict {
+    // A search works on a `Part`: a history, or an excerpt of one. This is the whole history.
     let whole = Part::whole(step::steps(history));
     let mut search = Search::new(&whole);
 
-    // Ruling out every order takes long, but a contradiction near the moment at which the search is stuck is found
-    // quickly. The search therefore runs in rounds, and looks for such a contradiction after each.
+    // Ruling out every order of a long history takes long. But the cause is usually near the latest moment up to which
+    // the search has found an order, and a short excerpt around that moment is quickly shown to have none. So the
+    // search runs in rounds, each of which continues the one before. After each, `contradiction::find` tries such
+    // excerpts, and returns the steps that contradict each other, if it finds any.
     let mut budget_left = steps_max;
     let mut round_budget = FIRST_BUDGET_BASE + FIRST_BUDGET_PER_OPERATION * history.len() as u64;
     while budget_left > 0 {

@@ -2,7 +2,14 @@
 //! It collects the writes that are in no SSTable yet, separately for each *keyspace* (objects, hints and metadata).
 //!
 //! The log is a series of numbered files, the *segments*. A segment has a header and then *records*. Each record holds
-//! batches of writes under one checksum, and each batch has a sequence number.
+//! batches of writes under one checksum. The fields are, with their sizes in bytes:
+//!
+//! ```text
+//! header  magic 16, segment id 8, sequence_before 8, previous_end 8, checksum 8
+//! record  magic 4, length of the batches 4, checksum 8, durable_to 8, last sequence 8, batch count 8, batches
+//! batch   sequence number 8, write count 4, writes
+//! write   keyspace 1, has a value 1, key length 2, value length 4, key, value
+//! ```
 //!
 //! Bytes that form no valid record are treated according to whether that part of the segment was durable:
 //! - In the durable part, they are damage. It is noted in `Damage`, and the records after it are still read.
@@ -53,7 +60,7 @@ struct LoggedWrite {
 }
 
 impl Log {
-    /// Reads all segments in `dir`, and keeps the writes that are newer than `flushed`.
+    /// Reads all segments in `dir`, and keeps the writes that are newer than their keyspace's entry in `flushed`.
     pub(crate) fn read(dir: &Path, flushed: [u64; 3], damage: &Damage) -> Result<Self, ReadError> {
         let ids = ids_in(dir, |name| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok())?;
         let last_sequence = flushed.into_iter().fold(0, u64::max);
@@ -178,7 +185,7 @@ impl Log {
                 let value_len = input.number(4)?;
                 let key = input.take(key_len)?;
 
-                // The unread input runs from the value to the end of the record, which gives the value's offset.
+                // `input.0` is the unread rest of the record, and the value is at its beginning.
                 let offset = record.end - input.0.len() as u64;
                 input.take(value_len)?;
 

@@ -3,10 +3,14 @@
 //! 1. `selection.rs` opens the backup or the disks, and selects the keys that the flags ask for.
 //! 2. `plan.rs` decides what to do with each bucket, without changing anything. A dry run ends here.
 //! 3. The buckets get their properties. Limits that would hinder the restore, such as rate limits, are *lifted* until
-//!    step 5. So each bucket's plan has three sets of properties: `before`, `during` and `after` (`properties.rs`).
+//!    step 5. So each bucket's plan has three sets of properties (`properties.rs`): `before` is what the cluster has,
+//!    `after` is what it should end up with, and `during` is `after` without those limits.
 //! 4. `write.rs` writes the keys, with the same batch requests as any client.
 //! 5. The limits are put back, and the access tokens are restored.
 //! 6. `report.rs` prints the result.
+//!
+//! A bucket is *lost* (`is_lost`) if it is linearizable and a recovery has given up most replicas of some of its keys.
+//! It rejects its clients until it is *reopened*, which a restore may do in step 5.
 //!
 //! A *plain* restore overwrites every key. With `--missing`, `--undo-from` or `--disks`, a restore is *conditional*: it
 //! reads each key first, and `policy.rs` decides whether to write it.
@@ -62,8 +66,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     // If no node is reachable, this fails before the whole backup has been read.
     let cluster_buckets = Buckets::read(&args.target.endpoint).await?;
 
-    // A bucket that has lost keys (`is_lost`) rejects its clients until it is *reopened*. It accepts only requests that
-    // are marked as part of a restore.
+    // Mark all requests as part of a restore, because a lost bucket accepts no others.
     nodes.client = nodes.client.restoring();
 
     let mut plan = Plan::make(args, &selection, cluster_buckets, &nodes).await?;
@@ -109,8 +112,9 @@ async fn execute(
         }
     };
 
-    // A backup lacks the latest writes, so a counter, for example, would go backwards. A bucket that has lost keys is
-    // therefore reopened only if the operator accepts that (`--overwrite-registers`), or if the keys come from disks.
+    // A backup lacks the latest writes, so clients of a reopened bucket could see a counter go backwards. A lost bucket
+    // is therefore reopened only if the operator accepts that (`--overwrite-registers`), or if the keys come from the
+    // disks of the removed members instead of a backup.
     let may_reopen = args.overwrite_registers || !args.disks.is_empty();
     let has_all_keys = selection.has_whole_buckets() && written.is_complete() && !plan.has_damage();
     if may_reopen && has_all_keys {
@@ -118,7 +122,7 @@ async fn execute(
     }
 
     let tokens = plan.tokens.restore(nodes, &mut problems).await;
-    // `rondo status` then shows that the data comes from another cluster's backup.
+    // If all of another cluster's backup was restored, tell this cluster, so that `rondo status` shows it.
     if plan.replaces_other_cluster {
         report_finding(endpoints, Finding::Restored).await;
     }
@@ -139,8 +143,8 @@ async fn prepare_buckets(plan: &mut Plan, nodes: &BulkClient<'_>) {
         match properties::change(nodes, &bucket.name, &properties.before, &properties.during).await {
             Ok(()) => {}
 
-            // The rejected change would only have lifted limits. A token without the scope `admin` cannot do that, but
-            // can still restore within the limits.
+            // `before` equals `after`, so the rejected change would only have lifted limits. A token without the scope
+            // `admin` cannot do that. The restore goes on within the limits, and plans no change of this bucket.
             Err(Failure::Failed(_)) if properties.before == properties.after => properties.keep_unchanged(),
 
             Err(failure) => bucket.failure = Some(format!("its properties cannot be set: {}", failure.message())),
@@ -182,6 +186,7 @@ async fn reopen_lost_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<Str
     let mut problems = Vec::new();
 
     for bucket in plan.buckets.values_mut() {
+        // `saved.keys` is the number of the bucket's keys in the backup or on the disks.
         let was_restored = bucket.is_included() && bucket.saved.keys > 0;
         if !bucket.is_lost || !was_restored {
             continue;

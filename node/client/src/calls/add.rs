@@ -4,8 +4,14 @@
 //! a retry whose first attempt it may have forgotten. So an addition carries a header that demands that cluster
 //! version, and can then be retried like any other write.
 //!
-//! An older cluster rejects that header. The client then reads the key first, and sends the context of that read with
-//! each retry, in the parameter `repeats`. From it, a node can tell whether it may have forgotten the first attempt.
+//! An older cluster rejects that header. It also recognises a retry, but only while the key remembers the first
+//! attempt, so the client has to say how far back that can lie:
+//!
+//! 1. The client reads the key, and keeps the response's context (`Rondo-Context`).
+//! 2. It sends the addition, and gets no response.
+//! 3. It retries with that context in the parameter `repeats`. The first attempt, if it was applied, came after the
+//!    writes in the context. So a node can tell whether it remembers far enough back. If it does not, it responds that
+//!    the outcome is unknown, instead of adding again.
 
 use std::time::{Duration, Instant};
 
@@ -81,8 +87,8 @@ impl Call<Add> {
             }
         }
 
-        // The same `attempts` go on, and with them the same `Idempotency-Key`. That matters if an upgrade lets one of
-        // the attempts above be applied after all.
+        // The same `attempts` go on, and with them the same `Idempotency-Key`. An attempt above may have got no
+        // response, and may still be applied if the cluster's upgrade finishes. It must not count in addition.
         add_without_receipts(attempts, &operation).await
     }
 }
@@ -99,8 +105,10 @@ async fn add_without_receipts(mut attempts: Attempts, operation: &Operation) -> 
     let mut unknown_outcomes = 0;
 
     loop {
-        // Read the context first, with two exceptions. A retry needs the context from before the attempt that may have
-        // been applied. And in a rate-limited call, each further read could use up what the limit allows.
+        // Each attempt first reads the context, with two exceptions:
+        // - Once an attempt may have been applied, the context must stay the one from before that attempt.
+        // - After a refusal by a rate limit, the read could take the one request that the limit allows next, so that
+        //   the addition would be refused each time.
         let is_retry = is_sent && attempts.maybe_applied();
         if !is_retry && !is_rate_limited {
             match read_context(&mut attempts, operation).await {
@@ -135,7 +143,8 @@ async fn add_without_receipts(mut attempts: Attempts, operation: &Operation) -> 
                 return Err(error.with_kind(ErrorKind::Unavailable));
             }
 
-            // The failure may be temporary (`may_pass`), but without a context a retry could count twice.
+            // Give up even after a temporary failure (`may_pass`) if there is no context, without which a retry could
+            // count twice, or if the nodes keep responding that the outcome is unknown.
             let cannot_retry = context.is_none() || unknown_outcomes > UNKNOWN_OUTCOMES_MAX;
             if error.may_pass() && cannot_retry {
                 return Err(error.with_kind(ErrorKind::Unavailable));

@@ -49,6 +49,8 @@ pub mod kinds {
         Check: Replaces;
     }
 
+    /// The kinds that have the option `if_absent`: those that can create a key, and `Check`, which only tests a
+    /// condition in a transaction.
     pub trait MayNeedAbsence {}
     impl<K: Stores> MayNeedAbsence for K {}
     impl MayNeedAbsence for Check {}
@@ -166,6 +168,7 @@ impl<K> Call<K> {
         self
     }
 
+    /// Sends a put, a patch, a delete or a renewal, with retries.
     async fn write(self) -> Result<Version> {
         let operation = self.operation?;
 
@@ -178,8 +181,10 @@ impl<K> Call<K> {
         let mut attempts = Attempts::new(&self.client, &request);
         let answer = attempts.send(&request).await?;
 
-        // Nodes reject `If-None-Match` on a delete or a renewal. If one of these expects that the key has no value, it
-        // is sent with an `If-Match` that always fails instead. A 412 without an ETag then confirms the absence.
+        // A delete or a renewal with `if_unchanged` may have seen no value. Its condition is then that the key is
+        // absent, but nodes reject `If-None-Match` on these requests. They would have no effect on an absent key
+        // anyway, so `to_request` has sent an `If-Match` that always fails. The 412 has an ETag only if the key has a
+        // value, so a 412 without one means that the caller's condition holds.
         let is_absent = answer.status == StatusCode::PRECONDITION_FAILED && answer.etag().is_none();
         let confirms_absence = is_absent && operation.condition.only_confirms_absence(operation.op);
 
@@ -190,6 +195,7 @@ impl<K> Call<K> {
 }
 
 impl Call<Renew> {
+    /// Sends the renewal. Returns `None` if the key has no value, which shows as a version without an ETag or as a 404.
     async fn renew(self) -> Result<Option<Version>> {
         match self.write().await {
             Ok(version) if version.etag.is_none() => Ok(None),

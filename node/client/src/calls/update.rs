@@ -2,6 +2,17 @@
 //!
 //! An update reads the key, calls the caller's function, and writes the result on the condition that the key is
 //! unchanged. If the condition fails, it starts over, but only if its write has certainly not been applied (K2).
+//!
+//! With an idempotency key, a program may repeat the whole call, for example after a crash. Say a first call has
+//! stored a value under that key. The second call reads the key, computes a value, and writes it under the same key.
+//! Nothing is stored, in one of two ways:
+//!
+//! - The value differs from the first call's, as when the first changed 5 to 6 and the second changes 6 to 7. The node
+//!   refuses it with `idempotency-key-reused`.
+//! - The value is the same. The node *replays* the first call's response, which looks like a success.
+//!   `was_done_by_earlier_call` detects that.
+//!
+//! In both cases, the second call returns the entry that it reads, and not the value that it has computed.
 
 use tokio::time::sleep;
 
@@ -14,8 +25,7 @@ use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request,
 /// How often the caller's function is called at most.
 pub(super) const ATTEMPTS_MAX: usize = 100;
 
-/// The first cluster version whose nodes mark a *replayed* response: the response to an earlier write with the same
-/// idempotency key, which a node repeats instead of writing again.
+/// The first cluster version whose nodes mark a replayed response as such.
 const REPLAYS_VERSION: &str = "10";
 
 /// The success of an update's write.
@@ -42,7 +52,7 @@ impl StoredBy {
             return Self::ThisCall;
         }
 
-        // The replayed response may be that of this call's own first attempt.
+        // This call has sent its write more than once, so the replayed response may be that of its own first attempt.
         if written.was_resent {
             return Self::Unknown;
         }
@@ -80,8 +90,8 @@ impl Client {
     ) -> Result<Entry> {
         let idempotency_key = idempotency_key.into();
 
-        // If a first call has changed 5 to 6, its retry reads 6 and tries to write 7, under the same idempotency key.
-        // After further writes, only a linearizable key still recognises that write as a retry.
+        // A repeated call builds on whatever it reads, which may include later writes of other clients. Only a
+        // linearizable key still recognises such a write by its idempotency key.
         let properties = self.bucket_properties(bucket).await?;
         if properties["mode"] != "linearizable" {
             let why = format!("an update with an idempotency key needs the bucket {bucket} to be linearizable");
@@ -104,7 +114,8 @@ impl Client {
         mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
         let mut backoff = JitteredBackoff::default();
-        // If a write was sent twice and one attempt is rejected, this client waits for the outcome of the other.
+        // A slow write may be sent to a second node too. If one of them rejects it, `writer` waits for the outcome at
+        // the other, because starting over is safe only if neither has applied it.
         let writer = self.needing_certainty();
 
         for _ in 0..ATTEMPTS_MAX {
@@ -121,6 +132,7 @@ impl Client {
             }
 
             let put = writer.put(bucket, key, new.clone()).if_unchanged(&old);
+            // With this flag, a value that had no expiry time gets none, even if the bucket has a default TTL.
             let put = put.set(|operation| operation.is_expiry_exact = keeps_expiry);
             let result = match &idempotency_key {
                 Some(idempotency_key) => {
@@ -138,7 +150,8 @@ impl Client {
                     return Ok(Entry { version: written.version, values: vec![new] });
                 }
 
-                // The value has expired meanwhile, and nothing was written. Start over.
+                // A success without an ETag means that the value's expiry time has passed meanwhile, so nothing was
+                // written. Start over.
                 Ok(_) => {}
 
                 // An earlier call with this idempotency key has made the change, with another value than this call's.

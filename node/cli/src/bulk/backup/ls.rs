@@ -1,6 +1,10 @@
 //! `rondo backup ls`: lists the backups in a folder, and checks each for damage.
 //!
-//! A backup's *manifest* is written last, and lists the sizes and checksums of its other files.
+//! A backup's *manifest* is written last, and lists the sizes and checksums of its other files. An incremental backup
+//! *builds on* an earlier one, and counts as damaged if that one is.
+//!
+//! `Depth` says how thorough the check is. Only `Depth::Content` reads all files and compares their checksums.
+//! `catalogue` is the list of the backups in the folder, and not the cluster's catalogue.
 
 use jiff::Timestamp;
 use rondo_backup::{BackupName, Depth, Manifest, State, StoredBackups, Verifier};
@@ -65,6 +69,7 @@ async fn check_all(
     for (name, state) in catalogue.backups() {
         let backup = match state {
             State::Complete(manifest) => {
+                // `damage` returns a message for each damaged or missing file. One is enough for the list.
                 let error = verifier.damage(catalogue, name, depth).await?.pop();
                 let health = match error {
                     Some(_) => Health::Damaged,
@@ -97,7 +102,8 @@ impl Health {
 
     fn table_word(self) -> &'static str {
         match self {
-            // Programs rely on "whole" in the JSON, but people would take it for a statement about transactions.
+            // The JSON keeps "whole", because programs rely on it. In the table, people would take that word to mean
+            // that the backup contains no half of a transaction.
             Self::Intact => "intact",
             other => other.json_word(),
         }
@@ -111,6 +117,8 @@ impl CheckedBackup<'_> {
         let builds_on = self.manifest.and_then(|manifest| manifest.builds_on.as_ref()).map(ToString::to_string);
 
         let mut state = self.health_text();
+        // A manifest may record whether all transactions are in the backup completely. `in_words` returns
+        // "is consistent" or "is not consistent: …", so the cell becomes "intact, consistent", for example.
         if let Some(transactions) = self.manifest.and_then(|manifest| manifest.transactions) {
             state = format!("{state}, {}", transactions.in_words().trim_start_matches("is "));
         }

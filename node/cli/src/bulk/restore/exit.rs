@@ -34,7 +34,7 @@ pub(super) fn check_complete(plan: &Plan, problems: Vec<String>, conflicts: Vec<
     Ok(())
 }
 
-/// Fails if the one key that `--key` asks for has expired.
+/// Fails if the one key that `--key` asks for has expired. `expired` counts the selected keys that have.
 pub(super) fn require_live_key(args: &RestoreArgs, plan: &Plan, expired: u64) -> Result<(), Failure> {
     if let Some(key) = &args.key
         && expired > 0
@@ -55,7 +55,8 @@ pub(super) fn undecided_keys(args: &RestoreArgs, skipped: Comparison) -> Vec<Str
     let left_out = |keys: u64, why: &str| format!("{} left out, because {why}", counted(keys, "key is", "keys are"));
     let mut conflicts = Vec::new();
 
-    // The cluster has neither a value nor a tombstone for these keys.
+    // The cluster has neither a value nor a tombstone for these keys. They may have been deleted on purpose, and their
+    // tombstones reaped since, so they are restored only with `--missing`.
     if skipped.withheld > 0 {
         let why = if args.undo_from.is_some() {
             "the cluster no longer knows when they were deleted. --missing restores such keys even if they were \
@@ -67,6 +68,7 @@ pub(super) fn undecided_keys(args: &RestoreArgs, skipped: Comparison) -> Vec<Str
         conflicts.push(left_out(skipped.withheld, why));
     }
 
+    // The saved values of these keys are too recent. Each may be the very write that is to be undone.
     if skipped.too_late > 0 {
         let why = "the values in the backup do not predate the window; choose an earlier backup";
         conflicts.push(left_out(skipped.too_late, why));
@@ -82,6 +84,7 @@ pub(super) fn buckets_still_lost(plan: &Plan) -> Vec<String> {
 
     for bucket in plan.buckets.values().filter(|bucket| bucket.is_lost) {
         let name = &bucket.name;
+        // `saved.keys` is the number of the bucket's keys in the backup. If it has some, they may lack the last writes.
         let message = if bucket.saved.keys == 0 {
             format!(
                 "bucket {name} still rejects requests, and none of its keys was found: use --at to choose a backup \

@@ -4,8 +4,9 @@
 //! (`tls.key`) and the *bundle* of trusted CA certificates (`ca.crt`). The CA's key is in `NAME-ca`, which no node
 //! mounts.
 //!
-//! If the key of the CA that signed the certificate was not kept, a reissue needs a new CA. Nodes and clients must
-//! trust that CA before any node presents the new certificate, so the change takes two runs:
+//! Normally, a reissue signs a new certificate with that key, and clients notice nothing. But the key is missing if the
+//! secret was made by hand or by a chart before 0.5.0. A reissue then needs a new CA. Nodes and clients must trust that
+//! CA before any node presents the new certificate, so the change takes two runs:
 //!
 //! 1. The first run adds the new CA to the bundle and fails, telling the operator to distribute the bundle.
 //! 2. A run with `--replace-ca` waits until all pods can have seen the bundle, and then replaces the certificate.
@@ -81,6 +82,7 @@ impl CertificateArgs {
 
     async fn create(&self, api: &ApiServer, name: &str, authority: &Authority) -> Result<&'static str, Failure> {
         let secret = self.issue(authority, "")?;
+        // If the secret exists already, this changes nothing and returns false.
         let is_new = api.create(Kind::Secret, name, secret).await?;
         Ok(if is_new { "created" } else { "kept" })
     }
@@ -94,11 +96,13 @@ impl CertificateArgs {
         }
 
         let certificate = pem_entry(secret, name, "tls.crt")?;
+        // If no CA key is stored, this stores a new one, and the certificate is then from another CA.
         let authority = stored_authority(api, name).await?;
 
         let is_from_another_ca = !refers_to(&certificate, &authority);
         if is_from_another_ca {
-            // A change of CA affects every client. Avoid it if the certificate is already valid for all names.
+            // A change of CA affects every client. Avoid it if the certificate is already valid for all names, and only
+            // update the annotations. `ensure` applies its argument to the secret as a merge patch.
             if !must_renew && self.names.iter().all(|host| is_valid_for(&certificate, host)) {
                 api.ensure(Kind::Secret, name, &json!({"metadata": self.metadata()})).await?;
                 return Ok("kept");
@@ -179,7 +183,7 @@ async fn wait_for_propagation(added_at: Timestamp) {
     }
 }
 
-/// Returns the CA whose key is stored beside the secret `tls`, after storing a new key if there is none.
+/// Returns the CA whose key is in the secret `{tls}-ca`. If there is no such secret, first creates it with a new key.
 ///
 /// The CA gets a fresh certificate each time. Its name and key stay the same, so clients can keep an earlier one.
 async fn stored_authority(api: &ApiServer, tls: &str) -> Result<Authority, Failure> {

@@ -1,7 +1,9 @@
 //! Tracks one line of a batch, that is, one operation, through the attempts of its request.
 //!
-//! A retry sends only the lines that are still *open*. Once any attempt may have applied a line, its later errors
-//! keep saying so (`maybe_applied`).
+//! A retry sends only the lines that are still *open*: those without a result, or with a temporary failure.
+//!
+//! A line's error must cover all its attempts. Say the first attempt of a put times out, and the second is refused with
+//! a 429. The second has written nothing, but the first may have, so the error for the caller has `maybe_applied` set.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -40,14 +42,14 @@ impl Slot {
         self.result.as_ref().is_err_and(Error::maybe_applied)
     }
 
-    /// Records that no earlier attempt of the line was applied.
+    /// Records that no earlier attempt of the line was applied. This is called when a node's response guarantees that.
     pub(super) fn clear_maybe_applied(&mut self) {
         if let Err(error) = &mut self.result {
             error.0.maybe_applied = false;
         }
     }
 
-    /// Records the result of an attempt. The line stays open only after a temporary failure.
+    /// Records the result of an attempt. The line stays open only after a temporary failure (`may_pass`).
     pub(super) fn record(&mut self, result: Result<Entry>, response_line: Option<Bytes>) {
         self.result = result.map_err(|error| self.with_outcome(error));
         self.response_line = response_line;
@@ -66,15 +68,15 @@ impl Slot {
         error
     }
 
-    /// Gives up an addition whose retry could count twice (K2). `has_receipts` says whether the cluster is required to
-    /// keep receipts, by which it recognises a retry.
+    /// Gives up an addition whose retry could count twice (K2). `has_receipts` says whether the cluster is sure to keep
+    /// receipts, the records of recent writes by which it recognises a retry. Clusters of early releases do not.
     pub(super) fn close_if_unsafe_to_retry(&mut self, has_receipts: bool) {
         if self.line.verb == Verb::Add && !has_receipts && self.maybe_applied() {
             self.is_open = false;
         }
     }
 
-    /// Returns the result as a line of JSON.
+    /// Returns the result as a line of JSON, in the format of a batch's response. Where possible, it is the node's own.
     pub(super) fn into_text(self) -> Bytes {
         match self.result {
             // The node's line would hide that an earlier attempt may have been applied.
