@@ -22,14 +22,22 @@
 //! - `src/cluster_version.rs` says which formats and features the members may use.
 //!
 //! # Invariants of layouts
-//! These hold for a cluster's initial layout and for every successor, with every N from 1 to 9. A *row* lists the
-//! replicas of one partition, and a node's *share* is the number of partitions that it should store.
+//! These hold for a cluster's initial layout and for every *successor*, the layout computed from it after a change of
+//! members, with every N from 1 to 9. A *row* lists the replicas of one partition, and a node's *share* is the number
+//! of partitions that it should store. For example, with Q = 4, N = 3 and four equal nodes, each share is 3:
+//!
+//! ```text
+//! partition 0   a b c
+//! partition 1   b c d
+//! partition 2   c d a
+//! partition 3   d a b
+//! ```
 //!
 //! - **R1** Each partition has min(N, members) replicas, all distinct nodes.
 //! - **R2** Replicas are in distinct zones if there are at least N zones (or as many zones as replicas, while there are
-//!   fewer members than N). With fewer zones, replicas are spread as evenly as the zone sizes allow: let k be the
-//!   greatest number with Σ min(size, k) ≤ min(N, members). Then a zone has min(size, k) or min(size, k + 1) of each
-//!   partition's replicas.
+//!   fewer members than N). With fewer zones, replicas are spread as evenly as the zone sizes allow. With N = 3 and two
+//!   zones, for example, each has one or two of a partition's replicas. In general, let k be the greatest number with Σ
+//!   min(size, k) ≤ min(N, members), summed over the zones. Then a zone has min(size, k) or min(size, k + 1).
 //! - **R3** Each node stores its share, rounded up or down to a whole number. Shares are proportional to weight, except
 //!   that no node stores a partition twice and no zone leaves its bounds of R2. What such a limit cuts off is spread
 //!   over the other nodes by weight.
@@ -46,25 +54,35 @@
 //!   neighbours as possible.
 //! - **R8** A preference list has min(members, 12) distinct nodes: the replicas, then fallbacks. Each fallback is in a
 //!   zone that is least represented in the list so far.
-//! - **R9** With regions, a row has the first N [replica slots](ReplicaSlots) for which there are members. R1 to R7 hold
-//!   within each region, and a change in one region moves nothing in another while all slots are filled. Fallbacks come
-//!   in turn from the regions of the row.
+//! - **R9** With regions, each position in a row belongs to a region: `eu=3, us=2` gives five [slots](ReplicaSlots). A
+//!   row has the first N slots for which there are members. R1 to R7 hold within each region, and a change in one
+//!   region moves nothing in another while all slots are filled. Fallbacks come in turn from the regions of the row.
 //! - **R10** The keys of a [`KeyGroup`] are in one partition, for every Q.
 //!
 //! # Invariants of topologies
-//! A partition that moves passes through the [phases](Phase) `Old`, `Filling`, `Filled` and `New`. A *receiver* is a
-//! new replica, which copies the data from its *sources*. A partition's *fence* is the epoch that last changed who
-//! serves it. A *resize* changes the N of a bucket, and a *recovery* continues a cluster without its voters' decision.
-//! A member is *normal* unless it is leaving or was declared lost.
+//! A partition that moves passes through four [phases](Phase). Suppose that d replaces c among the replicas a, b, c. d
+//! is then a *receiver*, which copies the data from old replicas, its *sources*:
+//!
+//! ```text
+//! phase     reads ask   writes need a quorum of    meanwhile
+//! Old       a b c       a b c
+//! Filling   a b c       a b c, and also of a b d   d copies the data
+//! Filled    a b d       a b c, and also of a b d   the sources install (begin to use) this topology
+//! New       a b d       a b d
+//! ```
+//!
+//! A partition's *fence* is the epoch that last changed who serves it. Replicas refuse a request whose coordinator
+//! chose them from an earlier topology. A *resize* changes the N of a bucket. A *recovery* continues a cluster that has
+//! lost its voters, without their decision. A member is *normal* unless it is leaving or was declared lost.
 //!
 //! - **T1** 1, 3 or 5 normal members are voters, in as many zones as possible. A voter that leaves or is lost is
 //!   replaced by the same decision. One that is only down stays. With two regions, the first has all voters if it has
 //!   three members. With more regions, none has a majority. While data moves between regions, the voters stay in the
 //!   regions where they are.
 //! - **T2** With R + W > N, a read finds every acknowledged write, in buckets of every N, also while partitions move
-//!   and nodes use topologies of different ages. The replicas that a read asks are always a set that writes need, both
-//!   in the read's own topology and in the ones before and after. Replicas refuse operations that were planned with a
-//!   topology too old or too new for them.
+//!   and nodes use topologies of different ages. In the table above, the set that reads ask in one phase is a set that
+//!   writes need in that phase, and in the ones before and after it. Replicas refuse operations that were planned with
+//!   a topology too old or too new for them.
 //! - **T3** Replicas change only through the phases `Filling` and `Filled`. If the ordered replicas of a partition are
 //!   the same in both layouts, its phase and its fence do not change. Only a recovery and a resize raise all fences.
 //! - **T4** `Filling` ends when every receiver has a complete copy, and `Filled` when every source has installed that
@@ -83,8 +101,9 @@
 //!   with the default, whether or not the voters know the bucket, unless the topology has an entry for that bucket.
 //! - **T10** All members have a region, or none has. A region with replica slots has a normal member. T2 also holds for
 //!   majorities within a region, however the slots change.
-//! - **T11** The replacement of a lost member waits for a later region only in the buckets that have replicas there.
-//!   Until it has copied from that region, its responses to reads of those buckets do not count.
+//! - **T11** The replacement of a lost member waits for a region with later slots only in the buckets that have
+//!   replicas there. With `eu=3, us=3` and `us` cut off, a replacement in `eu` is completed for the buckets with an N
+//!   up to 3. Until it has copied from `us`, its responses to reads of the other buckets do not count.
 //! - **T12** From cluster version 9 on, the decision that gives up a majority of a partition's replicas also records
 //!   that loss, for each N. So no node can use the new replicas without knowing of the loss.
 

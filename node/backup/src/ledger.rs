@@ -1,8 +1,14 @@
 //! The ledger: a file beside the backups that caches their manifests, and records when their files were last checked.
 //!
-//! A new backup must not build on a damaged one, but reading all earlier data in every run would cost too much. With
-//! the ledger, the `Verifier` reads a file completely once, and records a checksum for each *slice* of it. Each later
-//! run reads only a *share* of the data again, about 1/40: the slices that have gone unchecked for longest.
+//! A new backup must not build on a damaged one, but reading all earlier data in every run would cost too much. So each
+//! run reads only a *share* of it again, about 1/40. For a backup with 40 GiB of data, a share is 1 GiB:
+//!
+//! 1. The first time, the `Verifier` reads each file completely. `record_file` stores a checksum and the time for each
+//!    *slice* of it: each piece of 1 GiB, and the shorter rest.
+//! 2. Each later run calls `expire_share`, which clears the time of the slices that have gone unchecked for longest, up
+//!    to 1 GiB in total.
+//! 3. `due` then returns those slices, and any whose last check was over 30 days ago. The verifier reads them, and
+//!    `record_slice` sets their time again.
 //!
 //! The ledger only saves work. Without it, everything is read again.
 
@@ -79,9 +85,10 @@ struct ShareCandidate<'a> {
     bytes: u64,
 }
 
-/// The size of a share: how many bytes a run reads again if it builds on this backup. The backup's slices have this
-/// size too.
+/// The size of a share: how many bytes a run reads again if it builds on this backup. The backup's own files are cut
+/// into slices of this size too.
 pub(crate) fn share_bytes(manifest: &Manifest) -> u64 {
+    // An incremental backup stores little itself. Its `live` keys stand for the data in the backups before it.
     let data_bytes = estimated_row_bytes(manifest.live()).max(manifest.stored_bytes());
     (data_bytes / SHARES).max(SHARE_BYTES_MIN)
 }

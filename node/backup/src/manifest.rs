@@ -3,7 +3,9 @@
 //! The manifest is written last, so a backup is complete exactly if it has one (B1). It has the checksums of the other
 //! files, and is *sealed*: wrapped in an object that has its own checksum (B2). B1 to B8 are invariants in `lib.rs`.
 //!
-//! For each partition, a backup has up to two files: the rows that earlier backups lack, and an *index* of all rows.
+//! An incremental backup *builds on* an earlier one. For each partition, it has up to two files: the rows that earlier
+//! backups lack, and an *index* that lists all of the partition's rows, wherever they are stored. If a partition has
+//! not changed at all, the backup can have neither file: it *shares* the partition with the backup that it builds on.
 
 use std::collections::BTreeMap;
 
@@ -135,6 +137,7 @@ impl BackupBucket {
 #[serde(deny_unknown_fields)]
 struct Sealed {
     checksum: Checksum,
+    /// The value. Despite the name, it need not be a manifest: the cache of checked files (`ledger.rs`) is sealed too.
     manifest: Box<RawValue>,
 }
 
@@ -154,7 +157,7 @@ impl Manifest {
         total
     }
 
-    /// The record that the cluster keeps of this backup.
+    /// The record that the cluster keeps of this backup. `target` is the directory or URL in which it is stored.
     pub fn note(&self, target: String) -> FinishedBackup {
         let name = self.name.to_string();
         let started = self.name.started().to_string();
@@ -191,8 +194,8 @@ impl Manifest {
 
     /// Returns the name, size and checksum of a partition's file, if the backup has it.
     pub(crate) fn file(&self, partition: u16, kind: PartitionFile) -> Option<(&str, FileInfo)> {
-        // Names have the form `p<partition>.<run>.<kind>`, and the run is not known here. So search the sorted names
-        // from run 0 on. The file is among the next two, because a partition has at most two files.
+        // Names have the form `p<partition>.<run>.<kind>`, where the run is a random number that is not known here. But
+        // the names are sorted, so a partition's files come first from its name with run 0 on. It has at most two.
         for (name, info) in self.files.range(kind.name(partition, 0)..).take(2) {
             if kind.parse(name).is_some_and(|(found, _run)| found == partition) {
                 return Some((name, *info));
@@ -207,7 +210,7 @@ impl Manifest {
         can_share && self.file(partition, PartitionFile::Index).is_none()
     }
 
-    /// `file` is the file's name in errors.
+    /// Verifies and parses the bytes of a manifest. `file` is its name in errors.
     pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<Self, Error> {
         let damaged = |error: serde_json::Error| Error::damaged(file, error.to_string());
         let json = unseal(file, bytes)?;

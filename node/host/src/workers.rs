@@ -31,9 +31,11 @@ pub fn current() -> usize {
     INDEX.get()
 }
 
-/// Records *strain*: the share that this worker uses of a per-worker resource other than CPU time, such as the room in
-/// its batches to peers. A share of 1 is the limit. The binary counts strain as load, because more workers would have
-/// more of the resource.
+/// Records *strain*: how close this worker is to a limit other than its CPU time, where 1 is the limit.
+///
+/// For example, each worker sends its own batches to a peer, and a batch that is 80 % full is a strain of 0.8. Once the
+/// batches are full, only more workers can carry more requests, even if this one has CPU time left. So the binary
+/// counts strain as load when it spreads connections over the workers.
 pub fn note_strain(share: f64) {
     STRAIN.set(STRAIN.get().max(share));
 }

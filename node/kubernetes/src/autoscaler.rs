@@ -4,6 +4,17 @@
 //! that is still alone in its zone. But they lower the average load, so a HorizontalPodAutoscaler may stop there, and
 //! it cannot be told to add pods in threes. So the nodes round its steps up to a multiple of the number of zones. They
 //! also scale the set down themselves, based on the autoscaler's measurements.
+//!
+//! For example, with three zones and a minimum of three pods, `Autoscaler::resize` decides:
+//!
+//! ```text
+//! pods   the load needs   step
+//! 4      3.5 pods         Up(6)
+//! 6      3.5 pods         none, because 3 pods could not carry it
+//! 6      2.8 pods         Down(3)
+//! ```
+//!
+//! In this file, *replicas* are pods, as in Kubernetes.
 
 use std::time::Duration;
 
@@ -54,8 +65,10 @@ impl Autoscaler {
         })
     }
 
-    /// Returns the step from `replicas` pods to a multiple of `zones`, or to a limit of the autoscaler. At least
-    /// `members_needed` pods remain. Returns `None` if the number of pods should stay as it is.
+    /// Returns the step from `replicas` pods to a multiple of `zones`, or to a limit of the autoscaler. Returns `None`
+    /// if the number of pods should stay as it is.
+    ///
+    /// At least `members_needed` pods remain: the fewest that can hold all copies of a key.
     pub fn resize(&self, replicas: u32, zones: u32, members_needed: u32) -> Option<Resize> {
         // A set of the minimum size cannot shrink, and the autoscaler has taken no step up that needs rounding.
         let pods_min = self.min_replicas.max(members_needed);

@@ -1,7 +1,16 @@
 //! The steps that the chart's hook (`rondo helm-hook`) takes before Helm upgrades or rolls back a release.
 //!
-//! Kubernetes records in `metadata.managedFields` which program, or *field manager*, owns each field of an object. Helm
-//! and an autoscaler both set the number of pods, so the hook removes that ownership before Helm applies its manifest.
+//! Kubernetes records in `metadata.managedFields` which program, or *field manager*, owns each field of an object. If
+//! Helm's new manifest leaves out a field that Helm owns, Kubernetes removes the field. That is dangerous for
+//! `spec.replicas`, the number of pods:
+//!
+//! 1. A release has `replicas: 6`, which Helm owns.
+//! 2. An upgrade turns the autoscaler on, so the chart leaves `replicas` out.
+//! 3. Kubernetes resets the field to its default, and the set shrinks to one pod.
+//!
+//! In the other direction, Helm's number would conflict with the autoscaler's ownership. So the hook first takes the
+//! field away from all managers. A field without an owner keeps its value if Helm leaves it out, and takes Helm's
+//! otherwise.
 
 use serde_json::{Value, json};
 
@@ -14,8 +23,10 @@ pub async fn prepare_release(api: &ApiServer, name: &str) -> Result<(), Kubernet
     disown_replicas(api, name).await
 }
 
-/// Copies the *declarations*, which are the file `apply.json` that the chart's job applies to the cluster. After a
-/// rollback, a job has to undo them. It reads this copy, because Helm has replaced the original by then.
+/// Copies `apply.json`, the file in which the present release declares its buckets and access tokens, to `undone.json`.
+///
+/// After a rollback, a job of the chart undoes these declarations (`rondo apply --undo`). It reads the copy, because
+/// Helm has replaced the original by then.
 async fn save_declarations(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
     let config_map = api.get(Kind::ConfigMap, &format!("{name}-apply")).await?.unwrap_or_default();
     let declarations = config_map["data"]["apply.json"].as_str().unwrap_or("{}");
@@ -26,12 +37,10 @@ async fn save_declarations(api: &ApiServer, name: &str) -> Result<(), Kubernetes
 
 /// Leaves the fields `spec.replicas` and `spec.selector` of the StatefulSet without an owner.
 ///
-/// Such a field keeps its value if Helm leaves it out, and takes Helm's value without a conflict otherwise. If Helm
-/// left out `replicas` while it owned the field, the set would shrink to one pod.
-///
-/// The selector guards against a skipped hook. When the chart leaves out `replicas`, it leaves out the selector too.
-/// Without the hook, Helm still owns both, so the change would remove the selector. Kubernetes refuses that, and the
-/// set keeps its pods.
+/// The selector is a safeguard for an upgrade that skips this hook. Whenever the chart leaves out `replicas`, it leaves
+/// out the selector too. If Helm still owns both, it tries to remove both. Kubernetes refuses to remove a selector, so
+/// that upgrade fails before it can shrink the set. For an upgrade with the hook to pass, the selector must be disowned
+/// too.
 async fn disown_replicas(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
     let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
     let Some(managers) = set["metadata"]["managedFields"].as_array() else { return Ok(()) };
@@ -56,8 +65,8 @@ fn without_replicas(mut manager: Value) -> Option<Value> {
     Some(manager)
 }
 
-/// Whether the pods of this StatefulSet use TLS with each other. Returns `None` if they accept peers with and without
-/// TLS, or if there is no such set.
+/// Whether the pods of this StatefulSet use TLS with each other, judging by their environment variables. Returns `None`
+/// if they accept peers with and without TLS, or if there is no such set.
 pub async fn peer_tls(api: &ApiServer, name: &str) -> Result<Option<bool>, KubernetesError> {
     let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
     let variables = environment_variables(&set);

@@ -110,11 +110,12 @@ impl StatefulSet {
         self.spec.ordinals.start
     }
 
-    /// The revision that an unfinished rollout gives to this pod if it is recreated now. `None` if there is no such
-    /// rollout, or if the pod would keep its old template.
+    /// The new revision of the pod template, if a rollout is under way and this pod would get it when it is recreated
+    /// now. A node uses this to find out whether deleting a broken pod would update it.
     pub(super) fn revision_for(&self, ordinal: u32) -> Option<&str> {
-        // Unless the strategy has a `partition`, Kubernetes recreates a pod from the old template until the rollout
-        // reaches it.
+        // The strategy's `partition` is a Kubernetes term, unrelated to the ring: the number of pods that the rollout
+        // leaves out. Without that field, Kubernetes recreates a pod from the old template until the rollout reaches
+        // it.
         let partition = self.spec.update_strategy["rollingUpdate"]["partition"].as_u64()?;
 
         // The rollout leaves out the first `partition` pods.
@@ -137,7 +138,8 @@ impl StatefulSet {
 
     /// Whether an autoscaler has set the number of replicas, as opposed to a person or Helm.
     pub fn is_autoscaled(&self) -> bool {
-        // The nodes, whose manager name is `rondo`, set the number only on behalf of an autoscaler.
+        // The nodes (the manager `rondo`) count too. They set the number only to adjust an autoscaler's steps, so that
+        // all zones have equally many pods.
         self.managers_of("scale").any(|scaler| scaler == "rondo" || self.is_controller(scaler))
     }
 

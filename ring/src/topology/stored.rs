@@ -6,10 +6,9 @@
 //! Earlier releases must still be able to read the binary form. The newer fields therefore appear [only in
 //! JSON](only_in_json). A binary message carries them at its end, and its decoder sets them afterwards.
 //!
-//! The checks use these terms. While partitions move, a topology has two layouts, `current` and `next` (the *goal*),
-//! and each partition has a *phase*, from `Old` (not begun) to `New` (done). `since` holds each partition's *fence*:
-//! the epoch that last changed who serves it. An epoch consists of the number of the last recovery and a *version*,
-//! which counts decisions from 1. A *resize* is a change of a bucket's N, and `places` are the regions' replica slots.
+//! While partitions move, a topology has two layouts, `current` and `next`. Each partition then has a *phase*: `Old`
+//! (not begun), `Filling` (the new replicas copy the data), `Filled` (reads use them, while writes still go to both
+//! sets) or `New` (done).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,10 +64,11 @@ pub enum TopologyError {
     Replicas,
 }
 
-/// See [`Topology`] for the meaning of the fields. Its `phases` and `ahead` are stored together, as `phases`.
+/// The fields of a [`Topology`], of which `phases` and `ahead` are stored together, as `phases`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Topology")]
 pub(super) struct StoredTopology {
+    /// The number of the last recovery from a loss of the voters, and a *version*, which counts decisions from 1.
     epoch: Epoch,
     recovery_id: u64,
     voters: Vec<NodeId>,
@@ -78,15 +78,18 @@ pub(super) struct StoredTopology {
     next: Option<Layout>,
     /// Empty if there is no next layout.
     phases: Vec<StoredPhase>,
+    /// For each partition, its *fence*: the epoch that last changed who serves it.
     since: Vec<Epoch>,
     #[serde(default)]
     requested_by: String,
+    /// The buckets whose N was changed, and the partitions for which such a change is still `pending`.
     #[serde(default)]
     resizes: Resizes,
     #[serde(default, skip_serializing_if = "ClusterVersion::is_first", with = "only_in_json")]
     version: ClusterVersion,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     former: FormerMembers,
+    /// The replica slots of each region.
     #[serde(default, skip_serializing_if = "ReplicaSlots::is_empty", with = "only_in_json")]
     places: ReplicaSlots,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
@@ -104,6 +107,9 @@ enum StoredPhase {
     Filled,
     New,
     /// `New` for buckets with up to this N, and `Filled` for the others. From cluster version 9 on.
+    ///
+    /// A partition stays `Filled` while one of its regions is unreachable. Buckets with a small N have no replica
+    /// there, and go ahead without it. In memory, this is the phase `Filled`, with the N in the map `Topology::ahead`.
     NewUpTo(ReplicationFactor),
 }
 
@@ -247,6 +253,7 @@ impl Topology {
         let count = usize::from(partitions.get());
         let phase_count = if self.next.is_some() { count } else { 0 };
 
+        // `goal` is `next` if there is one, and otherwise `current`.
         if self.goal().partitions() != partitions || self.phases.len() != phase_count || self.since.len() != count {
             return Err(TopologyError::PartitionCount);
         }

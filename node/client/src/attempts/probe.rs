@@ -3,8 +3,16 @@
 //! The request itself must be sent only twice, but the next connection may lead to the same frozen node. So the client
 //! searches with *probes*: cheap requests for `/readyz`, of which it can send many.
 //!
-//! `Attempts` is the state of one request. Its `nodes` could serve the request, and `current` is the one that is late.
-//! Only *endpoints* are probed: the addresses that the program has configured, which may be load balancers.
+//! For example, a load balancer is in front of n1 and n2, and n1 freezes during a request:
+//!
+//! 1. A probe opens a new connection, which leads to n1 again. It gets no response.
+//! 2. 50 ms later, another probe opens a connection, which leads to n2. It gets a response.
+//! 3. The hedge is sent on that very connection.
+//!
+//! `Attempts` is the state of one request. Its `nodes` could serve the request, and `current` is the index of the one
+//! that is late. Each is either a member that the client has learnt from the cluster, or an *endpoint*: an address that
+//! the program has configured, which may be a load balancer. Probes are used if no member can take the hedge, and go
+//! only to endpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +38,7 @@ pub(super) struct HedgeTarget {
     /// An index into `Attempts::nodes`.
     pub(super) node: usize,
 
-    /// The connection that has responded, unless that is in the client's pool.
+    /// A pool with only the new connection that has responded. `None` if the probe used the client's shared pool.
     pub(super) connection: Option<Arc<Transport>>,
 }
 
@@ -38,7 +46,8 @@ impl Attempts {
     /// Probes the other endpoints and then the current one, again and again, until one responds. Earlier probes keep
     /// running. `measured_delay` is the time after which such a request is late, by the client's measurements.
     pub(super) async fn probe_until_response(&self, measured_delay: Duration) -> HedgeTarget {
-        // Leave at least the usual latency between probes. On a slow cluster, more of them would only add to the load.
+        // The delay is twice the 90th percentile of the latency. Leave at least that latency between probes: on a slow
+        // cluster, more of them would only add to the load.
         let usual_latency = measured_delay / 2;
         let mut probes = FuturesUnordered::new();
 

@@ -1,7 +1,13 @@
 //! Saves the position of a watch in a file, so that the program can resume it after a restart.
 //!
-//! The file has one line: `POSITION BUCKET/PREFIX`. A position is the `id` of an event, or its `resume`: an id followed
-//! by further numbers, each after a hyphen.
+//! The file has one line, `POSITION BUCKET/PREFIX`. The second word only keeps another watch from using the file, and
+//! may be missing. A position is what a node accepts for resuming a watch, in one of three forms:
+//!
+//! ```text
+//! 1771416000123456           an event's id: a time in µs
+//! 1771416000123456042        an event's id in a bucket with a change feed: a time in µs, and three more digits
+//! 1771416000123456042-…-…    an event's `resume`: such an id, and further numbers that only the nodes interpret
+//! ```
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -70,7 +76,7 @@ impl WatchState {
 
         let path = self.path.clone();
         let line = format!("{position} {}\n", self.watched);
-        // After this watch has written the file once, it knows the layout, and can use the faster overwrite.
+        // Once this watch has written the file, it holds exactly one such line, so the faster overwrite is possible.
         let is_own_file = self.saved.is_some();
 
         let writing = tokio::task::spawn_blocking(move || {

@@ -1,4 +1,11 @@
 //! A pool of connections, which sends one request and returns its response without any retry.
+//!
+//! The retry logic above it must know whether a failed write may have reached a node. So each error without a response
+//! has a `Delivery`: `Distrusted` (the certificate) and `NotConnected` mean that nothing was sent. After `Silent` (a
+//! timeout) and `Sent` (a broken connection), the request may have been applied.
+//!
+//! A response is returned in two parts: an `Answer` with the status and the headers, and `Lines`, the reader of the
+//! body.
 
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,13 +95,16 @@ impl Transport {
         Self::build(self.authorities.clone(), Some(guard))
     }
 
-    /// Returns an empty pool for one request after another. It keeps using its first connection while that is open.
+    /// Returns an empty pool that sends one request after another over the same new connection, while that stays open.
+    ///
+    /// Behind a load balancer, a connection stands for a node. A caller can thus test a connection with a cheap
+    /// request, and then send its real request to the node that has responded.
     pub(crate) fn for_new_connection(&self) -> Self {
         let has_connected = AtomicBool::new(false);
 
-        // After a response, a connection needs a moment to return to the pool. Meanwhile the pool would open a new one
-        // for the next request, and behind a load balancer, that could reach another node. So opening a later
-        // connection is delayed, and the request takes the first one if that returns in time.
+        // After a response, a connection needs a moment to return to the pool. If the next request comes first, the
+        // pool starts to open a second connection, and uses whichever is ready sooner. So every connection but the
+        // first is delayed, which lets the first one win.
         self.guarded(Arc::new(move || {
             let must_wait = has_connected.swap(true, Ordering::Relaxed);
             Box::pin(async move {
@@ -145,6 +155,7 @@ impl Transport {
 
         let mut http_request = build_request(endpoint, request, extra_headers)
             .map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
+        // From now on, the caller can see in `status` whether the request has a connection, even while this call waits.
         status.0.get_or_init(|| capture_connection(&mut http_request));
 
         let upload_time = Duration::from_secs((request.body.len() / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
@@ -167,6 +178,7 @@ impl Transport {
     /// Sends a GET without an access token. Reads and discards the body, so that the connection can be used again.
     pub(crate) async fn probe(&self, endpoint: &Endpoint, request: &Request, timeout: Duration) -> Result<Answer> {
         let (answer, mut body) = self.exchange(endpoint, request, &[], timeout, &ConnectionStatus::default()).await?;
+        // The arguments are the size limit, counted in values, and a callback for progress.
         body.read_to_end(1, || ()).await?;
 
         Ok(answer)

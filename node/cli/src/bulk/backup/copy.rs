@@ -2,6 +2,13 @@
 //!
 //! The copying itself is done by `rondo_backup::copy`, which returns the *manifest* that describes the new backup. A
 //! backup can be stored and still have *gaps*: data that the cluster could not provide.
+//!
+//! Two things are called a target here: `args.target` has the cluster's endpoints, and a `Target` is the folder or S3
+//! prefix with the backups. A `Verifier` checks the backups there, at one of three `Depth`s, in ascending order:
+//!
+//! - `Sizes`: the files must exist and have the right sizes (`--quick`).
+//! - `Recent`: the files are read, unless an earlier run has recently found them intact.
+//! - `Content`: all files are read. This command never goes that far.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,7 +48,9 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
     let options = CopyOptions {
         cluster: cluster.cluster_id,
         partitions: u16::try_from(cluster.partitions.total).unwrap_or(u16::MAX),
+        // With *surveys*, the cluster can tell which partitions are unchanged, so a backup can leave them out.
         has_surveys: cluster.upgrade.is_some_and(|upgrade| upgrade.cluster_version >= SURVEYS_SINCE),
+        // `live` counts the keys and bytes that are neither deleted nor expired.
         size: if buckets.incomplete { None } else { Some(buckets.live()) },
         takes_over: args.take_over,
         since: args.since.clone(),
@@ -67,8 +76,9 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         }
     };
 
-    // A finding is a problem for `rondo status` to show, also if the backup has failed. It is reported after the
-    // backup, because reporting a backup clears earlier findings.
+    // A *finding* is a problem that the copy has noticed, such as a folder that belongs to another cluster. The cluster
+    // shows it in `rondo status`, also if the backup has failed. It is reported after the backup, because reporting a
+    // backup clears earlier findings.
     if let Some(finding) = finding {
         last::report_finding(endpoints, finding).await;
     }
@@ -134,7 +144,9 @@ async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manife
         return Ok(0);
     }
 
+    // This catalogue is the list of the backups in the folder.
     let mut catalogue = verifier.catalogue().await?;
+    // Pruning normally keeps the backups from before a `rondo recover`, because they may have keys that it lost.
     if args.drop_before_recovery {
         catalogue.ignore_recoveries();
     }
@@ -171,7 +183,7 @@ fn check_gaps_and_consistency(args: &BackupArgs, manifest: &Manifest) -> Result<
     }
 
     if let Some(warning) = manifest.warning() {
-        // A scheduled job must not take this for a backup of all buckets.
+        // Only a gap of whole buckets is an error: a scheduled job must not take this for a backup of all of them.
         if manifest.gaps.lacks_buckets() {
             return Err(Failure::Unavailable(format!(
                 "{warning}\nthe backup is stored, and `rondo restore` can restore everything else"
