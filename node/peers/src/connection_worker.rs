@@ -1,19 +1,20 @@
 //! The task behind one connection: it takes batches from a queue, sends them, and delivers the replies.
 //!
-//! A [`Channel`] is one worker thread's queue for one peer and traffic class. `client.rs` starts [`run`] once for each
-//! of the channel's regular connections, and further connections (`further_connections.rs`) use the same
-//! [`Channel::serve_one`]. A batch goes through these steps:
+//! A [`Channel`] is one worker thread's queue for one peer and traffic class (reads, writes, hints and so on). It has a
+//! fixed number of *regular* connections, and `client.rs` starts [`run`] once for each. If the peer is far away or has
+//! a slow disk, temporary *further* connections join them. Each connection carries one batch at a time, in
+//! [`Channel::serve_one`]:
 //!
 //! 1. It is *sealed*: expired operations are removed, and the header is filled in.
 //! 2. It is sent. While the response is awaited, operations fail one by one at their own deadlines (P1).
 //! 3. The results are delivered. Forwarded writes may still be running, and then their results are requested on the
 //!    same connection until all have arrived (P10).
 //!
-//! A peer's *distance* is its round trip time if it is far away, and otherwise zero.
+//! A failed operation gets one of three errors. `NotSent` promises that the peer has not begun it (P2). After
+//! `TimedOut` (its own deadline) or `Lost` (the connection broke or hung), the peer may have carried it out.
 //!
-//! The time that each batch takes resizes the *window*, which is the limit on a batch's bytes, and shows whether the
-//! peer's disk is slow. A far or slow peer gets *further* connections, which are temporary ones beyond the fixed number
-//! of regular connections.
+//! A peer's *distance* is its round trip time if it is far away, and otherwise zero. The *window* is the limit on a
+//! batch's bytes. As in TCP, it halves when the link to a far peer is congested, and otherwise grows.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,8 +41,8 @@ use super::{ROUTE_OPS, ROUTE_REST, backoff};
 
 /// How often deadlines are checked while a batch is in flight or a connection is being made.
 pub(super) const TICK: Duration = Duration::from_millis(10);
-/// A batch of reads that takes this long, beyond the distance, reports a *strain* of 1. That counts like a fully loaded
-/// worker thread, so the node starts to use more threads.
+/// The node starts to use more worker threads when they report a *strain* near 1. A batch of reads reports a strain of
+/// 1 if it takes this long, beyond the distance.
 ///
 /// One read from disk can hold up its whole batch, but not the batches of another thread. More threads would not help
 /// writes, which all wait for the same sync.
@@ -133,7 +134,8 @@ pub(super) async fn run(channel: Arc<Channel>) {
 }
 
 impl Channel {
-    /// Pauses after a failure. If no connection is left, the queue refuses operations during the pause.
+    /// Backs off after a failure. If another connection is open, only this task pauses. Otherwise the queued operations
+    /// fail, and the queue refuses new ones for the length of the pause.
     async fn back_off(&self, error: &PeerError) {
         tracing::debug!(peer = %self.node, lane = %self.class, "no connection: {error}");
         self.stats.connect_failed(self.class);
@@ -164,6 +166,7 @@ impl Channel {
             SenderState { epoch: self.network.identity().epoch(), disk: self.network.disk_state_for(self.node) };
         let wire = connection.connection.wire;
         let sent_at = Instant::now();
+        // Lists the batch among those in flight, until `flight` is dropped.
         let flight = self.flights.begin(batch.frames_bytes(), sent_at);
 
         let (mut sealed, late) = batch.seal(wire, sender, connection.last_response_at, sent_at);
@@ -175,8 +178,9 @@ impl Channel {
         let response =
             self.exchange(&mut connection.connection, ROUTE_OPS, &sealed.bytes, &mut sealed.ops, &flight).await;
 
-        // If the peer closed the connection while it was idle, the batch goes back into the queue. That is not possible
-        // once a later batch has left, in a class whose replies must arrive in order (P7).
+        // A connection that has worked before and cannot even send was closed by the peer while it was idle. The batch
+        // then goes back into the queue, unless its class keeps order and a later batch has already left on another
+        // connection: that batch's replies would arrive first (P7).
         let may_be_resent = connection.has_carried_batch && (flight.is_last() || !self.keeps_order());
         if matches!(response, Err(PeerError::NotSent)) && may_be_resent {
             self.queue.restore(sealed.unseal());
@@ -188,6 +192,7 @@ impl Channel {
 
         let took = connection.last_response_at - sent_at;
         if response.is_ok() {
+            // The pace is how long this peer currently takes to respond.
             self.stats.note_pace(self.class, took);
         }
         self.note_read_strain(took);
@@ -218,7 +223,7 @@ impl Channel {
     fn adapt_window(&self, bytes: usize, sent_at: Instant, took: Duration) {
         if self.is_link_congested(took) {
             let connections = self.queue.options().connections;
-            // The new size is derived from the bytes that are in flight for each regular connection.
+            // Halves the window, or the bytes in flight for each regular connection if those are fewer.
             self.queue.with_window(|window| window.narrow(sent_at, self.flights.bytes() / connections));
         } else {
             self.queue.with_window(|window| window.widen(bytes));
@@ -232,20 +237,21 @@ impl Channel {
             return false;
         }
 
-        // A slow disk delays a batch too. So the link is blamed only if gossip is also late (`round_trips.delay()`), or
-        // if the batch is overdue.
+        // A slow disk delays a batch too. So a moderate delay counts only if gossip with this peer, which needs no
+        // disk, is delayed as well (`round_trips.delay()`).
         let is_delayed = took >= distance + DELAY_MIN;
         if is_delayed && !self.stats.round_trips.delay().is_zero() {
             return true;
         }
 
-        // `suspect_after` is the time after which an unanswered batch makes requests avoid a near peer.
+        // A very long delay counts by itself. `suspect_after` is when a batch to a near peer is late, and a far peer
+        // gets a few round trips on top.
         let overdue_after = self.queue.options().suspect_after + distance * OVERDUE_TRIPS;
         took > overdue_after
     }
 
-    /// Whether replies must be delivered in the order in which their operations were sent (P7). That applies to the
-    /// classes with one regular connection.
+    /// Whether replies must be delivered in the order in which their operations were sent (P7). A class with one
+    /// regular connection has that order by nature, and must keep it when further connections open.
     fn keeps_order(&self) -> bool {
         self.queue.options().connections == 1
     }
@@ -290,9 +296,9 @@ impl Channel {
             let silence_max = self.queue.options().batch_timeout + self.stats.round_trips.allowance();
             let silence = now.saturating_duration_since(progress.last().max(sent_at));
 
-            // The connection is also silent while its response waits for earlier batches, which is no failure. Nor is
-            // a silence that the slowness of all other nodes explains.
+            // Silence is no failure if the response has arrived, and only waits for earlier batches.
             let is_overdue = silence >= silence_max && !has_response.load(Relaxed);
+            // If all other nodes are slow too, the peer gets more time: `excused` is a multiple of their response time.
             if is_overdue && silence >= self.network.excused(self.node, self.class) {
                 return Err(PeerError::TimedOut);
             }
@@ -302,6 +308,7 @@ impl Channel {
             if self.class == TrafficClass::Hint && silence <= 2 * TICK {
                 waiting = InFlightBatch::new(&self.stats, self.class);
             }
+            // The statistics hold only the oldest waiting batch. If that has ended, this one takes its place.
             waiting.refresh();
 
             for op in ops.iter_mut().filter(|op| op.deadline <= now) {

@@ -1,12 +1,23 @@
 //! The state of one accepted connection: the progress of its handshake, its time limits, and the requests it may send.
 //!
-//! `serve.rs` creates a [`Session`] for each connection, and calls [`Session::answer`] for one request at a time. The
-//! first two requests must be the hello and the proof of the handshake, in which the peer shows that it knows the
-//! cluster's secret (P3). After that, the connection carries either batches of replica operations (`operations.rs`) or
-//! control messages, as its hello declared. Any request that is denied closes the connection.
+//! `serve.rs` creates a [`Session`] for each connection, and calls [`Session::answer`] for one HTTP request at a time.
+//! The first two requests are the handshake, in which both nodes show that they know the cluster's secret (P3):
 //!
-//! The response to the hello is the *challenge*. Each node's *proof* is a hash of these two messages, keyed with the
-//! secret. A batch of forwarded writes can be answered in parts, and the peer then asks for the rest with `ROUTE_REST`.
+//! ```text
+//! peer's request                                    this node's response
+//! ROUTE_HELLO     its identity and its purpose      the challenge, with a random number
+//! ROUTE_PROOF     its proof                         this node's proof
+//!
+//! then, if the purpose is operations:
+//! ROUTE_OPS       a batch of replica operations     the results, or those that are ready
+//! ROUTE_REST      empty                             more results of that batch
+//!
+//! or, if the purpose is control:
+//! ROUTE_CONTROL   a message, such as gossip         the response
+//! ```
+//!
+//! A *proof* is a hash of the hello and the challenge, keyed with the secret. Any request that is denied closes the
+//! connection.
 
 mod batch_reply;
 mod interim;
@@ -78,7 +89,9 @@ struct ProvedPeer {
 
 /// Why a request was not carried out.
 pub(super) enum Denied {
+    /// The peer is not accepted, for example because its secret is wrong. The cause is logged, and sent in a 403.
     Refused(Refused),
+    /// The request is invalid, and gets this status with an empty body.
     Status(StatusCode),
 }
 
@@ -110,6 +123,7 @@ pub(super) struct Session {
     answered_us: AtomicU64,
     /// The batch that has been answered only in part.
     open_batch: Mutex<Option<OpenBatch>>,
+    /// Whether the connection is to close once it owes no results.
     is_draining: AtomicBool,
     /// When bytes last moved on the connection.
     pub(super) progress: Progress,
@@ -141,7 +155,8 @@ impl Session {
         self.note_answered();
     }
 
-    /// When to call `is_overdue` again. This is often enough to see every change of the deadline.
+    /// When to call `is_overdue` again: at the deadline, but after one idle timeout at the latest, because a busy
+    /// connection has no deadline yet.
     pub(super) fn next_check(&self) -> Instant {
         let latest = Instant::now() + self.server.options().idle_timeout;
         match self.deadline() {
@@ -177,7 +192,8 @@ impl Session {
         self.answered_us.store(self.began.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Upper bound of the transit time of the current request, found without comparing two nodes' clocks.
+    /// Upper bound of the transit time of the current request, found without comparing two nodes' clocks. It is passed
+    /// to the handler with each operation of a batch.
     ///
     /// The sender reports that it was `idle` between reading the last response and sending this request. If this node
     /// sent that response 50 ms ago and the sender was idle for 48 ms, the response and this request together
@@ -211,7 +227,8 @@ impl Session {
         answer.map(Full::new)
     }
 
-    /// Handles one request, real or simulated. `read` is given a size limit in bytes, and reads the request body.
+    /// Handles one request, from a socket or from the simulated network. `read` is given a size limit in bytes, and
+    /// reads the request body.
     pub(super) async fn respond<F>(&self, method: &Method, path: &str, read: impl FnOnce(usize) -> F) -> Response<Bytes>
     where
         F: Future<Output = Result<Bytes, Denied>>,
@@ -266,6 +283,8 @@ impl Session {
             if let Ok(answer) = timeout(WORKING_INTERVAL, &mut answering).await {
                 return answer;
             }
+            // The handler decides whether this message is worth waiting for. Without interim responses, the sender
+            // times out.
             if handler.is_at_work(&message, began.elapsed()) {
                 self.interim.send();
             }
@@ -306,6 +325,7 @@ impl Session {
             return Err(Refused { cause: Cause::Tls, node: Some(hello.node) }.into());
         }
 
+        // Checks the hello, and builds the challenge. The nonce is its random number.
         let answer = hello.answer(identity, self.server.network.nonce())?;
         let challenge = answer.encode();
         let wire = answer.wire;
@@ -325,6 +345,8 @@ impl Session {
         let network = &self.server.network;
         let secrets = network.identity().secrets();
         let transcript = Transcript { hello: &hello_bytes, challenge: &challenge, exporter: self.exporter };
+        // There are two secrets while the cluster changes its secret. The peer may prove either, and this node responds
+        // with a proof of the same one.
         let Some(secret) = transcript.proved(&secrets, End::Connecting, received) else {
             return Err(Refused { cause: Cause::Secret, node: Some(hello.node) }.into());
         };
@@ -335,8 +357,9 @@ impl Session {
         self.note_answered();
         self.proved.store(true, Ordering::Relaxed);
 
-        // A later refusal of this peer is logged again, and the connection counts as a sign that the peer is alive.
+        // A repeated refusal is logged only once. Forget this peer's earlier ones, so that the next is logged.
         network.refusals().forget(&self.subject(Some(hello.node)), hello.expects);
+        // A completed handshake is a sign that the peer is alive.
         network.health().entry(hello.node).on_greeting();
 
         Ok(transcript.proofs(std::slice::from_ref(secret), End::Accepting))

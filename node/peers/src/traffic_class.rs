@@ -4,8 +4,16 @@
 //! synced writes, belong to different classes ([`TrafficClass`]), each with its own queue and connections.
 //!
 //! [`ClassQueue`] does no I/O. `client.rs` pushes operations, which are encoded into batches as they arrive. The task
-//! of each connection (`connection_worker.rs`) takes whole batches and sends them. The queue refuses operations at once
-//! while it is full, or while the peer is known to be unreachable (P5).
+//! of each connection (`connection_worker.rs`) takes whole batches and sends them:
+//!
+//! ```text
+//! push -> [op8 op7] [op6 op5 op4] [op3 op2 op1] -> take
+//!          filling       full          full
+//! ```
+//!
+//! A batch is full at a fixed number of operations, or at a number of bytes called the *window*. A batch that is not
+//! full can be taken too. The queue refuses operations at once while it is full, or while the peer is known to be
+//! unreachable (P5).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -41,8 +49,8 @@ pub enum TrafficClass {
     List = 4,
     /// Hints for a peer that is back after an absence. They have their own queue for the same reason as repair.
     Hint = 5,
-    /// Forwarded writes that wait for no other site. They are kept apart from the other forwarded writes, which can
-    /// take a long round trip, or their whole timeout during a network partition.
+    /// Forwarded writes that the receiver can complete within its own region or zone. They are kept apart from the
+    /// other forwarded writes, which can take a long round trip, or their whole timeout during a network partition.
     LocalForward = 6,
 }
 
@@ -118,8 +126,11 @@ enum QueueGate {
 }
 
 impl QueueGate {
-    /// Whether new operations are refused. A peer that has come back is tried at once. Otherwise, if another node
-    /// failed before `retry_at`, requests would lack two replicas although only one is down.
+    /// Whether new operations are refused: until `retry_at`, unless the peer has shown a sign of life since the
+    /// failure.
+    ///
+    /// Without that exception, a peer that is back would stay unused. If another node failed meanwhile, requests would
+    /// lack two replicas although only one is down.
     fn refuses(self, peer: &PeerStats) -> bool {
         match self {
             Self::Open => false,
@@ -208,7 +219,8 @@ impl ClassQueue {
         self.publish_bytes(&mut state);
         drop(state);
 
-        // The task that began to wait last is the most likely to have a connection.
+        // Each connection has a task, which connects only when it gets work. Wake the one that began to wait last: it
+        // has worked most recently, so it is the most likely to be connected already.
         self.arrivals.notify_last();
         Ok(())
     }
@@ -221,7 +233,8 @@ impl ClassQueue {
         let before = std::mem::replace(&mut state.published_bytes, rounded);
 
         if rounded != before {
-            // A decrease wraps around, and so does the addition.
+            // One addition handles both directions: in wrapping arithmetic, adding `rounded - before` subtracts if the
+            // queue has shrunk.
             let change = (rounded as u64).wrapping_sub(before as u64);
             self.stats.queued_bytes[self.class as usize].fetch_add(change, Relaxed);
         }
@@ -254,8 +267,8 @@ impl ClassQueue {
         self.publish_bytes(&mut state);
         state.last_batch_bytes = batch.frames_bytes();
 
-        // Report how full the batch is, from 0 to 1, as *strain*, which shows whether more worker threads would help.
-        // Once batches are full, only further threads, with queues of their own, can carry more.
+        // The node starts to use more worker threads when they report a *strain* near 1. Report how full the batch is:
+        // once batches are full, only further threads, with queues of their own, can carry more.
         workers::note_strain(batch.ops.len() as f64 / self.options.batch_ops_max as f64);
         workers::note_strain(batch.frames_bytes() as f64 / state.window.bytes() as f64);
 
@@ -277,8 +290,8 @@ impl ClassQueue {
         self.arrivals.notify_one();
     }
 
-    /// Fails the queued operations whose deadline has passed. Their bytes are removed when the batch is sealed, just
-    /// before it is sent.
+    /// Fails the queued operations whose deadline has passed. They stay in their batch without a callback, and are
+    /// removed just before it is sent.
     pub(super) fn expire(&self, now: Instant) {
         let mut late: Vec<Reply> = Vec::new();
         for op in self.state.lock().batches.iter_mut().flat_map(|batch| &mut batch.ops) {
@@ -390,6 +403,7 @@ impl QueueState {
 
         if let Some((frame, op)) = removed {
             if is_too_large {
+                // The operation was pushed just above, so it still has its callback.
                 return match op.reply {
                     Some(reply) => Err(reply),
                     None => Ok(()),

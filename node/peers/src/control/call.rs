@@ -4,9 +4,15 @@
 //! caller gets an error, but the handshake or request continues, and its connection goes back to the pool. Otherwise
 //! each timeout would cost a slow peer a new handshake, and make it slower still (P9).
 //!
-//! There are two limits. `limits.step` applies to each step of a new connection (TCP, TLS and the two requests of the
-//! handshake), which `ConnectSteps` tracks. `limits.silence` applies to each time in which no byte of the exchange
-//! moves. Work that has missed its limit continues until the peer has been silent for `LATE_MAX` (10 s).
+//! There are two limits. `limits.step` applies to each step of opening a connection (a *dial*): TCP, TLS and the two
+//! requests of the handshake. `limits.silence` then applies to each time in which no byte of the message or its
+//! response moves. Work that has missed its limit continues until the peer has been silent for `LATE_MAX` (10 s).
+//!
+//! For example, with a step limit of 1 s:
+//!
+//! 1. The peer does not respond to the handshake. After 1 s, the caller gets `HandshakeTimedOut`.
+//! 2. After 3 s, the handshake completes. The message is not sent, because its caller was told that it was not.
+//! 3. The connection goes into the pool, and the next message uses it at once.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,7 +48,7 @@ impl ControlCall {
         self.report(result);
     }
 
-    /// Only the first result reaches the caller.
+    /// Gives the caller a result, unless it already has one.
     fn report(&mut self, result: Result<ControlResponse, PeerError>) {
         if let Some(caller) = self.caller.take() {
             // The caller may have been cancelled.
@@ -56,11 +62,12 @@ impl ControlCall {
     }
 
     async fn send(&mut self) -> Result<ControlResponse, PeerError> {
+        // Tracks the current step of a dial, and its deadline. The pool also identifies the dial by this value.
         let steps = ConnectSteps::new(&self.pool.network, self.expects, self.limits.step);
 
         loop {
-            // The pool holds back new connections (*dials*) to a slow peer. It returns `None` if the message has waited
-            // for `limits.step`.
+            // The pool returns an idle connection, or allows a dial. If the peer is slow to complete earlier dials, it
+            // waits first, and returns `None` once that has taken `limits.step`.
             let choice = self.pool.choose_connection(&self.address, self.expects, &steps).await;
             match choice.ok_or(PeerError::HandshakeTimedOut)? {
                 ConnectionChoice::Reuse(connection) => match self.post(connection).await {
@@ -89,11 +96,14 @@ impl ControlCall {
             self.expects,
             steps.clone(),
         );
+        // `until` is a timeout whose deadline can move, here with each completed step. After `None`, the work can still
+        // be awaited.
         if let Some(opened) = until(|| steps.due(), opening.result.as_mut()).await {
             return opened;
         }
 
-        // If enough older handshakes with this address are still in progress, this one is abandoned.
+        // A peer that wakes up has to complete every late handshake, so only the oldest few to an address continue. Any
+        // other is abandoned.
         if self.pool.is_surplus(&self.address, steps) {
             return Err(PeerError::HandshakeTimedOut);
         }
@@ -114,7 +124,8 @@ impl ControlCall {
         let sent_at = Instant::now();
         let body = self.exchange(&mut connection).await?;
 
-        // A response that comes too late must not clear the suspicion that its timeout has raised.
+        // `note_success` marks the peer as healthy. A response that comes too late must not do that, or it would undo
+        // the failure that its timeout has caused.
         if self.is_awaited() {
             self.pool.network.note_success(&self.address, node, self.expects);
         }
@@ -133,8 +144,8 @@ impl ControlCall {
         let deadline_after_silence = |limit| progress.last().max(sent_at) + limit + peer.round_trips.allowance();
         let mut posting = pin!(connection.post(ROUTE_CONTROL, self.body.clone(), CONTROL_BYTES_MAX));
 
-        // The limit can be long, so a caller that gives up earlier also ends this wait. The connection then closes
-        // after a silence of `LATE_MAX`, which ends the peer's work.
+        // First wait: until the response, the silence limit, or the cancellation of the caller. The limit can be much
+        // longer than `LATE_MAX`, and a cancelled call should not keep its connection for that long.
         let silence = self.limits.silence;
         let caller = self.caller.as_mut().ok_or(PeerError::NotSent)?;
         let in_time = tokio::select! {
@@ -146,7 +157,8 @@ impl ControlCall {
             return response;
         }
 
-        // The caller gets its error now. The connection can still be reused if the response arrives soon.
+        // Second wait: the caller gets its error now, but the connection can be reused if the response still arrives.
+        // After a silence of `LATE_MAX` it is closed, which also ends the peer's work on the message.
         self.report(Err(PeerError::TimedOut));
         until(|| deadline_after_silence(LATE_MAX), posting).await.unwrap_or(Err(PeerError::TimedOut))
     }

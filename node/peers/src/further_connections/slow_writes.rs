@@ -1,16 +1,21 @@
-//! Estimates how long a batch of writes takes because a peer's disk is slow. The result is zero if the disk is not
-//! slow. The caller treats this time like the round trip to a distant peer: if it is long, it opens further
-//! connections, so that several batches are in flight.
+//! Detects that a peer's disk is slow, from the time that batches of writes to that peer take.
 //!
-//! With one batch in flight, a write waits for the batch before it, then for the sync in progress, and then for its own
-//! sync. That takes about three syncs. Sent at once, it would wait for the rest of one sync and for its own: one and a
-//! half. But more batches in flight are smaller and cost more CPU, so batches that are slow for lack of CPU must not
-//! count.
+//! With one batch in flight, a new write waits for the batch before it, and then for its own. On a slow disk, it is
+//! better to open further connections and send it at once. But more batches in flight are smaller and cost more CPU, so
+//! that would harm a peer that is slow for lack of CPU.
 //!
-//! A queue of writes reports the time of each batch to [`SlowWrites`], which recognises two cases:
-//! - A batch is very slow, whatever the cause.
-//! - Even the quickest batch of a period was slow, and this node's own syncs are slow too, which points to disks and
-//!   not to the CPU.
+//! A queue of writes reports the time of each batch to [`SlowWrites`], and gets an estimate back. The queue treats it
+//! like the round trip to a distant peer: if it is long, further connections open.
+//!
+//! ```text
+//! recent batches                       this node's own syncs   estimate
+//! up to 150 ms                         (ignored)               150 ms: very slow, whatever the cause
+//! the quickest in 500 ms took 5 ms     4 ms                    10 ms: two syncs of 5 ms
+//! the quickest in 500 ms took 5 ms     0.2 ms                  zero: the CPU is to blame
+//! the quickest in 500 ms took 1 ms     (ignored)               zero: the disk is fast
+//! ```
+//!
+//! This node's own syncs serve as a hint of how fast the cluster's disks are.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,7 +29,8 @@ const VERY_SLOW: Duration = Duration::from_millis(100);
 /// A sync that takes this long is slow. If the CPU is the limit, every batch takes a few milliseconds too, but this
 /// node's own syncs stay quick, which tells the two cases apart.
 const SLOW_SYNC: Duration = Duration::from_millis(3);
-/// The quickest batch in a period of this length is the estimate of the peer's sync time.
+/// The quickest batch in a period of this length is the estimate of the peer's sync time. Every batch needs one sync,
+/// and the quickest has waited for little else.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The time of a queue's batches of writes while they are slow, and otherwise zero.
@@ -73,8 +79,10 @@ impl SlowWrites {
         Duration::from_micros(self.micros.load(Relaxed))
     }
 
-    /// Records a batch whose reply has just arrived. `pace` returns the time of the peer's slowest recent batches. It
-    /// and `own_syncs` are called only when they are needed.
+    /// Records a batch whose reply has just arrived, and updates the estimate.
+    ///
+    /// `pace` returns the time of the peer's slowest recent batches. It and `own_syncs` are called only when they are
+    /// needed.
     pub(super) fn note(
         &self,
         took: Duration,
@@ -102,7 +110,8 @@ impl SlowWrites {
 }
 
 impl Samples {
-    /// Returns the estimated time of a sync.
+    /// Adds a batch to the current period, and returns the estimate of the peer's sync time. The estimate changes only
+    /// when a batch ends the period.
     fn note(&mut self, took: Duration, now: Instant, own_syncs: impl FnOnce() -> OwnSyncs) -> Duration {
         let period = self.period.get_or_insert(Period { began: now, quickest: took });
         period.quickest = took.min(period.quickest);

@@ -1,13 +1,19 @@
 //! [`Core`], the state that the writer thread, the background threads and readers share.
 //!
-//! This file also has the reads of single keys, the rules that slow the writer down when flushes or merges fall behind,
-//! and snapshots. Scans are in [`scan`].
+//! The engine is an LSM tree with four separate maps, called *keyspaces*. Writes arrive in *batches*, which are applied
+//! atomically, and take this path:
+//!
+//! ```text
+//! queue -> commit log -> active memtables -> waiting memtables -> level 0 -> deeper levels
+//!          (writer)      (writer)            (full)               (flush)    (merges)
+//! ```
 //!
 //! Each batch has a sequence number. The writer first inserts a batch into the memtables, and then *publishes* it by
 //! raising [`Core::published`] to that number. Readers return only published rows, so they never see part of a batch
 //! (E3).
 //!
-//! A *batch* is a list of writes that are applied together, and a *keyspace* is one of the engine's four separate maps.
+//! This file also has the reads of single keys, the rules that slow the writer down when flushes or merges fall behind,
+//! and snapshots. Scans are in [`scan`].
 
 mod scan;
 mod threads;
@@ -66,7 +72,8 @@ pub(super) struct Core {
     pub(super) counters: Counters,
     /// The sequence number of the last batch that readers may see. Only the writer advances it.
     pub(super) published: AtomicU64,
-    /// The number of write failures so far. A batch that was built before the last failure is rejected (E6).
+    /// The number of write failures so far. A batch that was built before the last failure is rejected, because it may
+    /// build on a write that was not stored (E6).
     pub(super) generation: AtomicU64,
     /// The size of the keys and values in the writer's queue.
     pub(super) queued_bytes: AtomicU64,
@@ -86,8 +93,9 @@ pub(super) struct Core {
     /// Set to ask for a flush, for example because it would free space. The log syncer passes the request to the
     /// writer.
     pub(super) wants_flush: AtomicBool,
-    /// Like `wants_flush`, but asks for [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush): a flush that
-    /// does not fit on the disk then includes the active memtables, whose deletes make it smaller.
+    /// Set when a flush does not fit on the disk, to ask for
+    /// [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush). That adds the active memtables to the flush,
+    /// which can make it smaller, because their rows replace or remove older ones.
     pub(super) wants_smaller_flush: AtomicBool,
     /// The tables that the running flush writes have this id or a higher one. `u64::MAX` if no flush is running.
     pub(super) flushing_from: AtomicU64,
@@ -98,7 +106,8 @@ pub(super) struct Core {
     pub(super) erasing: Erasing,
     /// True if large values are written to tables of their own.
     pub(super) keeps_values_apart: AtomicBool,
-    /// Makes the summary that stays with the key of such a value.
+    /// Makes the *summary* of such a value: a short form that is stored with its key, so that some reads need not load
+    /// the value.
     pub(super) summarize: Mutex<Summarize>,
     /// Is told when a flush has written its tables, just before they come into use.
     pub(super) observer: OnceLock<Arc<dyn FlushObserver>>,
@@ -164,7 +173,8 @@ impl Core {
     }
 
     /// Returns how long the writer pauses before a group of batches, so that compaction can catch up. The pause grows
-    /// with the square of the excess tables in level 0, so writes slow down for a while instead of stopping.
+    /// with the square of the excess tables in level 0: 0.25 ms at 15 tables, 9 ms at 20. So writes slow down for a
+    /// while instead of stopping.
     pub(super) fn pause(&self) -> Duration {
         let contents = self.table_set.now();
         let level_0_tables = contents.tables.iter().map(|levels| levels.fresh()).max().unwrap_or(0);
@@ -187,7 +197,7 @@ impl Core {
         None
     }
 
-    /// Returns the newest value of a key.
+    /// Returns the newest value of a key. `mode` says whether the read may wait for the disk.
     ///
     /// This needs no [`Snapshot`], because it reads only the newest row. If that row is not published yet, the writer
     /// has already logged it and is inserting the rest of its batch, so the reader waits for the batch to be published.
@@ -201,7 +211,8 @@ impl Core {
         }
     }
 
-    /// Like [`get`](Self::get) of an object, but returns the summary of a large value.
+    /// Like [`get`](Self::get) in the keyspace of objects, but if the value is in a table of its own, returns only the
+    /// summary that is stored with its key.
     pub(super) fn get_summary(&self, key: &[u8], mode: IoMode) -> Result<Option<ValueOrSummary>, ReadError> {
         let contents = self.table_set.now();
         if let Some(version) = contents.get_from_memtables(Keyspace::Objects, key) {

@@ -4,6 +4,12 @@
 //! The operator names the lost members, and the survivors agree on a topology without them. Writes that only the lost
 //! members had are gone. So the request changes nothing unless it has `"confirm":true`, and in either case the response
 //! says which partitions and buckets lose data.
+//!
+//! For example, n1 and n2 are lost, and a partition's replicas are n1, n2 and n3:
+//!
+//! - With N=3 and W=2, n1 and n2 alone may have acknowledged a write. The partition counts as `without_quorum`.
+//! - With N=3 and W=3, n3 has every acknowledged write, so the bucket loses nothing.
+//! - With N=2, the bucket's only replicas were n1 and n2. The partition also counts as `without_survivor`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +51,7 @@ pub(crate) struct Recover {
 
 /// `POST /v1/admin/recover`: gives up members that are lost for good, together with their data.
 pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    // `is_plan` marks a dry run, which overrides `confirm`. `by` names the client for the event history.
     let Command { body, is_plan, by } = Command::<Recover>::read(state, parts, incoming, ALLOWED).await?;
     let view = state.view()?;
     let lost = lost_members(&body, &Members(&view))?;
@@ -108,8 +115,8 @@ fn losses(
     let survives = |replica| after.member(replica).is_some_and(|member| member.role != Role::Lost);
 
     let mut bucket_losses = Vec::new();
-    // A *level* is one combination of N and W. A partition is `without_survivor` if all its replicas are lost, and
-    // `without_quorum` if some write may have been acknowledged only by replicas that no longer have it.
+    // A *level* is one combination of N and W. All buckets of a level lose data in the same partitions, so those are
+    // counted once for each level.
     for (level, names) in &writes.buckets {
         let partitions = lost_partitions(after, [*level].into_iter(), findings, survives);
         if partitions.without_survivor + partitions.without_quorum == 0 {
@@ -129,13 +136,14 @@ fn losses(
     }
     bucket_losses.sort_by(|one, other| one.name.cmp(&other.name));
 
-    // In the totals, a partition counts if it is affected in any bucket. The majorities are included because a request
-    // can ask for a majority whatever its bucket's W is.
+    // In the totals, a partition counts if it is affected at any level. Each N is also checked with a majority as its
+    // W, because a write can ask for a majority whatever its bucket's W is.
     let all_levels = writes.majorities().chain(writes.buckets.keys().copied());
     let survivors = after.members().iter().filter(|member| member.role == Role::Normal);
 
     RecoveryLosses {
         change: "recover".into(),
+        // The caller sets this if the recovery was carried out.
         recovered: false,
         lost: lost.iter().map(|id| name_of(*id, before)).collect(),
         survivors: survivors.map(|member| member.name.clone()).collect(),

@@ -1,7 +1,11 @@
 //! `GET /v1/replicas`: shows every member's stored copy of a key side by side, for debugging. It repairs nothing.
 //!
-//! Each copy has the same form as in `/v1/local`. The response also has the [`lineage`] of the versions, which says
-//! which of them descend from which. Its JSON is written straight into one buffer, because the copies can be large.
+//! ```text
+//! {"lineage":…,"replicas":[{"node":"n1","owner":true,"copy":{…}},{"node":"n2","owner":true,"copy":null}]}
+//! ```
+//!
+//! Here n2 has not responded. Each copy has the same form as in `/v1/local`, and the [`lineage`] says which versions
+//! descend from which. The JSON is written straight into one buffer, because the copies can be large.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +48,8 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     let view = state.view()?;
     let service = state.service();
 
+    // The size of the copies is not known in advance. `read_within_budget` first calls `read` with a small limit. If
+    // the copies exceed it, it reserves memory for their size, and calls `read` again.
     let read = |bytes_max| read_copies(service, &view, &key, bytes_max);
     let (copies, memory) = read_within_budget(state, &Client::of(&parts.extensions), read, total_bytes).await?;
 
@@ -52,6 +58,7 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     let mut body = Vec::with_capacity(total_bytes(&copies) * 3 / 2);
 
     let replicas = decode_in_order(service, &view, &key, copies);
+    // Leaves out the members that have not responded, or have no object.
     let objects: Vec<_> = replicas.iter().filter_map(|replica| replica.copy.as_ref()?.object()).collect();
 
     // The lineage labels each write with a node's name, but a vector clock has only the ids of storage instances.
@@ -94,6 +101,7 @@ fn total_bytes(copies: &Copies) -> usize {
 /// The memory budget is no protection here, because it lets one request at a time take any size. If the key was written
 /// through nodes with more memory, all its copies together can exceed this node's memory.
 fn check_fits_in_node(bytes: usize) -> Result<(), Problem> {
+    // A copy is in memory up to three times: as a member's reply, as a row, and as a part of the response.
     if (MEMORY_FACTOR * bytes) as u64 <= rondo_config::memory_bytes() / 2 {
         return Ok(());
     }
@@ -120,6 +128,7 @@ fn decode_in_order(service: &Service, view: &View, key: &Key, copies: Copies) ->
     }
 
     for (node, copy) in copies {
+        // The envelope is the encoded object. A member that does not store the key responds without one.
         if copy.envelope.is_some() {
             replicas.push(MemberCopy { node, is_replica: false, copy: Some(decode(node, copy)) });
         }

@@ -5,10 +5,19 @@
 //! it.
 //!
 //! A write either stores its value as it is, or carries an [`Edit`]: an instruction that the replica applies to the
-//! stored JSON. Patches are edits, and so is every write in a bucket of documents.
+//! stored JSON. That depends on the kind of bucket:
 //!
-//! `request` is the checked request. `request.document` has its options for JSON values, such as the field and
-//! `keep_ttl`, in any kind of bucket.
+//! ```text
+//!               plain eventual   documents (conflict=merge)   linearizable
+//! put, delete   no edit          edit                         no edit
+//! renew         no edit          edit                         no edit
+//! merge patch   refused          edit                         edit
+//! JSON Patch    refused          refused                      edit
+//! add           refused          edit                         edit with `field` or `keep_ttl`
+//! ```
+//!
+//! Despite its name, `request.document` is used in every kind of bucket. It has the options for JSON values, such as
+//! `field` and `keep_ttl`.
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
@@ -137,7 +146,8 @@ impl<'a> Write<'a> {
         action: Option<ParsedAction>,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
-        // Use the request's conditions on JSON fields, or else `condition`, which is on the ETag. It cannot have both.
+        // `condition` is on the ETag. If the request has conditions on JSON fields instead, those are used. It cannot
+        // have both kinds.
         let condition = field_conditions::or(request, condition)?;
         let Effect { kind, content, edit } = effect_of(state, request, operation, action)?;
 
@@ -167,9 +177,11 @@ impl<'a> Write<'a> {
         Ok(Self { request, kind, change, preferred: PreferredReturn::Nothing })
     }
 
-    /// The name by which replicas recognise all attempts of this write, if it has an `Idempotency-Key`. It is derived
-    /// from that key, the content and the kind of write. The TTL is left out, because a client may compute for each
-    /// attempt how much time is left.
+    /// The name by which replicas recognise all attempts of this write, if it has an `Idempotency-Key`.
+    ///
+    /// A name has two hashes: the write id, which is stored with the version, and a fingerprint, which is stored in the
+    /// receipt and shows if the key is reused for other content. They are derived from that key, the content and the
+    /// kind of write. The TTL is left out, because a client may compute for each attempt how much time is left.
     pub(crate) fn name(&self) -> Option<WriteName> {
         let key = self.request.idempotency_key?;
 
@@ -192,6 +204,9 @@ impl<'a> Write<'a> {
     }
 
     /// Turns this put into a sibling that another put can store through [`with_beside`](Self::with_beside).
+    ///
+    /// It is not sent as a write of its own, so it gets its write id and fingerprint here: from its name, or a new id
+    /// if it has no `Idempotency-Key`.
     pub(crate) fn into_version(self, state: &HttpState) -> Change {
         let name = self.name();
         let write_id = match name {
@@ -227,6 +242,7 @@ fn effect_of(
     operation: Operation,
     action: Option<ParsedAction>,
 ) -> Result<Effect, Problem> {
+    // Only the arms whose operation has a `json_parser` call this.
     let action = || action.expect("invariant: the JSON of an edit has been read");
     let is_document = request.bucket.holds_documents();
 
@@ -248,6 +264,7 @@ fn effect_of(
         }
         Operation::Renew => Ok(Effect { kind: WriteKind::Renew, content: Content::default(), edit: None }),
         Operation::Delete => {
+            // The replica applies a delete to a document as an edit, like any other write to it.
             let edit = if is_document { Some(Edit::new(Action::Delete)) } else { None };
             Ok(Effect { kind: WriteKind::Delete, content: Content::default(), edit })
         }

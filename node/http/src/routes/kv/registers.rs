@@ -4,9 +4,11 @@
 //! leader, and the result is given the same shape as in an eventual bucket, so the rest of a handler is the same.
 //!
 //! In these buckets, a write with a context is conditional: the register must still be as the client has seen it. So a
-//! context must also say whether there was a value. If there was none, it contains the special dot [`NO_VALUE`].
-//! Without that dot, once a deleted row has been reaped, the leader could not tell a client that has seen the delete
-//! (whose write may succeed) from one that has only seen the deleted value (whose write must fail).
+//! context must also say whether there was a value. If there was none, it contains the special dot [`NO_VALUE`]:
+//!
+//! 1. Ann reads the value `a`. The key is then deleted, and Bob reads that it has no value.
+//! 2. The deleted row is reaped, so the leader has no version left to compare a context with.
+//! 3. Both write with their contexts. Only Bob's has `NO_VALUE`, so his is up to date, and Ann's is refused.
 
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
@@ -65,6 +67,7 @@ pub(super) async fn write(
     debug_assert_ne!(change.metadata.write_id, 0, "without an id, a second leader would repeat the write");
 
     let answer = carry_out(state, request, operation(change, kind), timing).await?;
+    // `sum` is the result of an increment.
     let RegisterAnswer::Written { write, sum } = answer else {
         // No node sends anything else in response to a write.
         return Err(Failure::Busy);
@@ -109,11 +112,13 @@ async fn carry_out(
     operation: Operation,
     timing: &mut RequestTiming,
 ) -> Result<RegisterAnswer, Failure> {
-    // `reached` is a version counter that the key had before the request's first attempt, or 0 if none is known. It
-    // helps the leader to recognise a retry: an earlier attempt can only have written a higher counter.
+    // The versions of a register are numbered by one counter. `reached` is a number that the key had before the
+    // request's first attempt, or 0 if none is known. If it is 7, the leader need only look for an earlier attempt
+    // among the versions from 8 on.
     //
-    // `repeats` is set if the client retries an increment. It holds the context that the client had before its first
-    // attempt, so the counter comes from there.
+    // Normally this is the first attempt, and the number is the latest that this node knows. But if the client says
+    // that it retries an increment, `repeats` holds the context that it had before its first attempt, and the number
+    // comes from there.
     let reached = match &request.document.repeats {
         Some(seen) => seen.highest(ActorId::REGISTER),
         None if operation.writes() => state.service().counter_reached(&request.key),
@@ -133,6 +138,8 @@ async fn carry_out(
 
     let before = request.elapsed(state);
     let trace = timing.trace.clone();
+    // A restore from a backup (`Rondo-Restoring`) is served even while the bucket refuses other requests because it has
+    // lost data.
     let Answered { result, steps } = if request.client.restores(request.key.bucket()) {
         Box::pin(state.service().restore_register(register_request, trace)).await
     } else {

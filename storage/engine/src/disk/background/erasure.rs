@@ -11,6 +11,18 @@
 //!    their keys must go, because the keys of a secondary index contain the values of fields.
 //! 4. The copies of damaged files are deleted.
 //!
+//! For example, `k` was written and then removed:
+//!
+//! ```text
+//!                  newer table    older table
+//! at the start     k: removal     k = secret
+//! after round 1    k: removal                    (this row was hidden)
+//! after round 2                                  (the removal had nothing left to hide)
+//! ```
+//!
+//! In the opposite order, dropping the removal would bring `k = secret` back. One rewrite in the first round often
+//! drops a removal already, if the older rows are gone by then.
+//!
 //! A round lists its tables when it begins. Merges go on meanwhile, and could carry a hidden row into a new table that
 //! is not on the list. So a merge that takes any table from before the round drops all that the round would drop
 //! ([`Erasing::covers`]).
@@ -39,7 +51,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(in crate::disk) struct Erasing([AtomicU64; 4]);
 
 impl Erasing {
-    /// True if the merge takes a table of the current round.
+    /// True if the merge takes a table from before the current round, and must therefore drop hidden rows and needless
+    /// removals.
     pub(super) fn covers(&self, keyspace: Keyspace, merge: &Merge) -> bool {
         let id_limit = self.0[keyspace as usize].load(Ordering::SeqCst);
         merge.tables().any(|table| table.info.id < id_limit)
@@ -75,15 +88,18 @@ struct Round {
 #[derive(Debug)]
 struct DueTable {
     id: u64,
-    /// The bytes that must still be allowed before the table is examined. The caller limits the rate by allowing some
-    /// bytes for each step, but a table is examined in one go. At 4 MB a step, a table of 10 MB waits for the third.
+    /// The part of the table's size that no step has paid for yet. The table is examined in one go when this reaches 0.
+    ///
+    /// This is the rate limit: each step gets a budget of bytes. At 4 MB a step, a table of 10 MB is examined in the
+    /// third.
     bytes_to_wait: u64,
 }
 
 /// An erasure that has begun.
 #[derive(Debug)]
 pub(in crate::disk) struct Erasure {
-    /// Where the log ended when the erasure began: its last batch, and the first segment that has a new file.
+    /// Where the log ended when the erasure began: its last batch, and the first segment after the cut. Files before
+    /// that segment may hold old rows.
     cut: LogCut,
     /// The copies of damaged files, which the engine keeps for operators, that existed when the erasure began.
     damaged_copies: Vec<PathBuf>,
@@ -179,7 +195,8 @@ impl Erasure {
             damaged_files::remove(copy).map_err(|error| files_error(&error))?;
         }
 
-        // A copy that was made during the erasure stays, so that an operator has time to examine it.
+        // Damage that is still recorded, or a copy that was made during the erasure, may hold old rows, so the erasure
+        // fails. The copy stays, so that an operator has time to examine it.
         if core.table_set.shared.damages.any() || !list_damaged_copies(core)?.is_empty() {
             return Err(ErasureError::Damage);
         }
@@ -223,7 +240,8 @@ impl Round {
             self.tables.pop();
         }
 
-        // A merge that fails ends the round early. Later merges may then have carried hidden rows into new tables.
+        // A merge that fails while it does the round's work resets the id limit to 0, so that its next attempt is an
+        // ordinary merge. That may have carried hidden rows into new tables, so the erasure fails.
         let was_ended_early = core.erasing.end_round(self.keyspace) != self.id_limit;
         if was_ended_early {
             return Err(ErasureError::Files);
@@ -248,14 +266,16 @@ fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Ar
 
 /// Rewrites a table if it has anything to erase. If the table is gone, a merge has already done that work.
 ///
-/// This function drops its `Arc`s of the table before the rewrite, because the commit waits briefly for their holders.
+/// This function drops its `Arc`s of the table before the rewrite. When a rewrite replaces a table, it waits briefly
+/// for all other holders to release it, and would otherwise wait for this function.
 fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureError> {
     let levels = Arc::clone(&core.table_set.now().tables[keyspace as usize]);
     let level_table = levels.tables().find(|table| table.info.id == id).cloned();
     let value_table = core.table_set.now().values.tables.iter().find(|values| values.table.info.id == id).cloned();
 
     if let Some(table) = level_table {
-        // A `thorough` merge also reads the other tables in its key range, so that it can drop every needless row.
+        // A rewrite is a merge of one table. `thorough` makes it consult the other tables in its key range, which show
+        // whether a row is hidden, and whether a removal still hides anything.
         let merge = levels.thorough(levels.rewrite_of(&table));
         if !merges::drops_rows(&merge, &table).map_err(EngineError::from)? {
             return Ok(());

@@ -11,8 +11,11 @@
 //! 4. It rewrites the table with the most garbage, if that table is *due*: at or above the tolerated share. So a step
 //!    needs room for only one table.
 //!
-//! The tables are those of the levels and, for objects, the *value tables*, which hold large values. The *interval* is
-//! the option `reclaim_after_ms`.
+//! For example, 10 of 32 sampled keys of a table have newer rows, so its garbage is estimated at 31 %. The table is due
+//! on a calm engine, which tolerates a quarter, but not under load, when a third is tolerated.
+//!
+//! The tables are those of the levels and, for objects, the *value tables*, which hold large values apart from their
+//! keys. The *interval* is the option `reclaim_after_ms`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,14 +42,15 @@ const SHARE_FULL: f64 = 1.0 / 64.0;
 const EXPECTED_HITS: f64 = 8.0;
 /// Tables are sampled for this long at a time.
 const SAMPLING_TURN: Duration = Duration::from_millis(100);
-/// Sampling pauses after each turn. The pause is the time spent on tables that were not due, times this factor, times
-/// the tolerated share. At a share of a third, it is 32 times the time spent.
+/// Sampling pauses after each turn, for the time spent on tables that were not due × this factor × the tolerated share.
+/// At a share of a third, that is 32 times the time spent. With less room, pauses get shorter.
 const SAMPLING_PAUSE_FACTOR: f64 = 96.0;
 /// This many neighbouring value tables become one if they are small, because each needs a file descriptor. It is also
 /// the most value tables that any rewrite takes.
 const VALUE_TABLES_PER_REWRITE: usize = 4;
 
-/// The engine is quiet if it logs less than `memtable_bytes / QUIET_DIVISOR` in an interval.
+/// The engine is *quiet*, and flushes early more readily, if it logs less than `memtable_bytes / QUIET_DIVISOR` in an
+/// interval.
 const QUIET_DIVISOR: u64 = 64;
 /// The engine is under load for an interval after it has logged `memtable_bytes / LOAD_DIVISOR`.
 const LOAD_DIVISOR: u64 = 16;
@@ -180,7 +184,8 @@ impl<'a> Reclaimer<'a> {
         Duration::from_millis(self.core.options.reclaim_after_ms)
     }
 
-    /// Updates the record of load, and returns true if the last sign of load was less than an interval ago.
+    /// Returns true if the last sign of load was less than an interval ago. Also updates `self.load`, and restarts the
+    /// interval of the memtable check after a flush.
     fn is_under_load(&mut self) -> bool {
         let flushes = self.core.counters.flushes.load(Ordering::Relaxed);
         let logged_bytes = self.core.log.bytes_total.load(Ordering::Relaxed);
@@ -204,9 +209,10 @@ impl<'a> Reclaimer<'a> {
             return (levels, Vec::new());
         }
 
-        // A value table holds the values that were first written to a range of table ids, its `origins`. Joining tables
-        // 7 and 9 gives the range 7..=9, which would be wrong if a running flush were still writing table 8. So tables
-        // from `flushing_from` on, the first id that the flush may use, are left out.
+        // A row refers to its value by the id of the table to which it was first written. `origins` is the range of
+        // such ids that a value table covers. Joining tables 7 and 9 gives the range 7..=9, which would be wrong if a
+        // running flush were still writing table 8. So tables from `flushing_from` on, the first id that the flush may
+        // use, are left out.
         let before_flush = contents.values.tables.iter().take_while(|values| *values.origins.end() < flushing_from);
         (levels, before_flush.cloned().collect())
     }
@@ -373,11 +379,13 @@ impl<'a> Reclaimer<'a> {
         match self.with_most_garbage(candidates, tolerated, available) {
             Some(Candidate::Rows(table)) => Some(Rewrite::Rows(Box::new(levels.rewrite_of(table)))),
             Some(Candidate::Values(worst)) => {
+                // Finds the position of `worst`. Value tables are sorted by their origins.
                 let index = values.partition_point(|other| other.origins.start() < worst.origins.start());
                 let run = self.with_neighbours(values, index, tolerated, joined_bytes_max);
                 Some(Rewrite::Values(run.to_vec()))
             }
             None => {
+                // No table is due. Join the first run of small value tables, if there is one.
                 let run = values.windows(VALUE_TABLES_PER_REWRITE).find(|run| are_small(run, joined_bytes_max))?;
                 Some(Rewrite::Values(run.to_vec()))
             }

@@ -6,9 +6,19 @@
 //! through several levels. It writes each row once, where merges from level to level would write it once for each
 //! level. A merge takes only a range of keys, which limits its time and the disk space that it needs.
 //!
-//! That merge ends in the deepest *outweighed* level: one that is small compared with all levels above it. In the code,
-//! `self.0[level]` has the tables of a level, `level_1_bytes` is the size limit of level 1, and a *removal* is a row
-//! that marks its key as removed.
+//! That merge ends in the deepest *outweighed* level: one that is small compared with all levels above it. For example:
+//!
+//! ```text
+//! level             1     2     3     4     5     6
+//! size in GB        1     1     2    10    40   200
+//! GB above it             1     2     4    14    54
+//! outweighed?           yes   yes    no    no    no     (if the ratio is 2)
+//! ```
+//!
+//! Here, a merge takes a range of keys from levels 1, 2 and 3, and writes it to level 3.
+//!
+//! In the code, `self.0[level]` has the tables of a level, and `level_1_bytes` is the size limit of level 1. Level 0,
+//! where flushes put their tables, is merged elsewhere. A *removal* is a row that marks its key as removed.
 
 use super::{LEVELS, Levels, Merge, total_bytes};
 
@@ -18,7 +28,8 @@ const BOTTOM: usize = LEVELS - 1;
 const RATIO_MIN: f64 = 1.5;
 
 impl Levels {
-    /// Returns a merge of tables that have nothing below them in the next level. The deepest such tables come first.
+    /// Returns a "merge" that only moves tables one level down, because no table there overlaps their keys. The deepest
+    /// such tables come first.
     pub(super) fn sinking_merge(&self) -> Option<Merge> {
         (1..BOTTOM).rev().find_map(|level| self.sinking_merge_from(level))
     }
@@ -42,12 +53,13 @@ impl Levels {
 
     /// Returns a merge that helps to make room in level 1, which is full. Call this only when no table can sink.
     pub(super) fn merge_from_top(&self, level_1_bytes: u64, bytes_max: u64) -> Option<Merge> {
+        // Level 1 must be relieved even if no level is outweighed. It then merges into the next level.
         let target = self.deepest_outweighed_level(level_1_bytes).unwrap_or(2);
         self.cheapest_merge_into(target, bytes_max)
     }
 
-    /// Returns a merge into the deepest level if that is outweighed, because the levels above may then have overwritten
-    /// much of it.
+    /// Returns a merge into the bottom level if that is outweighed, because the levels above may then have overwritten
+    /// much of it. This is called when no level is over its limit.
     pub(super) fn merge_into_bottom(&self, level_1_bytes: u64, bytes_max: u64) -> Option<Merge> {
         if self.deepest_outweighed_level(level_1_bytes) != Some(BOTTOM) {
             return None;

@@ -3,8 +3,13 @@
 //! While a line runs, it holds memory for the stored value that it loads. Afterwards it holds memory for its result,
 //! until that is sent. The line's own text is not counted here, but among the uploads.
 //!
-//! Only the oldest running line of a batch waits for memory, so that the batch makes progress. Any other line starts
-//! only if the budget has room for it at once.
+//! Lines run concurrently, but their results are sent in order. So only the oldest running line waits for memory, and
+//! any other starts only if the budget has room for it at once. For example:
+//!
+//! 1. Line 1 is running. Line 2, a read that is expected to be small, gets its memory and starts.
+//! 2. Line 2 finds 5 MB, which would have to stay in memory until line 1 has finished.
+//! 3. The budget has no room for that, so `may_keep` returns false, and the caller drops the result.
+//! 4. Line 2 runs again when it is the oldest. Its size is known by then, and it may wait for the memory.
 
 use std::time::Duration;
 
@@ -23,7 +28,7 @@ pub(super) enum ValueSize {
     Known(usize),
     /// A guess from the results of earlier lines. The value may be much larger.
     Estimated(usize),
-    /// The key has large siblings.
+    /// The key is known to have large siblings, of this total size.
     Siblings(ExpectedSiblings),
 }
 
@@ -36,7 +41,7 @@ impl ValueSize {
         }
     }
 
-    /// The siblings that the reservation covers.
+    /// The size of the siblings that the reservation covers. The default stands for a key without large siblings.
     pub(super) fn siblings(self) -> ExpectedSiblings {
         match self {
             Self::Siblings(siblings) => siblings,
@@ -93,8 +98,8 @@ impl LineMemory {
     /// Enlarges the reservation if that is necessary.
     pub(super) fn may_keep(&self, bytes: usize) -> bool {
         // Twice the value's size is still as expected, because Base64 and escapes make a result larger than its value.
+        // A result of up to `SMALL_BYTES` always stays, because the budget grants that much without a wait.
         let expected_bytes_max = MemoryBudget::SMALL_BYTES.max(2 * self.size.expected());
-        // A result of up to `SMALL_BYTES` always stays, because a reservation of that size never has to wait.
         if bytes <= expected_bytes_max {
             return true;
         }
@@ -104,7 +109,7 @@ impl LineMemory {
         is_oldest || self.reservation.try_resize(bytes)
     }
 
-    /// Counts the result in the budget until it is sent.
+    /// Ties the reservation to the result, which then counts in the budget until the returned bytes are dropped.
     pub(super) fn keep(self, result: Vec<u8>) -> Bytes {
         budget::until_sent(self.reservation, result)
     }

@@ -1,16 +1,23 @@
 //! Runs a put line of a batch that has `siblings`: a list of versions that replace everything that the key holds. This
 //! is how a key with siblings is loaded from a dump.
 //!
-//! [`replace`] checks the versions, reads the key from a majority to learn what to replace, and writes the versions
-//! with the context of that read. They become siblings: none of them replaces another. A linearizable bucket takes only
-//! one version, and needs no read.
+//! For example, the key holds `x`, and the line has the versions `a` and `b`. [`replace`] then:
+//!
+//! 1. Checks the versions, and leaves out those that have expired.
+//! 2. Reads the key from a majority, which gives a context that covers `x`.
+//! 3. Writes `a` and `b` with that context. They replace `x` but not each other, so they become siblings.
+//!
+//! A linearizable bucket takes only one version, and needs no read.
 //!
 //! From cluster version `EXACT_BATCHES` (release 0.4.0) on, a single write stores all versions. Before that,
 //! `one_by_one` sends a write for each.
 //!
-//! If the batch has an `Idempotency-Key`, the write of each version gets an id that is derived from it. A retry looks
-//! for these ids in what it reads. If it finds one, it replaces nothing, so that it cannot undo a write made since the
-//! first attempt.
+//! If the batch has an `Idempotency-Key`, each version gets a write id that is derived from it. Suppose that another
+//! client writes `c` after step 3, and the batch is then retried. The retry's read would cover `c`, and its write would
+//! undo it. So a retry looks for its ids in what it reads, and writes with an empty context if it finds one.
+//!
+//! A *receipt* is a key's record of a write's id, which outlasts the version. *Citations* are receipts that travel with
+//! a context: the write stores them, so that its replicas recognise a late retry of a version that it has replaced.
 
 mod one_by_one;
 
@@ -34,13 +41,13 @@ use crate::telemetry::request_timing::RequestTiming;
 
 const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 
-/// Stores the versions that have not expired. If all have expired, the line is handled like a single expired put.
+/// Stores the versions that have not expired, in place of all that the key holds.
 ///
-/// The versions replace what the read finds, and what their coordinator has by the time of the write. In a
+/// They replace what the read finds, and also what the replica that first stores them has at that time. In a
 /// last-writer-wins bucket, the last version in the line wins.
 ///
-/// An expired put is never stored. It succeeds only if the key has no value, or if it is the retry of a put that was
-/// stored in time.
+/// If all versions have expired, nothing is stored. The line then succeeds only if the key has no value, or if it is
+/// the retry of an attempt that was stored in time.
 pub(super) async fn replace(
     state: &HttpState,
     mut request: ObjectRequest,
@@ -51,8 +58,9 @@ pub(super) async fn replace(
     let line = SiblingsLine::check(state, &request, &versions)?;
 
     if line.live.is_empty() {
-        // Send the version that expired last, because an earlier attempt that stored anything has stored that version.
-        // `of_line` derives the version's own idempotency key from its position.
+        // `expired_puts` asks a replica whether one put is a retry. Ask about the version that expired last: an earlier
+        // attempt stored the versions that were live then, so if it stored any, it stored this one. `of_line` derives a
+        // version's own idempotency key from its position.
         request.idempotency_key = line.idempotency_key.map(|key| key.of_line(line.last_expired));
         let content = versions[line.last_expired].content(request.value_bytes_max(state))?;
         let expired_put = put(&request, content);
@@ -111,8 +119,8 @@ async fn write_at_once(
     let citations = answer_citations(state, request, &written);
     let WriteAnswer { dot, context, is_replayed, .. } = written;
 
-    // The versions have consecutive dots, which end with `dot`. Readers see the others only if the bucket shows
-    // siblings.
+    // The reply has only the last version's dot, but the dots are consecutive: three versions that end with counter 7
+    // have 5, 6 and 7. The ETag must cover what a reader gets, which is all of them only if the bucket shows siblings.
     let others_shown = if request.bucket.conflict == Conflict::Siblings { last as u64 } else { 0 };
     let first_counter = dot.counter.saturating_sub(others_shown);
     let dots = (first_counter..=dot.counter).map(|counter| Dot { counter, ..dot }).collect();
@@ -127,6 +135,7 @@ struct ExistingObject {
 }
 
 impl ExistingObject {
+    /// Reads the key. Changes `request`: raises its R to a majority, and gives it the citations for the writes.
     async fn read(
         state: &HttpState,
         request: &mut ObjectRequest,
@@ -148,8 +157,8 @@ impl ExistingObject {
             MajorityReason::Replacement.explain(state, request, problem)
         })?;
 
-        // The writes carry the receipts that the read has found, so that they also replace late retries of the old
-        // versions. Receipts travel in `seen_fields`, even if the key is not a document.
+        // Make the writes cite the receipts that the read has found. The field `seen_fields` carries citations if the
+        // key is not a document.
         request.document.seen_fields = read.citations(line.now_us).0.into();
         Ok(Self { read, write_ids })
     }
@@ -158,6 +167,7 @@ impl ExistingObject {
     fn has_earlier_attempt(&self) -> bool {
         let object = &self.read.object;
         let receipts = object.receipts();
+        // An attempt shows as a receipt, or as a current version with its write id.
         self.write_ids.iter().any(|&id| receipts.of(id).is_some() || object.written_as(id).is_some())
     }
 
@@ -236,8 +246,8 @@ impl<'v> SiblingsLine<'v> {
         Ok(Self { live, last_expired, idempotency_key, now_us })
     }
 
-    /// Builds the write of the live version with this index, without sending it. Gives `request` the idempotency key
-    /// and the TTL of that version.
+    /// Builds the write of `self.live[index]`, without sending it. Overwrites the idempotency key and the TTL in
+    /// `request` with those of that version.
     async fn prepare_write<'a>(
         &self,
         state: &HttpState,

@@ -1,14 +1,19 @@
-//! Reads the pages of a listing from the coordinator.
+//! Reads the pages of a listing from the coordinator. A *page* is a run of consecutive keys.
 //!
-//! Each page takes the same steps: reserve memory by an estimate, wait for a turn, list, and correct the reservation to
-//! the page's real size. The first page is read before the response begins, and is refused if the node is overloaded.
-//! Later pages are not, and wait longer for memory, because a response that has begun should not fail.
+//! Each page takes the same steps:
 //!
-//! A *page* is a run of consecutive keys. In a query of a linearizable bucket, each page is finally `confirmed`: a key
-//! on which the replicas differ is read, and stays in the page only if it still matches.
+//! 1. `reserve_page` reserves memory by an estimate.
+//! 2. `wait_for_page` waits until the node has the capacity to read another page.
+//! 3. The coordinator lists the keys.
+//! 4. `hold_page` corrects the reservation to the page's real size.
+//! 5. In an index query of a linearizable bucket, `confirmed` reads each key on which the replicas differ, and keeps it
+//!    in the page only if it still matches. Other pages pass unchanged.
 //!
-//! The listing of a group may have a *preferred R*, a majority. It tries that first, and falls back to its own R. The
-//! first page settles which of the two the later pages use.
+//! The first page is read before the response begins, and is refused if the node is overloaded. Later pages are not,
+//! and wait longer for memory, because a response that has begun should not fail.
+//!
+//! The listing of a group may have a *preferred R*. For example, with N=3 and R=1, its first page tries to reach two
+//! replicas, and settles for one if that fails. Later pages use the R with which the first has succeeded.
 
 use std::time::Duration;
 
@@ -62,8 +67,8 @@ impl ListingRequest {
         self.began = began;
 
         let work = RequestWork { bytes: ITEM_BYTES * limit, now: began, deadline };
-        // `admit` refuses the request if the node is overloaded. Otherwise `turn` counts it as admitted work until
-        // `complete`. `wait_for_page` waits until the node has the capacity to read another page.
+        // `admit` refuses the request if the node is overloaded. Otherwise the page counts as work in progress until
+        // `turn.complete`.
         let turn = state.admit(Class::Page(work), &self.client)?;
         let mut request = self.list_request(state, self.scope.after.clone(), limit, deadline);
         self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
@@ -87,6 +92,8 @@ impl ListingRequest {
         let service = state.service();
         request.now_us = service.wall_us();
 
+        // The preferred attempt uses a strict quorum, and only a quarter of the timeout, which leaves time for the
+        // second attempt.
         if let Some(RequestOptions { r, quorum, timeout, .. }) = self.options.preferred() {
             let deadline = request.deadline.min(service.now() + timeout);
             let preferred = ListRequest { r, quorum, deadline, ..request.clone() };
@@ -98,7 +105,8 @@ impl ListingRequest {
 
         let page = service.list(request, self.trace.clone()).await?;
         self.options.preferred_r = None;
-        // Only the listing of a group has `votes`. If it has needed no fallback, later pages may not use one either.
+        // `votes` says which replicas have responded, and only the listing of a group has it. If the first page has
+        // needed no fallback node, later pages may not use one either.
         if page.votes.is_some_and(|votes| !votes.sloppy) {
             self.options.quorum = QuorumKind::Strict;
         }
@@ -110,8 +118,11 @@ impl ListingRequest {
         self.later_page(state, after, STREAM_PAGE).await
     }
 
-    /// Reads any page but the first. For an index query, the caller must first pass the previous page to
-    /// [`Self::note_progress`].
+    /// Reads any page but the first.
+    ///
+    /// A write can move a key within an index while a query runs, so that the query would meet it twice or never. To
+    /// prevent that, each request carries the query's *progress*, its record of the earlier pages. For an index query,
+    /// the caller must therefore first pass the previous page to [`Self::note_progress`].
     pub(super) async fn later_page(&self, state: &HttpState, after: &str, limit: usize) -> Result<ListAnswer, Problem> {
         // `Now::ZERO` is a placeholder for the deadline, which is set below.
         let mut request = self.list_request(state, Some(after.to_owned()), limit, Now::ZERO);
@@ -129,8 +140,9 @@ impl ListingRequest {
         request.now_us = state.service().wall_us();
         let listed = state.service().list(request, self.trace.clone()).await;
         if matches!(listed, Err(Failure::QueryTooOld)) {
-            // The replicas have forgotten which keys have moved within the index since the query began. The caller's
-            // retry continues as a new query would, and so may repeat or miss a key.
+            // The replicas track moved keys only for a while, and this query began too long ago. Clear its progress, so
+            // that the caller's retry of this page can succeed. The response is then marked as inexact: it may repeat
+            // or miss a key.
             self.start_over(state);
         }
 

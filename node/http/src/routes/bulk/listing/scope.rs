@@ -1,6 +1,14 @@
 //! Parses the parameters that say which keys a listing has, and where it begins.
 //!
-//! A listing begins at its first key, after the key in `after`, or at a `cursor` from an earlier response. A cursor is
+//! A listing is either a scan of keys, or a *query* of a secondary index:
+//!
+//! ```text
+//! ?prefix=room42/                         the keys that begin with room42/
+//! ?index=author&prefix=An                 the keys whose author begins with An
+//! ?index=author&prefix=An&group=room42    the same among the keys room42/…, if the index is grouped
+//! ```
+//!
+//! It begins at its first key, after the key in `after`, or at a `cursor` from an earlier response. A cursor is
 //! *sealed*: it is valid only with the same bucket, prefix, delimiter, query and order.
 //!
 //! A listing with `watch=true` also has a *watch id*, from which a watch reports the writes that the listing may have
@@ -25,7 +33,7 @@ pub(super) struct ListingScope {
     pub(super) selection: Selection,
     /// Whether to list only keys that have siblings.
     pub(super) only_siblings: bool,
-    /// The listing begins after this position.
+    /// The listing begins after this position: a key or, in an index query, a position in the index.
     pub(super) after: Option<String>,
     /// The id from which a watch continues. A cursor carries the id of the first page.
     pub(super) watch_id: Option<u64>,
@@ -47,7 +55,8 @@ impl ListingScope {
         let prefix = key_parameter(query, "prefix")?;
         let group = group(search.as_deref(), query)?;
 
-        // In an index query, `prefix` applies to the indexed field, and only `group` restricts the keys.
+        // In an index query, `prefix` applies to the indexed field, and is already part of `search`.
+        // `Selection::prefix` then holds the name of the group, without a slash.
         let key_prefix = if search.is_some() { group } else { prefix };
         let mut selection = Selection {
             prefix: key_prefix.unwrap_or_default(),
@@ -72,8 +81,10 @@ impl ListingScope {
     }
 }
 
-/// Refuses `flag` while the cluster may have members of an older release, which cannot serve it. From the cluster
-/// version `SELECTIONS` (release 0.2.0) on, replicas can list in reverse and report values that expire.
+/// Refuses a request with the parameter `flag` while the cluster may have members that are too old to serve it.
+///
+/// It is for the flags that need the cluster version `SELECTIONS` (release 0.2.0), from which on replicas can list in
+/// reverse and report values that expire.
 pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Result<(), Problem> {
     if query.has(flag) && view.cluster_version() < ClusterVersion::SELECTIONS {
         let detail = format!("{flag} needs cluster version {}; finish the upgrade first", ClusterVersion::SELECTIONS);
@@ -88,6 +99,7 @@ fn group(search: Option<&Search>, query: &Query<'_>) -> Result<Option<String>, P
     let name = key_parameter(query, "group")?;
     let is_index_grouped = search.is_some_and(|search| search.fields.is_grouped());
 
+    // An empty `group=` counts as sent, although `name` is `None` for it too.
     if !query.has("group") {
         if is_index_grouped {
             let detail = "group is missing: this index searches within one group, such as group=room42";
