@@ -81,7 +81,8 @@ fn without_section(path: &str) -> &str {
     path.rsplit_once('.').map_or(path, |(_, name)| name)
 }
 
-/// Rewrites serde's error message, which ends like "expected u16", to say what an operator may write.
+/// Rewrites serde's error message to say what an operator may write. For example, "invalid value: integer `70000`,
+/// expected u16" becomes "expected an integer from 0 to 65535". A message without "expected" stays as it is.
 pub(crate) fn describe_allowed(message: &str) -> String {
     let expected = message.rsplit_once("expected ").map_or(message, |(_, expected)| expected);
     let integer_up_to = |max: u64| format!("expected an integer from 0 to {max}");
@@ -90,6 +91,7 @@ pub(crate) fn describe_allowed(message: &str) -> String {
         "u8" => integer_up_to(u8::MAX.into()),
         "u16" => integer_up_to(u16::MAX.into()),
         "u32" => integer_up_to(u32::MAX.into()),
+        // The configuration file is TOML, whose integers are signed 64-bit numbers.
         "u64" | "usize" => integer_up_to(i64::MAX as u64),
         "a boolean" => "expected true or false".into(),
         "a string" | "path string" => "expected a string".into(),

@@ -4,12 +4,24 @@
 //! its accessors. Start with `topology/advance.rs` to see how the next topology is computed, or with
 //! `topology/placement.rs` to see how a request uses one.
 //!
-//! After a change of members, a topology has two layouts, `current` and `next`. Each partition whose replicas differ
-//! between them moves on its own, through the four [phases](Phase). A new replica, the *receiver*, copies the data from
-//! old replicas, its *sources*. Meanwhile a write needs a quorum of both sets of replicas, so that no read misses it.
+//! A *layout* lists the replicas of every partition. After a change of members, a topology has two, `current` and
+//! `next`. Each partition whose replicas differ between them moves on its own, through the four [phases](Phase). A new
+//! replica, the *receiver*, copies the data from old replicas, its *sources*. If d replaces c:
+//!
+//! ```text
+//! phase     reads ask   writes need a quorum of
+//! Old       a b c       a b c
+//! Filling   a b c       a b c, and of a b d      d copies the data
+//! Filled    a b d       a b c, and of a b d      the sources install this topology
+//! New       a b d       a b d
+//! ```
+//!
+//! Each step is a new topology, and members install it at different times. Because writes go to both sets in the middle
+//! phases, a read finds every acknowledged write even if its coordinator is one step behind.
 //!
 //! A *resize* changes the N of a bucket through the same phases. A `Replication` holds a bucket's N `before` and
-//! `after` it. A *recovery* makes a new topology without the voters, after they or their votes were lost.
+//! `after` it. A *recovery* is an operator's command that makes a new topology without the voters, after they or their
+//! votes were lost.
 
 mod advance;
 mod changes;
@@ -132,18 +144,23 @@ pub struct Topology {
     next: Option<Arc<Layout>>,
     /// The phase of each partition. Empty while nothing moves.
     phases: Vec<Phase>,
-    /// Partitions that are stuck in `Filled` because a region is unreachable, each with an N. Buckets with up to that N
-    /// have no replicas in the region, so for them the partition is already `New` (invariant T11 in `lib.rs`).
+    /// Partitions that are stuck in `Filled` because a region is unreachable, each with the greatest N that does not
+    /// need that region (invariant T11 in `lib.rs`).
+    ///
+    /// A bucket uses the first N replicas of a partition. Suppose that there are three in `eu` and then three in `us`,
+    /// one in `eu` is being replaced, and `us` is cut off. The partition cannot become `New` before the sources in `us`
+    /// have installed `Filled`. But buckets with an N of up to 3 do not use `us`, so the entry 3 makes it `New` for
+    /// them.
     ahead: BTreeMap<PartitionId, ReplicationFactor>,
-    /// For each partition, its fence: the epoch that last changed who serves it. Replicas refuse a request whose
-    /// coordinator chose them from an earlier topology.
+    /// For each partition, the epoch that last changed which replicas serve it. It acts as a fence: a replica refuses a
+    /// request that was planned with an earlier topology, because its coordinator may be asking the wrong replicas.
     since: Vec<Epoch>,
     /// Who requested the membership change that this decision made. Empty if it made none.
     requested_by: String,
     /// The buckets whose N has been changed, or is changing.
     resizes: Resizes,
     version: ClusterVersion,
-    /// The members that have gone most recently.
+    /// The members that have most recently left the cluster or been removed from it.
     former: FormerMembers,
     /// The replica slots of each region.
     places: ReplicaSlots,
@@ -219,8 +236,9 @@ impl Topology {
 
     /// Returns the same topology with the next epoch. `None` if there is no higher epoch.
     ///
-    /// A member whose disk may have lost its votes must not vote until there is a newer decision, or it could
-    /// contradict them. It proposes this topology to bring about such a decision.
+    /// This gives the voters something to decide when nothing has to change. For example, a member whose disk may have
+    /// lost its votes on the next epoch must not vote on that epoch again, or it could contradict itself. It proposes
+    /// this topology, and can vote again once the others have decided that epoch.
     pub fn renewed(&self) -> Option<Self> {
         let epoch = self.epoch.next_version()?;
         Some(Self { epoch, requested_by: String::new(), ..self.clone() })
@@ -269,7 +287,8 @@ impl Topology {
         &self.members
     }
 
-    /// For each partition, the node's slot among the replicas that reads ask. `None` where it is not such a replica.
+    /// For each partition, the node's replica slot: its position in the list of replicas that reads ask. `None` where
+    /// it is not in that list.
     pub fn places_of(&self, node: NodeId) -> impl Iterator<Item = (PartitionId, Option<u8>)> + '_ {
         self.partitions().map(move |partition| (partition, self.place_of(partition, node)))
     }

@@ -1,8 +1,13 @@
 //! The messages between `rondo backup` and the nodes.
 //!
-//! A backup reads each partition in *pages* of rows: it sends a [`PageRequest`] and gets a [`Page`]. A *row* is a key
-//! with its *envelope*, the encoded object. A backup can also send a *survey* ([`SurveyRequest`]), which makes one
-//! replica of each partition catch up with the others and report its Merkle root.
+//! A backup reads each partition from one replica, in *pages* of rows: it sends a [`PageRequest`] and gets a [`Page`].
+//! A *row* is a key with its *envelope*, the encoded object. A row key begins with the key's token (its hash), so rows
+//! are in token order. Before it sends any, the replica *catches up*: it fetches the writes that it lacks from the
+//! other replicas.
+//!
+//! An incremental backup saves work in two ways. It first sends a *survey* ([`SurveyRequest`]), which makes one replica
+//! of each partition catch up and report its Merkle root, and skips the partitions whose root is unchanged. In the
+//! others, it names the rows that it already has (`known`), so that only new rows are sent in full.
 //!
 //! These messages are encoded with postcard, which has no field names. A field that a later release has added is
 //! therefore marked `#[serde(skip)]` and appended to the encoding by hand, where earlier releases ignore it.
@@ -55,7 +60,11 @@ pub struct PageRequest {
     /// Rows that an earlier backup has, sorted. The page lists only their ids, instead of sending them again.
     pub known: Vec<RowId>,
 
-    /// The last token that `known` covers. The page ends there. With `None`, `known` covers the rest of the partition.
+    /// The last token that `known` covers. With `None`, `known` covers the rest of the partition.
+    ///
+    /// If the earlier backup has 10,000 rows, `known` has room for only the first 4,096, and this is the token of the
+    /// last of those. The page ends there at the latest, because later rows would be sent in full although the backup
+    /// has them. The next request lists the next rows.
     pub known_upto: Option<u64>,
 
     /// The [regions whose members are not contacted](Gaps::absent_regions). This is the first appended field.
@@ -82,14 +91,16 @@ impl PageRequest {
 
     /// Decodes the request of a client. Returns `None` if it is invalid or exceeds a limit.
     pub fn decode_bounded(bytes: &[u8]) -> Option<Self> {
-        // A decoded row id takes up to eight times the size of its encoding, so the limits are checked before `known`
-        // is decoded. A list is encoded with its length in front, so reading `known` as a number gives that length.
+        // A row id can take 2 bytes in the request but 16 in memory, so the limits are checked before `known` is
+        // decoded. This reads only the first fields. A list is encoded with its length in front, so reading `known` as
+        // a number gives that length.
         let (_source, after, known_count): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
         if after.len() > Self::AFTER_BYTES_MAX || known_count > Self::KNOWN_MAX {
             return None;
         }
 
         let RequestWithRegions { request, without, rest } = decode_with_regions(bytes)?;
+        // The result is `None` both if the field says so and if an earlier release has not sent it.
         let snapshot = decode::<Option<u64>>(rest).flatten();
         Some(Self { without, snapshot, ..request })
     }
@@ -110,12 +121,13 @@ pub struct Page {
     /// The live values in these rows, counted by bucket.
     pub buckets: BTreeMap<String, LiveCount>,
 
-    /// The contribution of these rows to the partition's Merkle root. This is the first appended field.
+    /// The contribution of these rows to the partition's Merkle root, which is the XOR of the digests of all its pages.
+    /// This is the first appended field.
     #[serde(skip)]
     pub digest: Option<u64>,
 
-    /// Whether a row records the commit of a transaction, whose other keys may still lack their new versions. This is
-    /// the second appended field.
+    /// Whether a row had the intent (pending change) of a transaction that is committed, but may not have been applied
+    /// to all of its keys yet. The backup may then contain half of that transaction. This is the second appended field.
     #[serde(skip)]
     pub has_commit: bool,
 

@@ -33,8 +33,8 @@ pub enum State {
     /// The backup has a manifest. Only a [`Verifier`](crate::Verifier) can tell whether it is intact.
     Complete(Box<Manifest>),
 
-    /// The backup has no manifest: it is running, or was interrupted. The *plan* has the options that it wrote at its
-    /// start, and is `None` if that file cannot be read.
+    /// The backup has no manifest: it is running, or was interrupted. Its *plan* is the file in which it recorded its
+    /// options when it began. `None` if that file cannot be read.
     Interrupted(Option<Plan>),
 
     /// The manifest is damaged or lost, or a later release has written it.
@@ -177,8 +177,10 @@ impl StoredBackups {
         chain
     }
 
-    /// Returns the interrupted backup that a run with this plan continues, and its number of partitions. Only the last
-    /// of all backups can be continued.
+    /// Returns the interrupted backup that a new one with the options `wanted` can continue, and the number of
+    /// partitions into which that backup divides its files.
+    ///
+    /// It must be the last of all backups, be recent, and have begun with the same options.
     pub fn to_continue(&self, wanted: &Plan, now: Timestamp) -> Option<(&BackupName, u16)> {
         let (name, state) = self.backups.last_key_value()?;
         let State::Interrupted(Some(plan)) = state else { return None };
@@ -186,8 +188,9 @@ impl StoredBackups {
             return None;
         }
 
-        // A full backup divides its files into partitions of its own, whose number depends on the size of the data. The
-        // data may have grown since the interruption, so the plans may differ in that number.
+        // A full backup chooses its number of partitions by the size of the data, which may have changed since the
+        // interruption. So that number is left out of the comparison, and the interrupted backup keeps its own. An
+        // incremental backup takes the number from the backup that it builds on, so there it must match.
         let partitions = if wanted.builds_on.is_some() { wanted.partitions } else { plan.partitions };
         let is_same_plan = *plan == Plan { partitions, ..wanted.clone() };
         is_same_plan.then_some((name, partitions))
@@ -213,6 +216,8 @@ async fn look_up(target: Arc<Target>, name: BackupName, ledger: &Ledger) -> Resu
     Ok(Some((name, state)))
 }
 
+/// Finds out a backup's state from its files. A backup writes its plan first, and finally its manifest and then a copy
+/// of the manifest. So it is interrupted only if both of those are missing.
 async fn read_state(target: &Target, name: &BackupName) -> Result<State, Error> {
     let path = format!("{name}/{}", manifest::FILE);
     let mut read = target.read(&path, manifest::BYTES_MAX).await;
@@ -222,7 +227,8 @@ async fn read_state(target: &Target, name: &BackupName) -> Result<State, Error> 
             return Ok(State::Interrupted(read_plan(target, name).await?));
         }
 
-        // The copy is written after the manifest. So either the manifest is lost, or the backup has just finished.
+        // The copy exists, so the manifest was written too. Either it is lost, or the backup has finished between the
+        // two reads. Reading it again tells which.
         read = target.read(&path, manifest::BYTES_MAX).await;
     }
 

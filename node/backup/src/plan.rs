@@ -1,7 +1,17 @@
 //! The *plan* of a backup, which records the options with which it began, and the names of its partitions' files.
 //!
-//! A *run* is one execution of [`copy`](crate::copy()), identified by a random number. It writes the plan before any
-//! other file, so that a later run can continue the backup if this one is interrupted.
+//! A backup divides the keys into *partitions* of its own, and writes up to two files for each. A *run* is one
+//! execution of [`copy`](crate::copy()), identified by a random number. It writes the plan before any other file, so
+//! that a later run can continue the backup if this one is interrupted. One backup can therefore have files from
+//! several runs:
+//!
+//! ```text
+//! begun.json                       the plan
+//! p0000.00000000000000a1.rows      partition 0, written by run a1 before it was interrupted
+//! p0000.00000000000000a1.index
+//! p0001.00000000000000b2.rows      partition 1, written by run b2
+//! p0001.00000000000000b2.index
+//! ```
 
 use serde::{Deserialize, Serialize};
 
@@ -23,14 +33,15 @@ pub struct Plan {
     /// The number of the backup's partitions.
     pub partitions: u16,
 
-    /// The earlier backup that has the rows which this one leaves out.
+    /// For an incremental backup, the earlier backup that has the rows which this one leaves out. `None` for a full
+    /// one.
     pub builds_on: Option<BackupName>,
 
     /// The public keys to which rows and access tokens are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encrypted_to: Option<Recipients>,
 
-    /// The regions whose latest writes the backup lacks.
+    /// The regions that were unreachable, and whose latest writes the backup therefore lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
 }
@@ -59,10 +70,11 @@ impl PlanFile {
 /// The two files that a backup can have for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PartitionFile {
-    /// The rows that the earlier backup lacks.
+    /// The rows (keys with their values). An incremental backup stores only those that earlier backups lack.
     Rows,
 
-    /// The list of all rows.
+    /// The ids of all rows that the partition had, including those that are stored in earlier backups. A restore takes
+    /// only the listed rows, so deleted keys do not come back.
     Index,
 }
 
@@ -86,6 +98,7 @@ impl PartitionFile {
         let partition = partition.parse().ok()?;
         let run = u64::from_str_radix(run, 16).ok()?;
 
+        // Reject other spellings of the same numbers, such as `p1` for `p0001`.
         let is_canonical = self.name(partition, run) == file;
         is_canonical.then_some((partition, run))
     }

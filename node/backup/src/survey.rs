@@ -1,8 +1,21 @@
-//! Finds out which partitions have changed or are empty before any rows are copied, and sizes a backup's partitions.
+//! Lets a backup skip the partitions that are empty or unchanged, and chooses how many partitions a backup has.
 //!
-//! In a *survey*, one replica of each of the cluster's partitions catches up with the others, and reports its *digest*:
-//! the Merkle root of its rows. A backup has partitions of its own, each of which covers the same number of the
-//! cluster's. The digest of a backup partition is the XOR of the digests of the cluster partitions that it covers.
+//! Before any rows are copied, a backup takes a *survey*: for each of the cluster's partitions, one replica fetches the
+//! writes that it lacks from the others (it *catches up*), and reports its *digest*, the Merkle root of its rows.
+//!
+//! A backup has partitions of its own, because every file costs requests. Each covers the same number of the cluster's,
+//! and its digest is the XOR of theirs. With 8 partitions in the cluster and 2 in the backup:
+//!
+//! ```text
+//! cluster partition        0  1  2  3    4  5  6  7
+//! digest in the survey     a  b  c  d    e  f  g  X
+//! backup partition         0             1
+//! digest in the old backup a^b^c^d       e^f^g^h
+//!                          skipped       copied
+//! ```
+//!
+//! In `CopyOptions`, `partitions` and `size` describe the cluster, and `has_surveys` says whether its cluster version
+//! supports surveys. `Gaps` says what a backup has to do without, such as unreachable regions (`absent_regions`).
 
 use std::ops::Range;
 
@@ -16,8 +29,8 @@ const ROW_OVERHEAD_BYTES: u64 = 64;
 /// A small backup has one partition for this many bytes.
 const SMALL_PARTITION_BYTES: u64 = 256 << 10;
 
-/// Maximum number of such small partitions. Every run lists the files of all kept backups. With more files, a run
-/// without changes would transfer a large fraction of a small cluster's data.
+/// The maximum number of such small partitions. Every backup begins by listing the files of all earlier ones. With more
+/// files, those listings would be a large fraction of the size of a small cluster's data.
 const SMALL_PARTITIONS_MAX: u64 = 4;
 
 /// A larger backup has one partition for this many bytes.
@@ -50,7 +63,8 @@ impl CopyOptions {
         Some(wanted.min(self.partitions.into()) as u16)
     }
 
-    /// Whether a backup of this cluster can have this many partitions.
+    /// Whether a backup of this cluster can have this many partitions: as many as the cluster, or with surveys any
+    /// divisor of that number.
     pub(crate) fn allows_partitions(&self, count: u16) -> bool {
         count == self.partitions || (self.has_surveys && self.partitions.is_multiple_of(count))
     }
@@ -68,6 +82,8 @@ impl Survey {
             return Ok(Self(vec![None; cluster_partitions.into()]));
         }
 
+        // The number of backup partitions serves as a measure of the amount of data. All these numbers are powers of
+        // two, so the cluster's partitions divide evenly among the requests.
         let backup_partitions = options.fitting_partitions().unwrap_or(cluster_partitions);
         let requests = backup_partitions.div_ceil(PARTITIONS_PER_REQUEST_MAX);
         let per_request = cluster_partitions / requests;
@@ -79,13 +95,19 @@ impl Survey {
             results.extend(source.survey(request).await?);
         }
 
+        // A node must return one result per partition. `UnknownPage` is the error for any response in a format that
+        // this release does not understand.
         if results.len() != usize::from(cluster_partitions) {
             return Err(Error::UnknownPage.into());
         }
         Ok(Self(results))
     }
 
-    /// Discards the results that may not describe the snapshot from which the linearizable buckets are copied.
+    /// Discards the results that cannot be trusted if the backup uses a snapshot. Their partitions are then copied.
+    ///
+    /// To contain no half of a transaction, a backup copies linearizable buckets from a *snapshot*: their state at one
+    /// moment before the survey, which the members in `holders` keep readable. A digest describes a replica's present
+    /// rows instead, so a partition could wrongly be skipped if that replica lacks a key of the snapshot.
     pub(crate) fn limit_to(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
         // With regions unreachable, a replica may have caught up with too few others to have the snapshot's rows.
         if !gaps.absent_regions.is_empty() {
@@ -93,7 +115,10 @@ impl Survey {
             return;
         }
 
-        // A replica that does not hold the snapshot may have reaped one of the snapshot's keys since.
+        // A replica that is not among the holders may have lost all trace of a key of the snapshot:
+        // 1. The snapshot has the key k, and a later transaction deletes it.
+        // 2. The replica reaps the tombstone, and reports that the partition is empty.
+        // 3. The backup would skip the partition, and so have the delete of k without the rest of that transaction.
         for result in &mut self.0 {
             if result.is_some_and(|surveyed| !snapshot.holders.contains(&surveyed.source)) {
                 *result = None;
@@ -113,7 +138,7 @@ impl Survey {
         ((u128::from(token) * partitions) >> u64::BITS) as u16
     }
 
-    /// The replica that has caught up in one of the cluster's partitions.
+    /// The node id of the replica that has caught up in one of the cluster's partitions.
     pub(crate) fn replica(&self, cluster_partition: u16) -> Option<u128> {
         let surveyed = self.0[usize::from(cluster_partition)]?;
         Some(surveyed.source)
@@ -129,7 +154,8 @@ impl Survey {
         self.digest(cluster_partition) == Some(0)
     }
 
-    /// Whether a partition of a backup is known to have exactly the cluster's present rows (B5).
+    /// Whether a partition of an earlier backup is known to have exactly the cluster's present rows, so that the new
+    /// backup can refer to it instead of copying it.
     pub(crate) fn is_unchanged(&self, backup: &BackupReader, partition: u16) -> bool {
         let mut combined = 0;
         for cluster_partition in self.cluster_partitions(partition, backup.manifest().partitions) {

@@ -2,7 +2,12 @@
 //! *race*.
 //!
 //! An attempt is late if it is much slower than similar requests. Hedges must not add much load to a cluster that is
-//! slow as a whole, so they are paid from a *budget*, which responses refill.
+//! slow as a whole, so they are paid from a *budget*, which responses refill. For example:
+//!
+//! 1. GETs in one bucket take up to 40 ms (the 90th percentile), so an attempt is late after 80 ms (`delay`).
+//! 2. The node n1 freezes. After 80 ms, the caller pays for a hedge (`admit`) and sends it to n2.
+//! 3. n2 responds with a success, which wins the race (`Verdict`).
+//! 4. For 10 s, n1 is *avoided* (`avoid`): requests prefer other nodes, and hedges of attempts at n1 are free.
 //!
 //! This module does no I/O: `attempts/race.rs` runs the attempts. The clients in all languages follow these rules
 //! (docs/reference/failover.md).
@@ -31,14 +36,15 @@ const HEDGE_COST: u32 = 64;
 
 const BUDGET_MAX: u32 = 4 * HEDGE_COST;
 
-/// An *overdraft* is a hedge on an empty budget. The attempt must have been silent for at least this long, and the
-/// attempts at one node get at most one overdraft per interval.
+/// An *overdraft* is a hedge that is sent although the budget cannot pay for it. The attempt must have run for at least
+/// this long, and the attempts at one node get at most one overdraft per interval.
 const OVERDRAFT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a node is avoided after it has lost a race against a hedge.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
 
-/// After one attempt is rejected, the usual minimum wait for the other, which may still succeed.
+/// The usual minimum time for which a race waits for its second attempt, if the first to finish has not succeeded. A
+/// conditional PUT, for example, can get a 412 from one node while its other attempt is being applied.
 pub(crate) const GRACE_MIN: Duration = Duration::from_millis(300);
 
 // A request above either of these limits is slow because of its size, so it is not hedged.
@@ -60,7 +66,8 @@ impl RequestKind {
     pub(crate) fn of(request: &Request) -> Option<Self> {
         let (route, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
 
-        // Apart from these reads, only a request with `may_overlap` is hedged: its two attempts may safely run at once.
+        // Apart from these reads, only a request with `may_overlap` is hedged. The call that builds a request sets that
+        // flag if two attempts of it may safely run at once.
         let is_hedged_read = request.method.is_safe() && HEDGED_READS.iter().any(|prefix| route.starts_with(prefix));
         if !is_hedged_read && !request.may_overlap {
             return None;
@@ -70,6 +77,7 @@ impl RequestKind {
             return None;
         }
 
+        // Of `/v1/kv/carts/alice`, only `/v1/kv/carts` is hashed, so all keys of a bucket share their latencies.
         let mut hasher = DefaultHasher::new();
         let mut segments = route.split('/');
         for segment in segments.by_ref().take(SEGMENTS_THROUGH_BUCKET) {
@@ -142,8 +150,8 @@ impl Hedging {
         bounded_entry(&mut self.nodes, node).lost_at = Some(now);
     }
 
-    /// Records that a node was faster than the hedge. It is not to blame for the delay, so hedging its attempts costs
-    /// budget again.
+    /// Records that a late attempt at this node got its response before the hedge did. The node is then not to blame
+    /// for the delay, so it is not avoided, and hedging its attempts costs budget.
     pub(crate) fn stop_avoiding(&mut self, node: &Endpoint) {
         bounded_entry(&mut self.nodes, node).lost_at = None;
     }
@@ -157,7 +165,8 @@ impl Hedging {
         self.lost_at(node).is_some_and(|at| now - at < AVOIDED_FOR)
     }
 
-    /// Returns whether a late attempt may be hedged, and pays for the hedge if so.
+    /// Returns whether a late attempt may be hedged, and pays for the hedge if so. After a refusal, the caller keeps
+    /// asking while the attempt stays silent.
     pub(crate) fn admit(&mut self, late: &LateAttempt<'_>, now: Instant) -> bool {
         // The hedge is free if the node has recently lost a race. That has shown that this node is slow, and not the
         // whole cluster.
@@ -218,6 +227,7 @@ impl Verdict {
             ..400 => Self::Success,
             // An absent key and siblings are ordinary results of a read.
             404 | 409 if !request.is_write => Self::Success,
+            // `is_unavailable` adds 408 (timeout) and 429 (too many requests).
             _ if status >= 500 || is_unavailable(status) => Self::Failure,
             _ => Self::Rejection,
         }

@@ -4,12 +4,14 @@
 //! members qualify, which are neither leaving nor lost. Voters are spread over regions and zones, so that one failure
 //! takes as few of them as possible.
 //!
-//! Voters belong in regions that have replica slots, and the best choice there is called the *final voters*. But when
-//! the slots move to other regions, the voters stay behind until the data has moved. Otherwise this could happen:
+//! Voters belong in regions that store data, which are those with replica slots. The best choice there is called the
+//! *final voters*. But when the slots move to other regions, the voters stay behind until the data has moved, so that
+//! they can cancel the move. Otherwise this could happen:
 //!
-//! 1. The slots move from `eu` to `us`, and so do the voters.
+//! 1. The slots move from `eu` to `us`, and the voters move at once.
 //! 2. While partitions are copied, their writes need replicas in both regions. Then the link fails.
-//! 3. The voters in `us` cannot tell the old replicas in `eu` to continue alone, so neither region accepts writes.
+//! 3. `us` lacks the data, and `eu` could continue alone only if the move were cancelled. But that takes a decision of
+//!    the voters, which cannot reach `eu`. So neither region accepts writes.
 //!
 //! `self.places` holds the number of replica slots of each region, in order, such as `eu=3 us=2`. It is empty in a
 //! cluster without regions. `FAULT_TOLERANT` is 3: the fewest voters or regions that keep a majority after one fails.
@@ -35,14 +37,15 @@ struct VoterRank {
 }
 
 impl Topology {
-    /// Chooses the voters. They stay in their present regions until they may move, if enough members remain there.
+    /// Sets `self.voters` to the final voters, unless the voters must stay behind. In that case it chooses among the
+    /// members of their present regions, provided that enough remain there. `down` has the members that are down.
     pub(super) fn choose_voters(&mut self, down: &BTreeSet<NodeId>) {
         let voter_regions = BTreeSet::from_iter(self.voters.iter().map(|voter| self.region(*voter)));
         let in_voter_regions = Vec::from_iter(
             self.members.iter().filter(|member| member.is_normal() && voter_regions.contains(&member.region())),
         );
-        // Enough means as many members as there are voters now, but three suffice. At bootstrap there are no voters,
-        // and so no regions to stay in.
+        // Staying needs one normal member in these regions if there is one voter now, and three if there are three or
+        // five. At bootstrap there are no voters and so no such members, and the lower bound of 1 makes this false.
         let can_stay = in_voter_regions.len() >= self.voters.len().clamp(1, FAULT_TOLERANT);
 
         self.voters = if can_stay && !self.may_voters_move(down) {
@@ -52,7 +55,8 @@ impl Topology {
         };
     }
 
-    /// Whether the voters have stayed behind in their regions, and can follow the data now.
+    /// Whether the voters should be chosen again: the final voters would be spread over the regions differently than
+    /// the present ones, and nothing holds them back any more.
     pub(super) fn should_voters_move(&self, down: &BTreeSet<NodeId>) -> bool {
         if self.places.is_empty() {
             return false;
@@ -69,7 +73,7 @@ impl Topology {
         regions
     }
 
-    /// Whether no data is moving between regions, and the final voters could take over.
+    /// Whether no data is moving between regions, and a majority of the final voters is up.
     fn may_voters_move(&self, down: &BTreeSet<NodeId>) -> bool {
         // `next` is the layout to which partitions are moving, if any are.
         let is_data_moving = self.next.is_some() && self.partitions().any(|partition| self.changes_regions(partition));
@@ -88,6 +92,9 @@ impl Topology {
     }
 
     /// Picks 1, 3 or 5 of the candidates, one at a time by their [rank](VoterRank). The result is sorted by id.
+    ///
+    /// With three candidates in each of `eu`, `us` and `ap`, the picks are from `eu`, `us`, `ap`, `eu`, `us`. If `us`
+    /// and `ap` have only one each, they are from `eu`, `us`, `ap`, `eu`, `eu`, and the last two are dropped again.
     fn voters_among(&self, candidates: &[&TopologyMember], down: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let mut chosen: Vec<&TopologyMember> = Vec::new();
         for _ in 0..voter_count(candidates.len()) {
@@ -121,8 +128,9 @@ impl Topology {
 
     /// The members among which the final voters are chosen: the normal members of regions that have replica slots.
     fn final_voter_candidates(&self) -> Vec<&TopologyMember> {
-        // With two regions, the first gets all voters, unless it is too small. One region has the majority anyway, and
-        // a split only weakens it: with 3 + 2 voters, a cut link and one failure among the 3 would stop all decisions.
+        // With fewer than three regions, the first gets all voters if it has three normal members. One region has the
+        // majority anyway, and a split only weakens it: with 3 + 2 voters, a cut link and one failure among the 3 would
+        // stop all decisions.
         let in_first_region = Vec::from_iter(self.normal_members_in(self.places.first()));
         if !self.can_survive_loss_of_region() && in_first_region.len() >= FAULT_TOLERANT {
             return in_first_region;

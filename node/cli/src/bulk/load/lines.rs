@@ -1,8 +1,12 @@
-//! Reads and checks the records of a file in any format.
+//! Reads and checks the records of an input file of `rondo load`, in any format.
 //!
-//! [`Lines`] picks the JSON reader or the table reader by the first characters, and checks each record that it returns.
-//! `rondo load` reads a file through it twice, first to check the records and then to send them. The demo uses it too.
-//! The fields of `ReadOptions` are the flags of `rondo load`.
+//! A *record* is one key with its value. Despite its name, [`Lines`] iterates over records, which need not be one per
+//! line. It picks the reader for JSON or for *tables* (CSV and TSV) by the file's first characters, and checks each
+//! record that the reader returns. After an invalid record, reading continues. A `FatalReadError` ends it.
+//!
+//! `rondo load` reads a file twice, first to check the records (`check`) and then to send them. The fields of
+//! `ReadOptions` are its flags: `key` names the columns or fields that form the key, `records` is a JSON Pointer to the
+//! records within a larger document, and `columns` names the columns of a table without a header.
 
 use std::collections::HashSet;
 use std::io::{self, BufRead, Cursor, Read};
@@ -79,7 +83,8 @@ pub(crate) struct Lines {
 
     reader: Reader,
 
-    /// A copy of the start of the file, on which other flags can be tried if the file is rejected.
+    /// A copy of the start of the file, which fills as the reader reads. If the file is rejected, the caller tries
+    /// other flags on this copy, to suggest some that work.
     recording: Recording,
 
     /// The number of records so far, including invalid ones.
@@ -164,7 +169,8 @@ impl Lines {
         reader.first_record.as_deref()
     }
 
-    /// Reads to the end and checks every record. The error names the first line for each cause.
+    /// Reads to the end and checks every record. The totals include expired records, which are also counted in
+    /// `expired`. The error names the first line for each cause.
     pub(crate) fn check(&mut self) -> Result<Totals, Failure> {
         let mut totals = Totals::default();
         let mut bad_lines = BadLines::default();
@@ -204,8 +210,9 @@ impl Lines {
             return false;
         }
 
-        // If the user has chosen the key, a duplicate most likely means that a part of it is missing. The second record
-        // would overwrite the first.
+        // With `--key` or `--records`, the user has said where the keys come from. A duplicate then most likely means
+        // that this choice does not identify a record, as with a last name alone. The second record would overwrite the
+        // first.
         if !self.options.key.is_empty() || self.options.records.is_some() {
             return true;
         }
@@ -214,6 +221,7 @@ impl Lines {
             // JSON records that name their own key may repeat it. But in a Consul export with namespaces, equal keys
             // are different entries, and one would overwrite the other.
             Reader::Json(reader) => reader.has_namespaces,
+            // The rows of a table are expected to have distinct keys.
             Reader::Table(_) | Reader::Stopped { .. } => true,
         }
     }
@@ -321,7 +329,9 @@ impl Reader {
             return Err(FatalReadError { line: 1, what: "--types is only for tables; JSON has its own types".into() });
         }
 
+        // `KeyParts` builds a record's key from the columns or fields that `--key` names.
         let key_parts = KeyParts::new(options).map_err(|what| FatalReadError { line: 1, what })?;
+        // Put the bytes that `read_start` has consumed back in front of the rest.
         let text = Box::new(Cursor::new(start).chain(text));
 
         if !is_table {
@@ -350,7 +360,8 @@ fn is_table(start: &[u8], options: &ReadOptions) -> bool {
         return true;
     }
 
-    // The character after a `[` tells an array from the title of a table, such as `[Draft] Prices`.
+    // JSON begins with `{`, or with a `[` that is followed by `{`, `[`, `]`, `"` or nothing. The `..` is the white
+    // space in between. After any other character, the `[` begins a table with a title such as `[Draft] Prices`.
     let looks_like_json = matches!(start, [b'{' | b'['] | [b'[', .., b'{' | b'[' | b']' | b'"']);
     !looks_like_json
 }

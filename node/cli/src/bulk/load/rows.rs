@@ -1,8 +1,12 @@
-//! Splits a CSV or TSV file into rows of cells.
+//! Splits a CSV or TSV file into rows of cells, and rejects rows with broken quoting.
 //!
-//! The crate `csv` accepts any quoting and rows of any length, so one stray quote would turn the rest of the file into
-//! a single cell. This reader therefore limits the size of a row, and compares the parsed cells with the row's bytes.
-//! It also reads the dialects of cqlsh, Cassandra's shell, which escapes with backslashes.
+//! The crate `csv` does the splitting, but it accepts any quoting and rows of any length. Given `1,"Ann` without a
+//! closing quote, it would return the rest of the file as one cell. So a `RowBuffer` between the file and that crate
+//! limits the size of a row and keeps its raw bytes, with which the parsed cells are then compared.
+//!
+//! cqlsh, Cassandra's shell, writes a CSV that escapes with backslashes, in two *dialects* that `--format` selects. Its
+//! rows are always single lines. For those the crate `csv` only finds the ends of the rows, and
+//! `CqlshDialect::parse_row` gets the cells from the raw bytes.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -98,7 +102,8 @@ impl<R: Read> Rows<R> {
         Self { reader, delimiter, quoting, cqlsh_detector, line: 1, previous_byte: 0 }
     }
 
-    /// Returns a dialect of cqlsh that would explain the backslashes so far, if they were read as ordinary characters.
+    /// Returns a dialect of cqlsh that can parse all rows so far that had a backslash. The file is being read as
+    /// ordinary CSV, so this suggests that the user has forgotten `--format`. `None` if there was no backslash.
     pub(super) fn suspected_dialect(&self) -> Option<CqlshDialect> {
         self.cqlsh_detector.as_ref()?.dialect()
     }
@@ -138,7 +143,8 @@ impl<R: Read> Rows<R> {
     fn checked_cells(&mut self, row: &[u8], csv_cells: ByteRecord) -> Result<StringRecord, &'static str> {
         if let Some(detector) = &mut self.cqlsh_detector {
             detector.observe(row, self.delimiter);
-            // `\"` is typical of cqlsh. Reading it as ordinary CSV could change the value, so the user must choose.
+            // `has_escaped_quote` means that the file so far is valid for cqlsh, and uses `\"` for a quote. If this row
+            // has that pair, cqlsh would mean a quote, but ordinary CSV keeps the backslash. So the user must choose.
             if detector.has_escaped_quote && row.windows(2).any(|pair| pair == b"\\\"") {
                 return Err(ESCAPED_QUOTE);
             }
@@ -165,8 +171,10 @@ impl<R: Read> Rows<R> {
     }
 }
 
-/// Whether each cell that begins with a quote is written as RFC 4180 says. This matches the parsed cells against the
-/// bytes of the row.
+/// Whether each cell that begins with a quote is written as RFC 4180 says.
+///
+/// This walks through the raw bytes of the row, and checks that they are the correct spelling of the parsed cells. For
+/// example, the crate `csv` parses both `"ab"` and `"a"b` as `ab`, but only the first passes.
 fn is_well_quoted(row: &[u8], cells: &ByteRecord) -> bool {
     let mut row = row.iter().copied().peekable();
 

@@ -96,8 +96,10 @@ impl Comparison {
     }
 }
 
-/// Sets the `comparison` of each wanted bucket, and its `failure` if a key cannot be read. With `--diff`, it also
-/// prints the keys that differ.
+/// Sets the `comparison` of each bucket for which `is_wanted` returns true. With `--diff`, it also prints the keys that
+/// differ.
+///
+/// If a key cannot be read, this sets the bucket's `failure`, which leaves that bucket out of the restore.
 pub(super) async fn compare_buckets(
     args: &RestoreArgs,
     selection: &Selection,
@@ -111,11 +113,12 @@ pub(super) async fn compare_buckets(
             continue;
         }
 
-        // If the bucket is empty in the cluster, all saved keys are new, and need not be read. The exceptions are a
-        // conditional policy, which also looks at deleted keys, and `--diff`.
+        // If the bucket is empty in the cluster (`holds_keys` is false), all saved keys are new, and need not be read.
+        // The exceptions are a conditional policy, which also looks at deleted keys, and `--diff`.
         let needs_reads = bucket.holds_keys || bucket.policy.is_conditional() || args.diff;
         if needs_reads {
             bucket.comparison = Some(Comparison::default());
+            // `r_before` is `quorum`, or `None` if the bucket is linearizable before the restore.
             reads.insert(saved_name.clone(), BucketRead { name: bucket.name.clone(), r: bucket.properties.r_before() });
         } else {
             let live_keys = bucket.saved.keys - bucket.saved.expired;
@@ -126,6 +129,9 @@ pub(super) async fn compare_buckets(
     read_each(selection, &reads, nodes, |saved, read| compare_key(args, plan.bucket_of_mut(saved), saved, read)).await
 }
 
+/// Counts the decision for one key, and prints the key for `--diff` unless its bucket is left out of the restore.
+///
+/// `read` is the key's state in the cluster, or the message with which a node has rejected the GET.
 fn compare_key(args: &RestoreArgs, bucket: &mut BucketPlan, saved: &SavedKey, read: ReadResult) -> Result<(), Failure> {
     let decided = read.and_then(|current| {
         let decision = bucket.policy.decide(saved, &current)?;
@@ -181,6 +187,8 @@ pub(super) async fn count_overwrites(selection: &Selection, plan: &mut Plan, nod
 }
 
 /// Returns an R that needs no more replicas than the restore's W, so that the reads work whenever the writes do.
+///
+/// `WriteMode::Eventual` holds that W. The other modes are for linearizable buckets, whose reads take no R.
 fn r_within(write_mode: WriteMode) -> Option<ConsistencyLevel> {
     match write_mode {
         WriteMode::Eventual(ConsistencyLevel::EachQuorum | ConsistencyLevel::All) => Some(ConsistencyLevel::Quorum),
@@ -201,7 +209,8 @@ async fn read_each(
         return Ok(());
     }
 
-    // Each item of this stream is a read that has not started yet.
+    // `selection` yields the saved keys that the flags select. Each item of this stream is the future of one read,
+    // which starts only when `try_buffer_unordered` has room for it.
     let now = Timestamp::now();
     let requests = stream::try_unfold(selection.keys()?, |mut keys| async move {
         while let Some(saved) = keys.next().await? {

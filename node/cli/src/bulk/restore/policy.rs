@@ -1,7 +1,26 @@
 //! Decides whether a restore writes a key, from the key's saved state and its current state in the cluster.
 //!
-//! The *saved* state is that in the backup, or on the disks of removed members. The decision does no I/O. A dry run
-//! only counts the decisions, and a real restore acts on them.
+//! The *saved* state (`SavedKey`) is that in the backup, or on the disks of removed members. The *current* state
+//! (`CurrentKey`) comes from a GET. In both, `versions` holds the key's values: none, one, or several siblings. Each
+//! bucket has a `Policy`, which makes a `Decision` for each key. A dry run only counts the decisions, and a real
+//! restore acts on them. This file does no I/O.
+//!
+//! For example, a backup has a value that was written at 09:00, and the faulty writes were from 10:00 to 11:00:
+//!
+//! ```text
+//! the key in the cluster    Overwrite   Missing    Undo 10:00-11:00
+//! unchanged                 Known       Known      Known
+//! overwritten at 10:30      Replace     Diverged   Replace
+//! overwritten at 11:30      Replace     Diverged   Diverged
+//! deleted at 10:30          Add         Add        Add
+//! deleted at 11:30          Add         Add        Diverged
+//! no trace                  Add         Add        Withheld, or Add with --missing
+//! ```
+//!
+//! The times come from `CurrentKey::last_write`. It is `Unknown` if the cluster has no trace of the key, because it
+//! never had it or has reaped its tombstone. It is `NotReported` if the node's response lacks that information.
+//!
+//! The fourth policy, `Salvage`, brings back writes that the cluster has lost. It compares contexts (vector clocks).
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +34,8 @@ use crate::bulk::backup::arguments::RestoreArgs;
 
 /// Which keys of a bucket a restore writes.
 ///
-/// Every policy but `Overwrite` is *conditional*: each key is read first, and is written only if it is still unchanged.
+/// Every policy but `Overwrite` is *conditional*: each key is read first, and its write has the condition that no
+/// client has changed the key since that read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Policy {
     /// Every key.
@@ -100,17 +120,19 @@ impl Policy {
             return requested;
         }
 
-        // No client has written or deleted a key of this bucket since the loss.
+        // No client has written or deleted a key of this bucket since the loss. So a key that is missing or older than
+        // the saved one is taken to be a result of the loss, and both kinds are restored.
         if is_lost {
             return Self::Salvage(Salvage { replaces_older: true, adds_missing: true });
         }
 
         if !args.disks.is_empty() {
-            // The context of a register (a linearizable key) counts its leaders' rounds. Those start over if a client
-            // writes a lost key again, so a newer value can have a context that looks older.
+            // Old disks never replace the value of a register (a linearizable key). If a register was lost and a client
+            // has written it again, its context has started over, so the newer value can look older (see
+            // `can_be_older`).
             let replaces_older = !properties.is_linearizable();
 
-            // `args.other` is `--as`, which restores into another bucket.
+            // `args.other` is `--as`, which restores into another bucket. Keys are expected to be missing there.
             let adds_missing = args.missing || args.other.is_some();
             return Self::Salvage(Salvage { replaces_older, adds_missing });
         }
@@ -146,8 +168,10 @@ impl Policy {
 
     /// Fails if the policy is `Missing` or `Undo`, and the node has not reported when the key was last written.
     ///
-    /// Such a node does not recognise the requests as part of a restore. So it would not let a client's concurrent
-    /// write win over the restored value either.
+    /// These policies run while clients keep writing, so they rely on the nodes to let a client's concurrent write win
+    /// over a restored value. Nodes do that only for requests that they recognise as part of a restore, and only to
+    /// such requests do they report the time of the last write. So the missing time shows that this protection is
+    /// missing too.
     pub(super) fn check_node_support(&self, current: &CurrentKey) -> Result<(), String> {
         let needs_support = matches!(self, Self::Missing | Self::Undo(_));
         if needs_support && current.last_write == LastWrite::NotReported {
@@ -189,8 +213,9 @@ impl Undo {
             return Decision::Diverged;
         }
 
-        // A sibling that was written after the saved value and before the window is a valid write that the backup
-        // lacks. The restore would replace it together with the faulty sibling.
+        // The backup may lack a valid write. Suppose that the saved value is from 09:00, the window begins at 10:00,
+        // and the key has siblings from 09:30 and 10:30. The restore would replace both, and so lose the write of
+        // 09:30.
         let before_window = saved_us + 1..window_start_us;
         let is_unsaved = |version: &Sibling| before_window.contains(&version.metadata.modified_us);
         if current.versions.len() > 1 && current.versions.iter().any(is_unsaved) {
@@ -218,6 +243,7 @@ impl Salvage {
         let mut context = ContextTokens::peek(&current.context)?;
         context.keep_actors(|actor| actor != NO_VALUE.actor);
 
+        // The time matters only for a register, which has at most one value.
         let modified_us = current.versions.first().map(|version| version.metadata.modified_us);
         let replaces_older = self.replaces_older && can_be_older(&context, modified_us, saved.written_us());
 
@@ -225,6 +251,7 @@ impl Salvage {
         Some(for_this_key.compare_contexts(&saved.context, &context))
     }
 
+    /// Decides by the two contexts. One context *covers* another if it includes all of its writes.
     fn compare_contexts(self, saved: &CausalContext, current: &CausalContext) -> Decision {
         // The cluster has no trace of the key.
         if current.is_empty() {
@@ -241,13 +268,16 @@ impl Salvage {
             return Decision::Replace;
         }
 
+        // The two states are concurrent, or the cluster's looks older but may not be replaced.
         Decision::Diverged
     }
 }
 
-/// Whether a context that looks older than the saved one can be believed.
+/// Whether the cluster's value may be treated as older if the saved context covers its context, `current`.
 ///
-/// In an eventual bucket it always can. For a register, the write times must confirm it, or this could happen:
+/// In an eventual bucket it always may. But the context of a register is a count of *rounds*, the terms of its leaders,
+/// which is stored under the actor `REGISTER` and starts over if the key is lost. So the cluster's value
+/// (`modified_us`) must also be no later than the saved one, or this could happen:
 ///
 /// 1. A counter is saved in round 7. Then it is lost.
 /// 2. The operator writes it again with a higher value. Its rounds start over at 1.

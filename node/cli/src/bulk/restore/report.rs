@@ -1,9 +1,16 @@
-//! Prints the plan of a dry run or the result of a restore, as text or as JSON.
+//! Prints the plan of a dry run (`dry_run`) or the outcome of a restore (`result`), as text or as JSON.
 //!
-//! Both end by checking that everything is restored (`exit.rs`). That check comes before an error of printing, so that
-//! a closed pipe, which exits with 0, cannot hide a failed restore.
+//! A restore writes *saved* keys, from a backup or from old disks. Its `Plan` has an entry for each bucket. A bucket
+//! that cannot be restored is *left out*, and the others are *included*. A *conditional* restore, such as `--missing`,
+//! reads each key from the cluster first and skips some, which a `Comparison` counts by reason.
 //!
-//! *Problems* are failures, and *conflicts* are left for the operator to decide. They have different exit codes.
+//! Both functions end with `exit::check_complete`, which turns two lists of messages into the command's error:
+//!
+//! - *Problems* are failures, such as keys that the nodes rejected. They give exit code 1.
+//! - *Conflicts* are left for the operator to decide. Without a problem, they give exit code 6.
+//!
+//! An error of printing is kept in `printed`, and returned only after that check. A closed pipe exits with 0, so
+//! returning its error at once would hide a failed restore.
 
 use std::time::Duration;
 
@@ -23,6 +30,7 @@ use crate::terminal::output::{Output, bytes, print, print_json, say, table};
 
 /// What a restore has done.
 pub(super) struct RestoreResult {
+    /// The numbers of keys that were written, skipped, expired or refused, with messages about them.
     pub(super) written: WriteTotals,
 
     /// The number of access tokens that were restored.
@@ -31,6 +39,7 @@ pub(super) struct RestoreResult {
     /// A message for each failure that does not concern a key.
     pub(super) problems: Vec<String>,
 
+    /// The number of requests that were sent again.
     pub(super) retries: u64,
     pub(super) took: Duration,
 }
@@ -38,6 +47,7 @@ pub(super) struct RestoreResult {
 /// Prints what the restore would do, and fails if it would not restore everything.
 pub(super) fn dry_run(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let counts = planned_counts(plan);
+    // This fails only with `--key`, if that one key has expired.
     exit::require_live_key(args, plan, counts.expired)?;
 
     warnings::about_unchanged_keys(args, plan, counts);
@@ -45,12 +55,16 @@ pub(super) fn dry_run(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
 
     let mut problems = Vec::new();
     for bucket in plan.included_buckets() {
+        // Predict rejections: compare the largest saved values and numbers of siblings with the limits that the bucket
+        // will have while the keys are written.
         if !bucket.saved.fits(&bucket.properties.during) {
             let name = &bucket.name;
             problems.push(format!("bucket {name} rejects some keys: raise limits.value_bytes or max_siblings"));
         }
     }
 
+    // The conflicts are the skipped keys that may need restoring after all, such as those that the cluster has either
+    // lost or deleted.
     exit::check_complete(plan, problems, exit::undecided_keys(args, counts.skipped))?;
     printed
 }
@@ -62,8 +76,7 @@ fn planned_counts(plan: &Plan) -> KeyCounts {
     for bucket in plan.included_buckets() {
         expired += bucket.saved.expired;
 
-        // Only a conditional restore, such as `--missing`, skips keys: `comparison` counts them by their state in the
-        // cluster. A plain restore also writes the keys that the cluster already has.
+        // Only a conditional restore skips keys. Any other also writes the keys that the cluster already has.
         if bucket.policy.is_conditional()
             && let Some(comparison) = bucket.comparison
         {
@@ -122,10 +135,12 @@ pub(super) fn result(args: &RestoreArgs, plan: &Plan, result: RestoreResult) -> 
     let attempted = written.keys + written.refused;
     let counts = KeyCounts { attempted, expired: written.expired, skipped: written.skipped };
     warnings::about_unchanged_keys(args, plan, counts);
+    // This fails only with `--key`, if that one key has expired.
     exit::require_live_key(args, plan, written.expired)?;
 
     let lacks_keys = !written.is_complete() || plan.has_failed_bucket();
-    // Whether the restored keys contain each transaction in full.
+    // Whether the restored keys contain each transaction in full. If the plan expected that but keys are lacking, this
+    // call also prints a warning.
     let consistency = transactions::final_consistency(plan.transactions, lacks_keys);
     let printed = match args.target.output {
         Output::Table => print(&result_text(args, plan, &result)),
@@ -135,6 +150,8 @@ pub(super) fn result(args: &RestoreArgs, plan: &Plan, result: RestoreResult) -> 
     let mut problems = result.problems;
     problems.extend(write_problems(result.written));
 
+    // The conflicts are the skipped keys that may need restoring after all, and the buckets that still reject clients
+    // because `rondo recover` closed them after a loss of keys.
     let mut conflicts = exit::undecided_keys(args, counts.skipped);
     conflicts.extend(exit::buckets_still_lost(plan));
 
@@ -161,6 +178,10 @@ fn result_text(args: &RestoreArgs, plan: &Plan, result: &RestoreResult) -> Strin
     format!("{keys} ({size}){tokens} from {origin} {verb} restored after {seconds:.1} s{known}{expired}")
 }
 
+/// The result as JSON. Four fields count skipped keys: the cluster already has the saved value (`known`), has another
+/// value or a delete (`diverged`), or has no trace of the key (`withheld`), or the saved value is too recent for
+/// `--undo-from` (`too_late`). `not_in_backup` counts the keys whose writes `--undo-from` cannot undo, because the
+/// backup lacks them.
 fn result_json(plan: &Plan, result: &RestoreResult, consistency: Option<Transactions>) -> Value {
     let written = &result.written;
 
@@ -222,6 +243,8 @@ fn bucket_row(bucket: &BucketPlan) -> Vec<String> {
     vec![name.clone(), saved.keys.to_string(), bytes(saved.bytes), new, replaced, equal, properties_to_set]
 }
 
+/// A bucket as JSON. `lost` is an upper bound for the keys that cannot be read from a damaged backup, and `properties`
+/// has those that the restore changes.
 fn bucket_json(bucket: &BucketPlan) -> Value {
     json!({
         "name": bucket.name,

@@ -1,8 +1,13 @@
 //! Warns if a restore may bring back half of a transaction.
 //!
-//! That can happen even with a consistent backup, which contains each transaction in full or not at all: the restore
-//! may write only some keys of a transaction. Only linearizable buckets, whose keys are called *registers*,
-//! take part in transactions.
+//! Suppose that a transaction moves 10 from the key `a` to the key `b`. A *consistent* backup has both changes or
+//! neither. But a restore of only `a` still splits the transaction, because `b` keeps its present value. So the result
+//! is `Transactions::Whole` only if the saved data is consistent and all of it is restored. Otherwise it is
+//! `MaybeSplit`, or `None` if transactions play no part.
+//!
+//! `predict_consistency` runs before any key is written, and `final_consistency` at the end. Only linearizable buckets,
+//! whose keys are called *registers*, take part in transactions. The saved keys come from a backup or from the disks of
+//! removed members (`Origin`), and the `Selection` is the part of them that the flags ask for.
 
 use rondo_api::backup::Transactions;
 use rondo_backup::BackupBucket;
@@ -13,8 +18,10 @@ use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::backup::has_seen_transactions;
 use crate::terminal::output::say;
 
-/// Returns whether the restored keys will be consistent, or `None` if transactions do not concern them. Prints a
-/// warning if the restore itself may split a transaction. `open.rs` warns about a backup that is itself inconsistent.
+/// Returns whether the restored keys will be consistent, and prints a warning if the restore may split a transaction.
+///
+/// Returns `None` if no registers are restored, or if neither the saved data nor the cluster has seen a transaction. A
+/// backup that is itself inconsistent causes no warning here, because one was printed when it was opened.
 pub(super) async fn predict_consistency(
     args: &RestoreArgs,
     selection: &Selection,
@@ -24,14 +31,16 @@ pub(super) async fn predict_consistency(
         return None;
     }
 
+    // This is `None` if the cluster from which the data was saved had never run a transaction.
     let saved_consistency = match &selection.origin {
         Origin::Backup(backup) => backup.manifest().transactions,
         Origin::Disks(disks) if disks.have_seen_transactions() => Some(Transactions::MaybeSplit),
         Origin::Disks(_) => None,
     };
 
-    // The saved data shows no sign of transactions, so they matter only if the cluster has seen one. A token without
-    // the scope `admin` cannot find that out, and the cluster is then assumed to have seen none.
+    // Even without transactions in the saved data, the restore can undo half of one that the cluster has run since. So
+    // ask the cluster whether it has seen any. If that fails, as for a token without the scope `admin`, assume that it
+    // has not.
     if saved_consistency.is_none() {
         let cluster_has_transactions = has_seen_transactions(&args.target.endpoint).await.unwrap_or_default();
         if !cluster_has_transactions {
@@ -70,7 +79,7 @@ fn cause_of_split(selection: &Selection, plan: &Plan) -> Option<String> {
     }
 
     // A restore never deletes. So if a later transaction has changed one key and created another, only the change is
-    // rolled back.
+    // rolled back. That is possible in any bucket that has keys in the cluster (`holds_keys`).
     for bucket in plan.included_buckets() {
         if restores_registers(bucket) && bucket.holds_keys {
             return Some(format!("bucket {} keeps the keys that were created after the backup", bucket.name));
@@ -80,7 +89,8 @@ fn cause_of_split(selection: &Selection, plan: &Plan) -> Option<String> {
     None
 }
 
-/// Corrects the prediction at the end of a restore, which may have failed to write some keys.
+/// Returns the consistency at the end of a restore. If `Whole` was predicted but some keys could not be written, this
+/// prints a warning and returns `MaybeSplit`.
 pub(super) fn final_consistency(predicted: Option<Transactions>, lacks_keys: bool) -> Option<Transactions> {
     if predicted == Some(Transactions::Whole) && lacks_keys {
         warn("not all keys were written");

@@ -1,5 +1,8 @@
 //! Prints what the operator should know about a restore, although it does not make the restore fail.
 //!
+//! A restore writes *saved* keys, from a backup or from the disks of removed members (`--disks`). Its `Plan` says what
+//! it will do with each bucket, and the *included* buckets are those that it can restore. `say` prints to stderr.
+//!
 //! A *plain* restore overwrites every key. A *conditional* one (`--missing`, `--undo-from`, `--disks`) reads each key
 //! first, and skips some. The *window* is the time whose writes `--undo-from` undoes.
 
@@ -26,6 +29,7 @@ pub(super) struct KeyCounts {
 
 /// Prints the warnings that follow from the plan, before anything is written.
 pub(super) fn about_plan(plan: &Plan) {
+    // There is one message for each damaged file of the backup.
     for message in &plan.damage.files {
         say(message);
     }
@@ -45,6 +49,7 @@ pub(super) fn about_plan(plan: &Plan) {
         ));
     }
 
+    // `rondo backup` refuses a location whose last backup is from another cluster, unless it has `--take-over`.
     if plan.replaces_other_cluster {
         say(
             "the backup is from another cluster; to continue backing up to the same location, run `rondo backup` once \
@@ -56,7 +61,9 @@ pub(super) fn about_plan(plan: &Plan) {
 fn about_bucket(plan: &Plan, bucket: &BucketPlan) {
     let name = &bucket.name;
 
-    // The bucket's properties in the backup, and in the cluster after the restore.
+    // The bucket's properties in the backup, and in the cluster after the restore. They differ if the operator has
+    // configured the bucket in this cluster. `difference_text` shows the differing properties with the values of its
+    // second argument, as in `bucket carts keeps n=5; the backup has n=3`.
     let Properties { saved, after, .. } = &bucket.properties;
     if saved != after {
         let in_cluster = difference_text(saved, after);
@@ -64,8 +71,8 @@ fn about_bucket(plan: &Plan, bucket: &BucketPlan) {
         say(&format!("bucket {name} keeps {in_cluster}; the backup has {in_backup}"));
     }
 
-    // Restored registers (linearizable keys) may be older than values that clients have seen, so fencing numbers could
-    // repeat.
+    // A backup sets registers (linearizable keys) back: a lock may be saved with the fencing number 7 after which
+    // clients got 8 and 9, and would then issue those again. `plan.backup` is `None` with `--disks`.
     let writes_registers = matches!(bucket.write_mode, WriteMode::CreateRegisters | WriteMode::OverwriteRegisters);
     if writes_registers && bucket.saved.keys > 0 && plan.backup.is_some() {
         say(&format!("bucket {name} gets its locks and counters from the backup: raise its fencing numbers"));
@@ -80,7 +87,8 @@ pub(super) fn about_overwrites(plan: &Plan) {
             continue;
         }
 
-        // In the bucket that was backed up, a value that differs has been written since.
+        // In the very bucket that was backed up (the same name in the same cluster), a value that differs must have
+        // been written since the backup.
         let values = if bucket.is_original {
             counted(replaced, "newer value", "newer values")
         } else {
@@ -98,6 +106,7 @@ pub(super) fn about_overwrites(plan: &Plan) {
 pub(super) fn about_unchanged_keys(args: &RestoreArgs, plan: &Plan, counts: KeyCounts) {
     let hint = if args.diff { "" } else { "; --dry-run --diff lists such keys" };
 
+    // The cluster has another value or a delete for these keys, which the restore was not asked to replace.
     if counts.skipped.diverged > 0 {
         let keys = counted(
             counts.skipped.diverged,
@@ -108,6 +117,7 @@ pub(super) fn about_unchanged_keys(args: &RestoreArgs, plan: &Plan, counts: KeyC
         say(&format!("{keys}{why}{hint}"));
     }
 
+    // `--undo-from` has no earlier value for these keys, and a restore never deletes.
     if plan.unsaved_keys > 0 {
         let keys = counted(plan.unsaved_keys, "key is kept that was", "keys are kept that were");
         say(&format!("{keys} written in the window but not found in the backup{hint}"));
@@ -118,6 +128,8 @@ pub(super) fn about_unchanged_keys(args: &RestoreArgs, plan: &Plan, counts: KeyC
         say("expired values are left out; use --bucket with --ttl to restore them with another TTL, or with none");
     }
 
+    // If `--missing` has skipped every key, the keys that the operator is looking for were probably deleted before this
+    // backup. `--at` selects an earlier one.
     let none_was_missing = counts.attempted == 0 && counts.skipped.unwritten() > 0;
     if Policy::requested(args) == Some(Policy::Missing) && none_was_missing {
         say(&format!("no key from {} is missing; for keys that were deleted earlier, add --at", plan.origin));

@@ -1,8 +1,14 @@
-//! Finds out whether a dump or an export lacks records.
+//! Finds out whether a JSON file for `rondo load` lacks records, for example because it was cut off.
 //!
-//! A dump closes with an *end line*, `{"end":true,"count":2}`. A page of another store's export is wrapped in an
-//! *envelope*, such as `{"kvs":[…],"count":2}`. Both say how many records they cover, and whether more follow. The JSON
-//! reader reports them here as it reads. Files can be concatenated, so the counting starts again after each of them.
+//! Two kinds of file say how many records they have, and whether more follow on another page:
+//!
+//! - A *dump* is Rondo's own export. Each of its records has a field `op`, and it closes with an *end line*, such as
+//!   `{"end":true,"count":2}`.
+//! - A page of another store's *export* is wrapped in an *envelope*, such as `{"kvs":[…],"count":2}`.
+//!
+//! The JSON reader reports each record, end line and envelope here, and finally calls `why_incomplete`. Files can be
+//! concatenated, so the counting starts again after each end line or envelope. A file of *plain* records, which belong
+//! to neither kind, gives no evidence and counts as complete.
 
 use rondo_text::counted;
 
@@ -33,11 +39,13 @@ impl Completeness {
         Self { records: 0, dump_lines: 0, wrong_count: None, unfinished }
     }
 
+    /// Counts a record of any kind.
     pub(super) fn count_record(&mut self) {
         self.records += 1;
     }
 
-    /// Notes that a record is a line of a dump, which an end line must follow.
+    /// Notes that a record is a line of a dump, which an end line must follow. The reader also calls `count_record` for
+    /// it.
     pub(super) fn count_dump_line(&mut self) {
         self.dump_lines += 1;
         self.unfinished = Some(NO_END_LINE);
@@ -61,7 +69,8 @@ impl Completeness {
         let dump_lines = std::mem::take(&mut self.dump_lines);
         let Some(count) = stated_count else { return };
 
-        // Plain records may be mixed with the lines of a dump, whose end line does not count them.
+        // Either number may match. If 3 plain records are followed by a dump of 2, `records` is 5, but the end line
+        // rightly counts only the 2 `dump_lines`.
         if count == records || count == dump_lines {
             return;
         }

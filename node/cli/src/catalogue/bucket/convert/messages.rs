@@ -1,6 +1,10 @@
 //! The longer messages of `rondo bucket convert`.
 //!
-//! A plan names a bucket's old and new kind as text, such as `conflict=merge n=3` or `mode=linearizable n=5`.
+//! A conversion changes the N or the *kind* of a bucket that has data: its mode, or the way it resolves conflicts. One
+//! node copies all keys aside, changes the bucket's properties, and writes the keys back in their new form.
+//!
+//! A `ConversionPlan` is a node's forecast of that. Its `from` and `to` give the old and the new kind as text that ends
+//! with the N, such as `conflict=merge n=3` or `mode=linearizable n=5`.
 
 use rondo_api::conversions::{ConversionPlan, RunningConversion};
 use rondo_text::counted;
@@ -57,6 +61,7 @@ pub(super) fn refused_keys(bucket: &str, plan: &ConversionPlan) -> String {
         lines.push(format!("  {:?}: {}", refused.key, refused.reason));
     }
 
+    // `refused_keys` counts all such keys, but `refused` names only some.
     let unnamed = plan.refused_keys.saturating_sub(plan.refused.len() as u64);
     if unnamed > 0 {
         lines.push(format!("  and {unnamed} more"));
