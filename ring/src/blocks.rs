@@ -5,8 +5,15 @@
 //! a *block*. `assign.rs` fills each block as if its region were the whole cluster, so a change in one region moves
 //! nothing in another (invariant R9 in `lib.rs`). A cluster without regions has a single block.
 //!
-//! `places` has the number of replica slots of each region, and is empty in a cluster without regions. `Replicas` is
-//! one row, as indexes into a list of members.
+//! ```text
+//!               block eu       block us
+//! partition 0   e1 e2 e3       u1 u2
+//! partition 1   e4 e1 e2       u3 u1
+//! ```
+//!
+//! In the code, `places` has the number of replica slots of each region, and is empty in a cluster without regions.
+//! `Replicas` is one row, as indexes into a list of members: those of the region within a block, and all members in the
+//! result.
 
 use crate::assign;
 use crate::ids::NodeId;
@@ -47,7 +54,9 @@ pub(crate) fn successor(
     })
 }
 
-/// The blocks of the first `n` replica slots. A slot for which its region has no member does not count.
+/// Gives `n` replica slots to the regions, in their order. A slot for which its region has no member does not count.
+///
+/// With `eu=3 us=2` and `n` = 4, `eu` fills three slots and `us` one. If `eu` has only two members, `us` fills two.
 fn split_into_blocks<'a>(members: &[Member], places: &'a ReplicaSlots, n: usize) -> Vec<Block<'a>> {
     let mut regions = Vec::from_iter(places.iter().map(|(region, count)| (Some(region), usize::from(count))));
     if places.is_empty() {
@@ -112,7 +121,8 @@ impl<'a> Block<'a> {
             for &replica in previous_row {
                 let present_index = present_indexes[usize::from(replica)];
                 let previous_zone = &previous_members[usize::from(replica)].zone;
-                // Keep the replicas of this region, including those that have left. The others belong to other blocks.
+                // Keep a replica that is in this region now, or that was in it and has left (`None`). Any other belongs
+                // to another block.
                 if present_index.is_some() || region_of(previous_zone) == self.region {
                     row.push(present_index);
                 }

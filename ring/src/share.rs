@@ -1,8 +1,19 @@
 //! Computes each member's *share*: the number of partitions of which it should be a replica.
 //!
 //! Shares are proportional to weight, as far as the zones allow. [`ZoneRules`] says how many of a partition's replicas
-//! each zone may have, and [`shares`] divides all replicas within these bounds. `assign.rs` uses both to build a
-//! layout, and `capacity.rs` to predict what a new node would change. Nodes are indexes into the members.
+//! each zone may have, and [`shares`] divides all replicas within these bounds. For example, with 64 partitions and
+//! N=3:
+//!
+//! ```text
+//! member   zone   weight   by weight alone   share
+//! n1       a      1        32                64      each zone must have a replica of every partition
+//! n2       b      1        32                64
+//! n3       c      1        32                16      the 64 of zone c are divided by weight
+//! n4       c      3        96                48
+//! ```
+//!
+//! `assign.rs` uses both to build a layout, and `capacity.rs` to predict what a new node would change. Nodes are
+//! indexes into the members.
 
 use crate::layout::Member;
 use crate::preference::zone_indexes;
@@ -17,10 +28,12 @@ const BISECTION_STEPS: usize = 80;
 /// The allowed sets of replicas: `width` distinct nodes, spread over the zones as evenly as the zone sizes allow
 /// (invariants R1 and R2 in `lib.rs`).
 ///
-/// Give each zone one replica, then a second one, and so on, passing over zones that have no node left. The *level* k
-/// is the number of such rounds that `width` replicas complete. A zone with `size` nodes then holds from min(size, k)
-/// to min(size, k + 1) of a partition's replicas. With `width` or more zones, this means at most one in each. Five
-/// replicas in zones of 1, 2 and 9 nodes have the level 2, and are split 1 + 2 + 2.
+/// Deal the replicas out like cards: give each zone one, then a second one, and so on, passing over zones that have no
+/// node left. The *level* is the number of complete rounds. Each zone has at least what it got in those rounds, and at
+/// most one more if it has another node.
+///
+/// Five replicas in zones of 1, 3 and 9 nodes complete two rounds, and are split 1 + 2 + 2. With six, the last one may
+/// go to either of the larger zones.
 pub(crate) struct ZoneRules {
     width: usize,
     /// The zone of each member.
@@ -111,7 +124,8 @@ impl ZoneRules {
             return false;
         }
 
-        // A zone below its minimum has a slot reserved. Any other zone must leave the reserved slots free.
+        // A zone below its minimum may always take a replica. Any other zone may do so only if enough slots remain to
+        // bring all zones to their minimum.
         in_zone < self.least[zone] || self.reserved_slots(replicas) + replicas.len() < self.width
     }
 
@@ -124,6 +138,7 @@ impl ZoneRules {
         let mut reserved: usize = self.least.iter().sum();
         for (slot, &replica) in replicas.iter().enumerate() {
             let zone = self.zone_of(replica);
+            // Only the first `least[zone]` replicas in a zone fill reserved slots.
             let counts_towards_minimum = self.count_in_zone(&replicas[..slot], zone) < self.least[zone];
             if counts_towards_minimum {
                 reserved -= 1;

@@ -4,10 +4,19 @@
 //!
 //! 1. The *plan*, which has the backup's options and says which *run* (one execution, with a random number) writes it.
 //!    A later run can continue the backup by putting its own number there. The earlier run sees that, and stops.
-//! 2. For each partition, its rows, and then an *index* that lists them. An incremental backup leaves out the rows that
-//!    its *base*, an earlier backup, already has, but still lists them in the index.
+//! 2. For each partition, its rows, and then an *index* that lists them.
 //! 3. The access tokens, and the *manifest*, which lists the files and makes the backup complete (invariant B1 in
 //!    `lib.rs`).
+//!
+//! An incremental backup stores only what its *base*, an earlier backup, lacks:
+//!
+//! ```text
+//! partition   rows in the base   rows now   file of rows   index
+//! 0           a b c              a c d      d              a c d
+//! 1           e f                e f        none           none
+//! ```
+//!
+//! Partition 1 is *shared*: its digest, a hash of all its rows, is unchanged, so the base's files stand for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -169,8 +178,10 @@ impl BackupWriter {
 
     /// Completes the backup (B1). `finished` is the time, RFC 3339.
     ///
-    /// `shared` counts, by bucket, the live values in the partitions that were left out as unchanged. With `None`, all
-    /// partitions must be complete, and releases before format 3 can read the backup.
+    /// `shared` counts, by bucket, the live values in the shared partitions. It is `None` while backups must stay
+    /// readable by releases that do not know sharing (before format 3). All partitions must then be complete.
+    ///
+    /// `transactions` says whether the backup may contain half of a transaction.
     pub async fn finish(
         &self,
         definitions: Definitions,
@@ -220,6 +231,7 @@ impl BackupWriter {
         // restore would create them, and they would look empty.
         manifest.buckets.retain(|name, _| !manifest.gaps.buckets.contains(name));
 
+        // Removes the temporary files that a killed run has left behind.
         self.target.remove_unfinished_files(&self.name);
         self.write_manifest(&manifest).await?;
         Ok(manifest)
@@ -257,8 +269,9 @@ impl BackupWriter {
 
     /// Returns the manifest's format, or a later one if earlier releases would misread the content of the backup.
     fn format_for_content(&self, manifest: &Manifest) -> u32 {
-        // Earlier releases would report a version that a conditional restore wrote as damaged. The base's rows need no
-        // check: a release that cannot read the base cannot read this backup either.
+        // A restore with `--missing` or `--undo-from` marks the versions that it writes, and earlier releases would
+        // report those as damaged. The base's rows need no check: a release that cannot read the base cannot read this
+        // backup either.
         if self.completed.lock().values().any(|partition| partition.summary.has_restored) {
             return manifest::RESTORED_FORMAT;
         }
@@ -268,7 +281,8 @@ impl BackupWriter {
             return manifest::TRANSACTIONS_FORMAT;
         }
 
-        // Earlier releases would report the rows of a grouped bucket as damaged.
+        // Earlier releases would report the rows of a grouped bucket as damaged. Groups came with the same format as
+        // transactions.
         if manifest.buckets.keys().any(|name| KeyGroup::applies_to(name)) {
             return manifest::TRANSACTIONS_FORMAT;
         }
@@ -328,9 +342,12 @@ impl PartitionWriter {
     pub async fn add(&mut self, page: Page) -> Result<(), Error> {
         let summary = &mut self.index.summary;
 
-        // A later backup skips this partition if its digest, the XOR of its pages' digests, is unchanged. Store no
-        // digest if a row shows a committed but unfinished transaction. The later backup would inherit that row unread,
-        // and so would not report that it may contain half of a transaction.
+        // A partition's digest is the XOR of its pages' digests, and a later backup shares the partition if that is
+        // unchanged.
+        //
+        // It must not share a row that shows a committed but unfinished transaction (`has_commit`): it would never read
+        // the row, and so would not report that it may contain half of a transaction. Without a digest, the partition
+        // is read again.
         summary.digest = match (summary.digest, page.digest) {
             (Some(so_far), Some(of_page)) if !page.has_commit => Some(so_far ^ of_page),
             _ => None,
@@ -369,7 +386,7 @@ impl PartitionWriter {
     }
 }
 
-/// Whether an envelope has a version that a conditional restore wrote.
+/// Whether an envelope has a version that is marked as written by a restore.
 fn has_restored_version(envelope: &Bytes) -> bool {
     let Ok(object) = Object::decode(envelope) else { return false };
     object.siblings.iter().any(|version| version.metadata.is_restored)

@@ -14,6 +14,21 @@
 //! | successful compare-and-set from "a" to "b" | `Is` "a" | sets "b" |
 //!
 //! A step is *certain* if it is known to have happened. A `Moment` is a position among all begins and ends of steps.
+//! For example:
+//!
+//! ```text
+//! moment            1   2   3   4   5   6   7   8
+//! write "a"         |---------------------------|
+//! read -> "a"           |-------|
+//! write "b"                 |-------|
+//! read -> "b"                           |---|
+//! ```
+//!
+//! The only step that can see "a" begins at 2, so `write "a"` is *finished* from 2 on. The search can then put it and
+//! its read directly before `write "b"`, and need try no other position.
+//!
+//! If a compare-and-set had replaced "a" by "c", it would be the write's *follower*, and would have to move with it.
+//! The write would then be finished only once the follower and the reads of "c" had begun too.
 
 use std::collections::HashMap;
 
@@ -24,9 +39,9 @@ use crate::step::{Effect, Guard, Moment, State, Step};
 pub(crate) struct Visibility {
     /// The moment from which a write is *finished*, which means that no step that begins later can depend on it.
     ///
-    /// Every step that can see its value must have begun, and no step with a guard may be able to replace the value,
-    /// except for the write's follower (see below). The same must hold for the follower, and so on. Only a certain
-    /// write without a guard can be finished. All other entries are `Moment::MAX`.
+    /// It is the last begin among the write's chain of followers, and the steps that can see a value of that chain. It
+    /// is `Moment::MAX` (never) if some other step with a guard can replace such a value, and for every step that is
+    /// not a certain write without a guard.
     pub(crate) finished_from: Vec<Moment>,
 
     /// The index of the step's *follower*: the step with an effect that must come next in every order. If only this
@@ -146,6 +161,9 @@ impl Observers {
 
     /// Returns the moment by which a step's value is certainly overwritten: the earliest end of a certain step with an
     /// effect that begins after this step has ended.
+    ///
+    /// So the key can have the value only between the step's begin and this moment, and only steps that are open in
+    /// that time can see it.
     fn overwritten_by(&self, step: &Step) -> Moment {
         let first_later = self.overwrites.partition_point(|overwrite| overwrite.begin < step.end);
         self.overwrites.get(first_later).map_or(Moment::MAX, |overwrite| overwrite.earliest_end)
@@ -197,6 +215,7 @@ impl Observers {
     }
 }
 
+/// Builds the table in which `overwritten_by` searches.
 fn overwrites(steps: &[Step]) -> Vec<Overwrite> {
     let mut overwrites = Vec::new();
     for step in steps {
@@ -219,7 +238,8 @@ struct Intervals(Vec<Interval>);
 struct Interval {
     begin: Moment,
 
-    /// The latest end among this step and those that begin before it.
+    /// The latest end among this step and those that begin before it. With it, one binary search shows whether any of
+    /// them is still open at a given moment.
     latest_end: Moment,
 }
 
@@ -236,6 +256,8 @@ impl Intervals {
     }
 
     /// Returns the last begin up to `until`, or `None` if no step is open between `from` and `until`.
+    ///
+    /// That begin may belong to a step that has ended before `from`, which is a safe overestimate.
     fn last_begin(&self, from: Moment, until: Moment) -> Option<Moment> {
         let begun = self.0.partition_point(|interval| interval.begin <= until);
         let last = self.0[..begun].last()?;

@@ -10,11 +10,24 @@
 //!    the new replicas in the third phase, `Filled`.
 //! 3. If an N was lowered, the former replicas *shed* (remove) their rows of the bucket. Then the resize ends.
 //!
-//! The default N is resized in the same way, and takes along the buckets that were created with it.
+//! For example, a bucket goes from N=2 to N=3, and a partition's list is `[a, b, c]`:
 //!
-//! `facts` is what members have reported to the voter that computes the next topology. `facts.factors` has, for each
-//! bucket that may need a resize, the N with which it was created (`before`) and the requested N (`after`). The
-//! topology's own `n` is the N of the layout, which must be enough for every bucket.
+//! ```text
+//! phase      reads ask   writes go to
+//! Old        a b         a b
+//! Filling    a b         a b c          c copies the bucket's rows
+//! Filled     a b c       a b c
+//! New        a b c       a b c
+//! ```
+//!
+//! The bucket's *entry* in the topology is `{before: 2, after: 3}` meanwhile, and stays as `{3, 3}` afterwards. The
+//! default N is resized in the same way, and takes along the buckets that were created with it and have no entry.
+//!
+//! `facts` is the input of the voter that computes the next topology. `facts.factors` has the buckets that may need a
+//! resize. It uses the type [`Replication`] in another sense: `before` is the N with which the bucket was created, and
+//! `after` the requested N.
+//!
+//! The topology's own `n` is the length of the partitions' lists, which must be enough for every bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +52,7 @@ impl From<ReplicationFactor> for Replication {
 }
 
 impl Replication {
-    /// Whether the two differ.
+    /// Whether N is changing.
     pub fn changes(self) -> bool {
         self.before != self.after
     }
@@ -108,12 +121,13 @@ impl Topology {
         self.resize_of(bucket, first).unwrap_or(first.n().into())
     }
 
-    /// The N of a bucket that was ever resized, either by itself or along with the default N.
+    /// The entry that applies to a bucket: its own, or else that of the default N if it follows the default. `None` if
+    /// neither was ever resized.
     pub fn resize_of(&self, bucket: &str, first: FirstN) -> Option<Replication> {
         first.resize_entry(bucket, &self.resizes.buckets)
     }
 
-    /// The N of a bucket that has a resize entry of its own.
+    /// The bucket's own entry. Unlike `resize_of`, this ignores the entry of the default N.
     pub fn resized(&self, bucket: &str) -> Option<Replication> {
         self.resizes.buckets.get(bucket).copied()
     }
@@ -158,17 +172,20 @@ impl Topology {
 
     /// The number of members that must remain when a dead member is removed.
     ///
-    /// If a resize lowers the greatest N, this is the new N. With the old N there could be a deadlock: the removal
-    /// would be refused until the resize ends, and the resize cannot end while a replica is dead.
+    /// This is the layout's N, unless a resize is lowering the greatest N, and then it is the new N.
+    ///
+    /// Say that one of 3 members is dead, and N goes from 3 to 2. With the old N, the removal would be refused until
+    /// the resize ends, but the resize cannot end while a replica is dead.
     pub(super) fn n_after_resize(&self) -> ReplicationFactor {
+        // The entries that need the whole length of the lists, before or after their resize.
         let widest = self.resized_buckets().filter(|(_, n)| n.before.max(n.after) == self.n);
         widest.map(|(_, n)| n.after).max().unwrap_or(self.n)
     }
 
     /// Whether a resize is requested and can begin.
     pub(super) fn is_resize_due(&self, facts: &TopologyFacts) -> bool {
-        // A resize cannot join a move that is under way. It needs each new replica to copy from all old replicas, and
-        // in an ordinary move each copies from only one.
+        // Wait while partitions are moving (`next` is their target layout). A resize cannot join that move: it needs
+        // each new replica to copy from all old replicas, and in an ordinary move each copies from only one.
         if self.next.is_some() || self.is_resizing() {
             return false;
         }
@@ -179,7 +196,8 @@ impl Topology {
     /// The resize entry that a bucket needs, or `None` if it needs no new one. `requested` has the N with which the
     /// bucket was created, and the N that it is to have.
     fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &TopologyFacts) -> Option<Replication> {
-        // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own.
+        // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own. If
+        // it has no entry yet, it is leaving the default now, and the N in force is still that of the default.
         let leaves_default = facts.began_with_default.contains(bucket) && self.resized(bucket).is_none();
         let first = if leaves_default { FirstN::Default(requested.before) } else { FirstN::Own(requested.before) };
         let n_in_force = self.replication(bucket, first).after;
@@ -213,11 +231,14 @@ impl Topology {
         self.resizes.since = self.epoch;
         self.resizes.pending = self.partitions().collect();
         self.n = self.layout_n_for(self.n);
+        // Computes the target layout, which starts the moves.
         self.plan_moves();
     }
 
-    /// Cancels the resize if yet another N has been requested for one of its buckets, and no read has asked the new
-    /// replicas so far.
+    /// Cancels the resize if yet another N has been requested for one of its buckets.
+    ///
+    /// That is possible only while every partition is before `Filled`, so that no read has asked the new replicas.
+    /// Otherwise the resize runs to its end, and another one follows.
     pub(super) fn withdraw_resize(&mut self, facts: &TopologyFacts) {
         let is_outdated = self.resized_buckets().any(|(bucket, n)| {
             n.changes() && facts.factors.get(bucket).is_some_and(|requested| requested.after != n.after)

@@ -7,6 +7,15 @@
 //! - It may contain half of a transaction (B8).
 //! - A *recovery*, in which the cluster gives up on lost nodes and their data, may lie between the two (B7). Recoveries
 //!   therefore divide the backups into *periods*, and each period keeps its own.
+//!
+//! For example, with `--keep 1`:
+//!
+//! ```text
+//! Mon     Tue     | recovery |     Wed     Thu     Fri (lacks a bucket)
+//!         kept                             kept    kept
+//! ```
+//!
+//! Friday's is the last backup, Thursday's the last without gaps, and Tuesday's the last of its period.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +73,8 @@ impl StoredBackups {
     pub(crate) fn expendable(&self, keep: usize, now: Timestamp) -> Vec<BackupName> {
         let Some(latest) = self.latest() else { return Vec::new() };
 
-        // An incomplete backup is abandoned only once a complete one has followed, and it is too old to be continued.
+        // An incomplete backup may still finish if no complete one has followed it, or if it is recent enough to be
+        // continued. Names sort by the time at which the backups began.
         let may_finish = |name: &BackupName| *name > latest.name || is_recent(name, now);
 
         // A backup's *base* is the one that it builds on. An incomplete backup that may finish still needs its base,
@@ -115,6 +125,9 @@ impl StoredBackups {
 }
 
 /// Returns the backups that a period keeps. The period and the result are ordered newest first.
+///
+/// These are the last `keep` backups of each quality (any, with all buckets, without gaps), and the last one that is
+/// known to have only whole transactions.
 fn kept_in_period<'a>(period: &[&'a Manifest], keep: usize) -> Vec<&'a Manifest> {
     let newest_first = || period.iter().copied();
 

@@ -1,6 +1,7 @@
 //! `rondo watch`: prints the writes to a bucket as they happen, or runs a command for each.
 //!
 //! The client library keeps the stream open across node failures, and saves the watch's position in the `--state` file.
+//! It saves an event's position when the next event is asked for, so an event whose command has failed is not lost.
 
 use std::io::{IsTerminal, stdout};
 use std::num::ParseIntError;
@@ -98,7 +99,8 @@ enum ExecOutcome {
 
 /// Parses `--after`, which consists of numbers separated by dashes.
 ///
-/// It is an event's `id`, or its `resume`: a position that repeats fewer events, and is sent while a replica is down.
+/// It is an event's `id`, or its `resume`. Events have the latter while a replica is down, and a watch that starts
+/// there repeats fewer events than one that starts at the `id`.
 fn parse_position(text: &str) -> Result<String, ParseIntError> {
     let mut numbers = Vec::new();
     for part in text.split('-') {
@@ -215,8 +217,10 @@ async fn run_command(line: &str, client: &Client, args: &WatchArgs, event: &Even
     let mut value = Bytes::new();
     if event.kind == EventKind::Put {
         // The read may reach replicas that lack this write. The command would then get the old value, and no later
-        // event would correct that. So `not_before` requires at least the event's version. This is done only with a
-        // change feed, whose writes are sure to be on most replicas. Otherwise, the default version requires nothing.
+        // event would correct that. So `not_before` makes the read fail unless it finds at least the event's version.
+        //
+        // That is required only with a change feed, whose writes are sure to be on most replicas. `Version::default()`
+        // requires nothing.
         let is_from_change_feed = id.len() >= FEED_ID_DIGITS;
         let oldest_version = if is_from_change_feed { event.version.clone() } else { Version::default() };
 

@@ -3,9 +3,16 @@
 //! It chooses the bucket's properties, the policy that decides which keys are written, and the W of the writes. If the
 //! bucket cannot safely take the saved keys, it records a *conflict*, and the restore leaves the bucket out.
 //!
-//! *Saved* means in the backup. The type `Bucket` holds a bucket's properties, and the plan has them for `before`,
-//! `during` and `after` the restore. `Policy::requested` is `Some` for `--missing` and `--undo-from`, which restore
-//! only some keys while clients keep writing.
+//! *Saved* means in the backup. The type `Bucket` holds a bucket's properties, and the plan has three sets of them. For
+//! example, if a bucket with a rate limit is restored into a new cluster:
+//!
+//! - `before` is the cluster's defaults.
+//! - `during` is the saved properties without the limit, which would slow the restore down.
+//! - `after` is the saved properties.
+//!
+//! A plain restore overwrites every key. A *requested policy* (`Policy::requested`) restores only some keys, while
+//! clients keep writing: `--missing` those that have no value, and `--undo-from` those that were changed in a window of
+//! time.
 
 use std::num::NonZeroU64;
 
@@ -91,8 +98,10 @@ impl<'a> BucketPlanner<'a> {
         })
     }
 
-    /// Completes the plan of a bucket. So far it has its `name`, the statistics of its `saved` keys, and `is_original`:
-    /// whether this is the very bucket that was backed up, with the same name in the same cluster.
+    /// Completes the plan of a bucket.
+    ///
+    /// The caller has set only its `name`, the statistics of its `saved` keys, and `is_original`: whether this is the
+    /// very bucket that was backed up, with the same name in the same cluster.
     pub(super) async fn plan(
         &self,
         bucket: &mut BucketPlan,
@@ -107,6 +116,8 @@ impl<'a> BucketPlanner<'a> {
         }
 
         bucket.holds_keys = current.holds_keys;
+        // A bucket that has not been configured here gets the saved properties. Any other keeps its own, unless it must
+        // become linearizable.
         bucket.properties = Properties::choose(saved_properties, current.properties, &self.defaults);
 
         // A bucket must be empty to become linearizable, or to start holding documents.
@@ -126,9 +137,11 @@ impl<'a> BucketPlanner<'a> {
         Ok(())
     }
 
-    /// Keeps the properties of a bucket that is in use, and lifts limits that would hinder the restore.
+    /// Revises the chosen properties: a bucket that is in use keeps its own, and limits that would hinder the restore
+    /// are lifted.
     fn adjust_properties(&self, bucket: &mut BucketPlan, needs_mode_change: bool) {
-        // `--missing` and `--undo-from` are meant for buckets that clients go on using.
+        // `--missing` and `--undo-from` are meant for buckets that clients go on using. So assume clients if the bucket
+        // holds keys, or is the original one and still of the right kind.
         let is_in_use = bucket.holds_keys || (bucket.is_original && !needs_mode_change);
         let has_clients = Policy::requested(self.args).is_some() && is_in_use;
 
@@ -137,6 +150,7 @@ impl<'a> BucketPlanner<'a> {
             bucket.properties.keep_unchanged();
         } else if has_clients {
             // Such a restore keeps what was written after the backup, so it keeps later changes of the properties too.
+            // Unlike `keep_unchanged`, this puts back any limits that an interrupted restore has left lifted.
             bucket.properties.keep_own();
         }
 
@@ -157,6 +171,8 @@ impl<'a> BucketPlanner<'a> {
             return Ok(());
         }
 
+        // These policies need to know when each key was last written. Nodes report that from release 0.5.0 on, to a
+        // client with the admin scope. One read shows whether they do.
         let read = CurrentKey::read(self.nodes, &bucket.name, PROBE_KEY, bucket.properties.r_before()).await?;
         let probe = read.map_err(Failure::Failed)?;
         bucket.policy.check_node_support(&probe).map_err(Failure::Failed)
@@ -175,7 +191,7 @@ impl<'a> BucketPlanner<'a> {
             None => properties.w,
         };
 
-        // This cluster may be smaller than the one that was backed up.
+        // This cluster may be smaller than the one that was backed up. A W that it cannot reach becomes `all`.
         let replicas = self.member_count.min(properties.n.get().into());
         match w {
             ConsistencyLevel::Count(count) if usize::from(count) > replicas => {

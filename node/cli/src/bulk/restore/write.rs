@@ -5,6 +5,15 @@
 //!
 //! `in_batches` spreads the keys over *lanes*, each of which sends one batch at a time. A batch has one *line* per
 //! write. The *saved* versions of a key are those in the backup.
+//!
+//! A key with siblings takes extra writes. To replace `x` by the saved siblings `a` and `b`:
+//!
+//! ```text
+//! write                                  the key then holds
+//! a, replacing everything                a
+//! a, with the first write's context      a (written again)
+//! b, with the same context               a, b
+//! ```
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -94,10 +103,13 @@ impl WriteTotals {
             return;
         }
 
+        // `Known` means that the cluster has the saved value. `Add` and `Replace` are never skipped.
         let why = match decision {
             Decision::Known | Decision::Add | Decision::Replace => return,
             Decision::Diverged => "has changed",
+            // The key has no value, but the operator has not asked for such keys with `--missing`.
             Decision::Withheld => "is missing",
+            // The saved value is not from before `--undo-from`, so it may be the very write to undo.
             Decision::TooLate => "was saved too late",
         };
         if self.skipped_messages.len() < MESSAGES_MAX {
@@ -145,7 +157,7 @@ impl Writer<'_> {
                 continue;
             }
 
-            // The cluster has the key already, so it counts as restored.
+            // Planning has found that the cluster has all saved keys of this bucket, so the key counts as restored.
             if bucket.write_mode == WriteMode::NothingToWrite {
                 let is_live = saved.is_live(Timestamp::now());
                 let outcome = if is_live { Outcome::Stored(Version::default()) } else { Outcome::Expired };
