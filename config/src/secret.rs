@@ -4,9 +4,18 @@
 //! with `next` or `previous` adds a second one. A node always proves the first secret, and accepts both. To *prove* a
 //! secret is to show another node that this one knows it.
 //!
-//! An editor on Windows may add a byte order mark or CRLF line endings to one node's copy of the file, and the nodes
-//! must still accept each other. So each secret also has a *normalised* form without those additions. (Line endings
-//! matter because a secret can have several lines.)
+//! An editor on Windows may add a byte order mark or CRLF line endings to one node's copy of the file. (Line endings
+//! matter because a secret can have several lines.) The nodes must still work together, so a secret has several forms.
+//! Suppose that Ann's node has `SECRET`, and Bob's has the same with a byte order mark, `<BOM>SECRET`:
+//!
+//! | method | used for | on Ann's node | on Bob's node |
+//! |---|---|---|---|
+//! | `as_bytes` | the secret as written | `SECRET` | `<BOM>SECRET` |
+//! | `all` | handshakes between nodes | `SECRET` | both forms |
+//! | `spellings` | checking contexts and access tokens | both forms | both forms |
+//!
+//! `all` adds the *normalised* form, without the editor's additions, so the two nodes have a secret in common.
+//! `spellings` also adds the edited forms, because a client may bring Ann's node a context that Bob's has signed.
 
 use std::fmt::{self, Write as _};
 use std::fs::{DirBuilder, File};
@@ -101,6 +110,7 @@ impl ClusterSecret {
         };
         let first = trim_and_check_length(first, path)?;
 
+        // The normalised forms come from `decoded`, so that they are the same whatever the file's encoding.
         let normalised = decoded.as_deref().map(normalised_secrets).unwrap_or_default();
         Ok(Self { first, second, normalised })
     }

@@ -1,8 +1,17 @@
 //! Checks that backups are intact, and removes old ones only if those that stay are intact (invariant B4 in `lib.rs`).
 //!
-//! A check compares files with the sizes and checksums in the backup's manifest, so it needs no private key. The
-//! *ledger*, a file beside the backups, records what earlier runs have checked. It divides each file into *slices*,
-//! so that a run can read a part of a large file again.
+//! A backup's *manifest* lists its files with their sizes and checksums. A check compares the files with that, so it
+//! needs no private key. The *catalogue* here is the list of stored backups with their manifests.
+//!
+//! Reading all earlier backups in every run would cost too much. So the *ledger*, a file beside the backups, records
+//! what earlier runs have checked. With `Depth::Recent`:
+//!
+//! 1. The first run reads a whole file, and records a checksum for each *slice* of it, a range of bytes.
+//! 2. Each later run reads only the slices that the ledger says are *due*: those that have gone unchecked for longest,
+//!    about 1/40 of the data.
+//!
+//! Damage is a finding here, and not a failure. `damage.note(result)?` records a damaged or missing file and gives
+//! `None`, gives `Some` for a success, and returns any other error, such as a network failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,11 +118,13 @@ impl Verifier {
             self.ledger = Ledger::read(&self.target).await?;
         }
 
-        // Some stores go on listing the directories of removed backups, each of which would cost requests. Such a
-        // directory has no files, and therefore no fingerprint.
+        // A backup's *fingerprint* is a hash of its files' names, sizes and times. Some S3 servers go on listing the
+        // directories of removed backups, each of which would cost requests. Such a directory has no files, and
+        // therefore no fingerprint.
         let fingerprints = self.target.fingerprints(&listing).await?;
         listing.backups.retain(|name| fingerprints.contains_key(name));
 
+        // Earlier checks do not count for a backup whose files have changed since.
         self.ledger.keep_unchanged(&fingerprints);
         let catalogue = StoredBackups::read_with_ledger(self.target.clone(), listing, &self.ledger).await?;
         self.ledger.add_new_backups(&catalogue, &fingerprints);
@@ -139,6 +150,7 @@ impl Verifier {
         depth: Depth,
     ) -> Result<Vec<String>, Error> {
         let mut damage = Damage::default();
+        // The backup and those that it builds on. The chain is empty if one of their manifests is damaged.
         let chain = damage.note(catalogue.chain(name))?.unwrap_or_default();
 
         for manifest in chain {
@@ -153,6 +165,7 @@ impl Verifier {
             damage.files.extend_from_slice(&self.damaged_files[&key]);
         }
 
+        // A full check can find damage in a file that the ledger lists as recently intact.
         if depth == Depth::Content && !damage.files.is_empty() {
             self.discard_ledger().await;
         }
@@ -174,6 +187,7 @@ impl Verifier {
     /// Reads a backup's own files as far as the depth requires, and records in the ledger what is intact.
     async fn check_content(&mut self, manifest: &Manifest, depth: Depth) -> Result<Damage, Error> {
         let name = &manifest.name;
+        // A slice is as large as the share of the data that one run reads again.
         let slice_bytes = ledger::share_bytes(manifest);
         let now = Timestamp::now();
         let due_checks = |position| match depth {
@@ -223,8 +237,10 @@ impl Verifier {
 
     /// Removes the backups before the last `keep` intact ones, except those that are still needed.
     ///
-    /// `catalogue` decides which backups are kept, and which are *expendable*. If any is expendable but the newest
-    /// backup is damaged, this fails and removes nothing.
+    /// `catalogue.expendable` lists the backups that can go if `keep` are to stay. With the backups 1 to 5 and `keep` =
+    /// 2, these are 1 to 3, unless a later one builds on them. If 4 turns out to be damaged, 3 stays in its place.
+    ///
+    /// If any backup is expendable but the newest is damaged, this fails and removes nothing.
     pub async fn prune(&mut self, catalogue: &StoredBackups, mut keep: usize) -> Result<Pruned, Error> {
         let now = Timestamp::now();
         let mut warnings = warn_of_unreadable(catalogue);
@@ -269,12 +285,13 @@ fn warn_of_unreadable(catalogue: &StoredBackups) -> Vec<String> {
 
 /// Returns warnings that explain why backups stay although they are not among the last `keep`.
 fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> {
-    // In a *recovery*, the cluster gives up on lost nodes and their data. So each period between two recoveries keeps
-    // backups of its own. Periods and backups are ordered newest first.
+    // In a *recovery*, the cluster gives up on lost nodes and their data, which only earlier backups may still have. So
+    // each period between two recoveries keeps backups of its own. Periods and backups are ordered newest first.
     let mut periods = catalogue.kept_by_period(keep).into_iter();
     let since_recovery = periods.next().unwrap_or_default();
     let before_recovery: Vec<_> = periods.flatten().collect();
 
+    // A period keeps more than `keep` backups if the latest ones have a flaw. There are two kinds of flaw.
     let has_gaps = since_recovery.iter().take(keep).any(|manifest| !manifest.gaps.is_empty());
     let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
 

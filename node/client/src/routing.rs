@@ -1,8 +1,13 @@
 //! Finds the replicas of a key, so that a request need not be forwarded (Dynamo, SOSP 2007, section 6.4).
 //!
-//! The *routing table* is the client's copy of the ring. Any node accepts any request, so a stale table costs only a
-//! hop. A request that finds the table old starts a refresh in the background, and never waits for it. An idle client
-//! sends nothing.
+//! A client is configured with *endpoints*, the addresses of some nodes or of a proxy. From one of them it reads the
+//! *routing table*, its copy of the ring with the addresses of all members:
+//!
+//! 1. The first request finds no table. It starts a refresh in the background, and goes to an endpoint.
+//! 2. Later requests look up their key's replicas, and go straight to them.
+//! 3. A request that finds the table 10 s old starts the next refresh. It never waits for it.
+//!
+//! Any node accepts any request, so a stale table costs only a hop. An idle client sends nothing.
 
 mod endpoints;
 mod member;
@@ -26,7 +31,8 @@ const TABLE_AGE_MAX: Duration = Duration::from_secs(10);
 /// When requests go straight to the replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Routing {
-    /// The default. An endpoint that is not a member may be a proxy, which must not be bypassed.
+    /// The default: only if every endpoint is the address of a member. Any other endpoint may be a proxy, which must
+    /// not be bypassed.
     IfEndpointsAreMembers,
 
     Always,
@@ -87,7 +93,8 @@ impl Router {
         table.usable_replicas(usize::from(partition.0))
     }
 
-    /// Returns some members that are known to respond, for a request that has no replica.
+    /// Returns some members that are known to respond, for a request without known replicas. If that request is slow, a
+    /// second attempt (a *hedge*) can go to one of them.
     pub(crate) fn spares(&self) -> Vec<Arc<Member>> {
         if !can_spawn_tasks() {
             return Vec::new();
@@ -132,6 +139,7 @@ async fn refresh(client: Client, old: Option<Arc<RoutingTable>>) {
 
     let Some(router) = &client.shared.router else { return };
     let endpoints = &client.shared.endpoints;
+    // `include` returns whether all endpoints are among the members' addresses.
     let may_route = router.routing == Routing::Always || router.known_members.include(endpoints, &ring.addresses).await;
 
     if may_route {
@@ -178,6 +186,7 @@ impl RoutingTable {
 
         let mut members = Vec::with_capacity(ring.addresses.len());
         for address in &ring.addresses {
+            // `beside` makes an endpoint for this address, with the scheme of `scheme_source`.
             let endpoint = address.as_ref().and_then(|address| scheme_source.beside(address));
             members.push(endpoint.and_then(member_at));
         }
@@ -185,6 +194,8 @@ impl RoutingTable {
         Some(Self { partitions, replicas, members })
     }
 
+    /// The replicas of a partition that can get requests now. For a member that cannot, `is_usable` also starts a check
+    /// in the background if one is due.
     fn usable_replicas(&self, partition: usize) -> Vec<Arc<Member>> {
         let members = self.replicas[partition].iter().filter_map(|&replica| self.members.get(replica)?.as_ref());
         members.filter(|member| member.is_usable()).cloned().collect()

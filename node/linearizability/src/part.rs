@@ -1,11 +1,23 @@
 //! Cuts out a smaller or simpler *part* of a key's history, as the input of a search for a linearizable order.
 //!
-//! `contradiction.rs` searches parts to narrow down a violation. A part is never stricter than its history: if the
-//! history is *possible*, that is, if its steps have a valid order, then so is the part. A part without such an order
-//! therefore proves a violation.
+//! When a long history has no valid order, the checker searches parts of it, to show a person just the few operations
+//! that contradict each other. For that, a part must never be stricter than its history: if the history has a valid
+//! order, so must the part. A part without one then proves a violation.
 //!
 //! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
-//! *effect*. A *certain* step must happen, and an *optional* one need not.
+//! *effect*. A read of 5 has the guard `Is(5)` and the effect `Keep`. A plain write of 5 has `Anything` and `Set(5)`. A
+//! *certain* step must happen between its `begin` and its `end`, and an *optional* one need not happen at all.
+//!
+//! ```text
+//!                from                until
+//!  [write 1]      |                    |        omitted, but the key can start as 1
+//!           [write 2]                  |        optional: it may have happened earlier
+//!                 |  [read 1] [read 2] |        certain
+//!                 |                [read 3]     omitted: an optional read has no effect
+//! ```
+//!
+//! Besides such values, a part can start as `State::Absent`, or as `State::Unseen`, which stands for all values that
+//! its guards do not name.
 
 use std::collections::HashSet;
 
@@ -25,8 +37,8 @@ impl Part {
         Self { steps, initial_states: vec![State::Absent] }
     }
 
-    /// Returns this part without its broad guards ("exists" and "is not"), which makes it much easier to search.
-    /// Returns `None` if it has no such guards.
+    /// Returns this part without its *broad* guards, `Exists` and `IsNot`, which accept every state but one. That makes
+    /// it much easier to search. Returns `None` if it has no such guards.
     pub(crate) fn simplified(&self) -> Option<Self> {
         if !self.steps.iter().any(Step::has_broad_guard) {
             return None;
@@ -47,7 +59,8 @@ impl Part {
                 continue;
             }
 
-            // A step that reaches beyond the part may have happened outside it.
+            // A step that reaches beyond the part may have happened outside it, so it becomes optional. `into_optional`
+            // returns `None` for a step without an effect.
             if step.begin < from || step.end > until {
                 steps.extend(step.into_optional());
             } else {
@@ -77,12 +90,17 @@ fn without_broad_guard(step: &Step) -> Option<Step> {
     }
 }
 
-/// Returns the states that the key can have after the `earlier` steps, as far as the `later` steps can tell them apart.
+/// Returns the initial states of a part: those that the key can have after the `earlier` steps, as far as the part's
+/// own steps (`later`) can tell them apart.
+///
+/// This ignores the order of the earlier steps, and takes any value that one of them writes as possible. Too many
+/// states only make the part less strict.
 fn states_after(earlier: &[Step], later: &[Step]) -> Vec<State> {
     let written: HashSet<State> = earlier.iter().filter_map(Step::written_state).collect();
+    // `Add` is an addition whose sum is unknown. One that has returned its sum is a `Set`.
     let has_unknown_sums = earlier.iter().chain(later).any(|step| matches!(step.effect, Effect::Add(_)));
 
-    // `Unseen` stands for every value that no later guard names.
+    // A value needs a state of its own only if a later guard names it. `Unseen` stands for all others.
     let mut states = vec![State::Absent, State::Unseen];
     for step in later {
         let (Guard::Is(named) | Guard::IsNot(named)) = step.guard else { continue };
@@ -94,9 +112,14 @@ fn states_after(earlier: &[Step], later: &[Step]) -> Vec<State> {
         }
     }
 
-    // Suppose that the key has 4, which no guard names, and a later `add 1` without a response leads to a read of 5.
-    // Starting at 5 covers that, as if the addition had come before the part. But a compare-and-set on 5 that was
-    // refused before the addition needs the 4. So with broad guards, every written number is a possible start.
+    // With additions, a number can matter although no guard names it:
+    //
+    // 1. Before the part, 4 is written.
+    // 2. In the part, a compare-and-set on 5 is refused. Its guard is `IsNot(5)`.
+    // 3. Then comes `add 1` without a response, and a read of 5.
+    //
+    // Without step 2, the part could start at 5 and leave out the addition. With it, only a start at 4 is valid. So if
+    // there are broad guards, every written number is a possible start.
     if has_unknown_sums && later.iter().any(Step::has_broad_guard) {
         states.extend(written.into_iter().filter(|state| state.number().is_some()));
     }
@@ -106,7 +129,8 @@ fn states_after(earlier: &[Step], later: &[Step]) -> Vec<State> {
     states
 }
 
-/// Removes each optional step that writes a state that no guard of the part accepts, because no order needs it.
+/// Removes the optional writes that no step can have seen, such as a write of 7 if the only guards are `Is(1)` and
+/// `Is(2)`. No valid order needs them, and they would slow down the search.
 fn drop_unseen_optional_steps(steps: &mut Vec<Step>) {
     let mut required_states = HashSet::new();
     let mut other_guards = HashSet::new();

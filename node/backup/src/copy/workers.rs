@@ -1,9 +1,20 @@
 //! Copies the rows of a backup's partitions from the cluster, several partitions at a time.
 //!
-//! Each partition of the backup covers one or more of the cluster's, and each of those arrives in *pages* of rows. An
-//! incremental backup builds on an earlier one, its *base*, which saves work in two ways:
-//! - A partition that has not changed is *shared* with the base, and not copied at all.
-//! - In a changed partition, the base's *index* lists the rows that are already *known*. Replicas send only their ids.
+//! A backup has partitions of its own, each of which covers one or more of the cluster's. Each of those arrives in
+//! *pages* of rows. An incremental backup builds on an earlier one, its *base*. A backup can also continue an
+//! interrupted run of itself. So a partition is in one of these states:
+//!
+//! | the partition is | what a worker does |
+//! |---|---|
+//! | completed by an interrupted run | keeps that copy |
+//! | unchanged since the base | copies nothing: the partition is *shared* with the base |
+//! | changed since the base | sends the ids of the base's rows (`known`), which replicas then need not send in full |
+//! | without a base | copies all rows |
+//!
+//! The ids come from the base's *index*, a file for each partition that lists its rows and counts their values.
+//!
+//! The keys of linearizable buckets are read from a *snapshot* that the members hold, so that the backup has no half of
+//! a transaction. If the cluster loses the snapshot, the backup continues with the current rows.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +38,7 @@ const SNAPSHOT_LOST: &str = "continuing without the snapshot of the linearizable
 
 /// The state that the workers of one backup have in common.
 pub(super) struct Workers<'a> {
+    /// Has checked the base. Used here only to forget those checks if the base turns out to be damaged.
     pub(super) verifier: &'a Verifier,
 
     /// For each of the cluster's partitions, a replica that has caught up, and the digest of its rows.
@@ -41,22 +53,25 @@ pub(super) struct Workers<'a> {
     /// The partitions that no worker has begun.
     pub(super) queue: Mutex<Vec<u16>>,
 
-    /// The partitions that no interrupted run of this backup has completed, sorted.
+    /// The partitions that this backup still lacks, sorted. That is all of them, unless it continues an interrupted
+    /// run.
     pub(super) missing: Vec<u16>,
 
     pub(super) throttle: Mutex<Throttle>,
 
-    /// The live values in the shared partitions, by bucket. This starts as the base's totals, and each partition that
-    /// is not shared is subtracted. So the indexes of shared partitions need not be read.
+    /// The number and size of the values in the shared partitions, by bucket, for the backup's totals. This starts as
+    /// the base's totals, and each partition that is not shared is subtracted. So the indexes of shared partitions need
+    /// not be read.
     pub(super) shared_counts: &'a Mutex<BTreeMap<String, LiveCount>>,
 
     pub(super) page_flags: &'a PageFlags,
 }
 
-/// What the pages have shown about transactions.
+/// What the pages have shown about transactions. At the end, this helps to decide whether the backup may contain half
+/// of one.
 #[derive(Default)]
 pub(super) struct PageFlags {
-    /// Whether a page had the committed primary intent of a transaction.
+    /// Whether a page had a row of a transaction that was committed, but not yet finished on all its keys.
     pub(super) has_commit: AtomicBool,
 
     /// Whether a page was requested from the snapshot, but did not come from it.
@@ -84,6 +99,7 @@ impl Workers<'_> {
 
         let mut known = Vec::new();
         if let Some(base) = self.base {
+            // The partition is shared.
             if is_missing && self.survey.is_unchanged(base, partition) {
                 return Ok(());
             }
@@ -155,6 +171,7 @@ impl Workers<'_> {
             next_request = request_after(&page);
 
             for live in page.buckets.values() {
+                // Report the progress.
                 pages.source.copied(*live);
             }
             self.page_flags.has_commit.fetch_or(page.has_commit, Ordering::Relaxed);
@@ -184,7 +201,8 @@ impl Workers<'_> {
         }
     }
 
-    /// Pauses a worker that has copied `bytes` since `began`.
+    /// Pauses a worker that has copied `bytes` since `began`, to limit the load on the cluster. With a rate limit, the
+    /// pause depends on the bytes. Without one, it depends on how long the work took, so it applies to 0 bytes too.
     async fn pause(&self, bytes: u64, began: Instant) {
         let pause = self.throttle.lock().pause(bytes, began, Instant::now());
         tokio::time::sleep(pause).await;

@@ -1,10 +1,22 @@
 //! Sends many operations in few requests to `POST /v1/batch`.
 //!
 //! Each operation is a *line* of JSON, and gets its own result. A [`Slot`] holds a line and its result so far. The line
-//! is *open* until it has a final result, and a retry sends only the open lines.
+//! is *open* while it has no result, or only a temporary failure. A retry sends only the open lines. To *close* a line
+//! is to stop retrying it, so that its last failure becomes its result.
 //!
 //! Operations on one key must keep their order, even if one of them is retried. So they go into separate requests, each
-//! of which is finished before the next begins. A key is identified here by its `token`, its hash on the ring.
+//! of which is finished before the next begins. For the batch `put a`, `put b`, `delete a`:
+//!
+//! ```text
+//! request 1:         put a, put b          a succeeds, b fails for now
+//! retry of 1:        placeholder, put b    b succeeds
+//! request 2:         delete a
+//! ```
+//!
+//! A key is identified here by its `token`, its hash on the ring. A *hedge* is a second attempt that is sent beside a
+//! slow one, which `request.may_overlap` allows. An *addition* increments a counter, and so must not be applied twice.
+//! Nodes recognise its retry by a *receipt*, a key's record of a recent write, but clusters of early releases keep
+//! none.
 
 mod slot;
 
@@ -40,7 +52,7 @@ pub(super) struct WrittenLine {
     /// Whether the node has marked the result as that of an earlier attempt.
     pub(super) is_replayed: bool,
 
-    /// Whether this call has retried the write, or *hedged* it: sent a second attempt beside a slow one.
+    /// Whether this call has retried or hedged the write.
     pub(super) was_resent: bool,
 }
 
@@ -48,8 +60,7 @@ pub(super) struct WrittenLine {
 struct PreparedRequest {
     request: Request,
 
-    /// Whether it demands a cluster that keeps *receipts*, a key's records of its recent writes. Only such a cluster
-    /// recognises the retry of an addition.
+    /// Whether the request is marked so that a cluster without receipts rejects it.
     requires_receipts: bool,
 }
 
@@ -144,6 +155,7 @@ impl Client {
 
         for mut request_slots in requests {
             if let Err(error) = self.send_with_retries(&mut request_slots, headers, &mut has_results).await {
+                // Keep the latest error, but do not lose the fact that an earlier request may have been applied.
                 let earlier_maybe_applied = failure.as_ref().is_some_and(Error::maybe_applied);
                 failure = Some(error.or_maybe_applied(earlier_maybe_applied));
             }
@@ -171,6 +183,7 @@ impl Client {
         headers: &BatchHeaders,
         has_results: &mut bool,
     ) -> Result<()> {
+        // `Attempts` tracks the nodes to try and the time limit. It takes only the properties of this first request.
         // `attempt` sends one request. `failed` moves on to the next node, or gives up with an error.
         let mut attempts = Attempts::new(self, &build_request(slots, headers));
 
@@ -198,6 +211,7 @@ impl Client {
 
                 Err(error) => {
                     fail_open_lines(slots, &error);
+                    // Marks the error as `maybe_applied` if it leaves the outcome of a write unknown.
                     error.infer_outcome(request.is_write)
                 }
             };
@@ -220,13 +234,14 @@ impl Client {
         }
     }
 
-    /// Builds the request for the next attempt, so that no addition can count twice (K2).
+    /// Builds the request for the next attempt, so that no addition can count twice. This may close lines.
     fn prepare_request(&self, slots: &mut [&mut Slot], headers: &BatchHeaders) -> PreparedRequest {
         let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
         if !has_additions {
             return PreparedRequest { request: build_request(slots, headers), requires_receipts: false };
         }
 
+        // `None` if the client has learnt that the cluster has no receipts.
         if let Some(request) = self.requiring_receipts(&build_request(slots, headers)) {
             return PreparedRequest { request, requires_receipts: true };
         }
@@ -252,7 +267,7 @@ fn count_open(slots: &[&mut Slot]) -> usize {
 }
 
 /// Closes each line that is followed by a finished line on the same key, because its retry would reverse their order.
-/// This can happen only in a batch that is not split into requests.
+/// This can happen only in a batch with the caller's own idempotency key, which is not split into requests.
 fn give_up_overtaken(slots: &mut [&mut Slot]) {
     let mut finished_keys = HashSet::new();
 
@@ -333,8 +348,11 @@ fn build_request(slots: &[&mut Slot], headers: &BatchHeaders) -> Request {
     request.with_headers(headers).body(body)
 }
 
-/// Tells the open lines whether they were sent more than once, and whether the attempt that lost a race between a
-/// request and its hedge may have applied them.
+/// Records in the open lines whether they were sent more than once, and what the loser of a hedge may have done.
+///
+/// Of a request and its hedge, only the winner's response is used. If the loser may have written too, `loser_in_doubt`
+/// has an error that says so. The lines get it first, so that a failure in the winner's response still counts as
+/// possibly applied.
 fn record_duplicate_attempts(slots: &mut [&mut Slot], attempts: &Attempts) {
     for slot in slots.iter_mut().filter(|slot| slot.is_open) {
         slot.was_resent = attempts.has_resent();
@@ -345,7 +363,7 @@ fn record_duplicate_attempts(slots: &mut [&mut Slot], attempts: &Attempts) {
     }
 }
 
-/// Gives each open line the error of the whole request.
+/// Gives each open line the error of the whole request. The lines stay open only if the error is temporary.
 fn fail_open_lines(slots: &mut [&mut Slot], error: &Error) {
     for slot in slots.iter_mut().filter(|slot| slot.is_open) {
         slot.record(Err(error.clone()), None);

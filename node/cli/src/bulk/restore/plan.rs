@@ -1,10 +1,17 @@
 //! The plan of a restore: what it is going to do with each bucket, and with the access tokens.
 //!
-//! Planning changes nothing. It reads all selected keys once, to count them and to find damage. Then `planner.rs` looks
-//! at each bucket in the cluster. A bucket that cannot be restored is *left out*, and the others are still restored.
+//! Planning changes nothing. `Plan::make` takes these steps:
+//!
+//! 1. It reads all selected keys once, to count them and to find damaged files.
+//! 2. It plans the access tokens.
+//! 3. For each bucket, `BucketPlanner` looks at the bucket in the cluster, and fills in how to write it.
+//! 4. It compares the saved keys with the cluster's, for a dry run and where registers may be in use.
+//!
+//! A bucket that cannot be restored is *left out*, and the others are still restored.
 //!
 //! *Saved* means in the backup, or on the disks of removed members (`--disks`). A *register* is a key of a linearizable
-//! bucket, such as a lock or a counter. Setting one back can break its clients, so registers get extra checks here.
+//! bucket, such as a lock or a counter. Setting one back can break its clients: a counter would hand out the same
+//! numbers again. So a bucket whose registers would change is left out, unless the operator allows the change.
 
 use std::collections::BTreeMap;
 
@@ -48,10 +55,12 @@ pub(super) struct Plan {
     /// Whether all of another cluster's backup is restored, as after the loss of that cluster.
     pub(super) replaces_other_cluster: bool,
 
-    /// Whether the restored keys will contain each transaction in full. `None` if transactions do not concern them.
+    /// Whether the restored keys will contain each transaction in full. `None` if transactions do not concern them. It
+    /// is filled in after `make`.
     pub(super) transactions: Option<Transactions>,
 
-    /// The number of keys that were written in the window of `--undo-from`, and that the backup lacks.
+    /// With `--undo-from`, which undoes the writes of a period: the number of keys that were written in that period,
+    /// and that the backup lacks.
     pub(super) unsaved_keys: u64,
 }
 
@@ -145,6 +154,8 @@ impl Plan {
         plan.replaces_other_cluster = is_other_cluster && args.bucket.is_none() && selection.has_whole_buckets();
 
         let endpoints = &args.target.endpoint;
+        // Tokens are restored only with `--tokens`. When a whole cluster is replaced without that flag, `leave_out`
+        // lists the saved tokens that this cluster lacks, for a warning.
         plan.tokens = match selection.backup() {
             Some(backup) if args.tokens => TokenPlan::make(backup, endpoints, &mut plan.damage).await?,
             Some(backup) if plan.replaces_other_cluster => TokenPlan::leave_out(backup, endpoints).await,
@@ -219,7 +230,8 @@ impl Plan {
             // `args.other` is `--as`.
             let name = args.other.as_ref().unwrap_or(saved_name).clone();
 
-            // `lost` starts at the number of keys in the backup's manifest, and falls by one for each key that is read.
+            // `lost` counts down. It starts at the number of keys in the backup's manifest, and falls by one for each
+            // key that is read. If the manifest says 1,000 and only 990 can be read, up to 10 are lost.
             let saved = SavedStats { lost: saved_bucket.live.keys, ..SavedStats::default() };
             plan.buckets.insert(saved_name.clone(), BucketPlan { name, saved, ..BucketPlan::default() });
         }
@@ -240,7 +252,8 @@ impl Plan {
         plan.damage = keys.into_damage();
         plan.damage.files.extend_from_slice(&selection.damage.files);
 
-        // What remains in `lost` is no loss if no partition is damaged, or if the selection has skipped keys.
+        // Keys also go unread if flags such as `--prefix` skip them. So the rest of the countdown means a loss only if
+        // a partition is damaged and whole buckets were selected. Otherwise, clear it.
         if plan.damage.partitions.is_empty() || !selection.has_whole_buckets() {
             for bucket in plan.buckets.values_mut() {
                 bucket.saved.lost = 0;
@@ -319,8 +332,10 @@ impl BucketPlan {
         self.holds_keys || is_original_in_use
     }
 
-    /// Leaves the bucket out if the restore would change registers that clients may be using.
+    /// Leaves the bucket out if the restore would change registers that clients may be using. If the cluster already
+    /// has all saved values, sets the mode to `NothingToWrite` instead.
     fn protect_live_registers(&mut self, args: &RestoreArgs) {
+        // `new` keys have no value in the cluster, and `replaced` keys have another one.
         let Comparison { new, replaced, .. } = self.comparison.expect("invariant: live registers were compared");
 
         if new + replaced == 0 {
@@ -351,7 +366,8 @@ impl SavedStats {
             self.expired += 1;
         }
 
-        // Only a key that was still live when the backup ended is certain to be included in the manifest's count.
+        // Count down `lost`, but only for a key that had not expired when the backup ended. Only such a key is certain
+        // to be included in the manifest's count.
         if saved.is_live(backup_finished) {
             self.lost = self.lost.saturating_sub(1);
         }

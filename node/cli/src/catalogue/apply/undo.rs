@@ -1,7 +1,16 @@
-//! `rondo apply --undo`: rolls back from a later file of declarations to an earlier one.
+//! `rondo apply EARLIER --undo LATER`: rolls back from a later file of declarations to an earlier one.
 //!
-//! Applying the earlier file is not enough, because the properties that only the later file sets would stay. So this
-//! module adds their defaults to the earlier declarations. It also removes the tokens that a rollback must not create.
+//! A file declares properties of buckets, and access tokens. Applying it leaves alone whatever it does not mention, so
+//! applying the earlier file again is not enough:
+//!
+//! ```text
+//! earlier file:     carts: { w: 2 }
+//! later file:       carts: { w: 3, ttl: 60 }
+//! to be applied:    carts: { w: 2, ttl: null }
+//! ```
+//!
+//! So `plan` adds such resets to the earlier declarations, which the caller then applies as usual. It also takes out
+//! the declarations of tokens that a rollback must not create. It only reads from the cluster.
 
 use std::path::Path;
 
@@ -25,6 +34,7 @@ pub(super) async fn plan(
     endpoints: &[Endpoint],
 ) -> Result<(), Failure> {
     if !later.buckets.is_empty() {
+        // The properties that the buckets have in the cluster now, and the cluster's defaults.
         let buckets = Buckets::read(endpoints).await?;
 
         for (name, later_properties) in later.buckets {
@@ -37,6 +47,7 @@ pub(super) async fn plan(
         }
     }
 
+    // A token that only the later file creates stays in the cluster. Tell the user so.
     for (name, token) in &later.tokens {
         if !token.revoked && !earlier.tokens.contains_key(name) {
             say(&format!("token {name} is kept, because revoking it could not be undone"));
@@ -58,6 +69,7 @@ async fn skip_missing_tokens(earlier: &mut Declarations, file: &Path, endpoints:
     let existing = definitions(endpoints).await?.tokens.unwrap_or_default();
 
     earlier.tokens.retain(|name, token| {
+        // `token_file` holds the token's secret. Its path is relative to the directory of `file`.
         let lacks_file = token.token_file.as_ref().is_some_and(|path| !file.with_file_name(path).exists());
         let is_in_cluster = existing.iter().any(|existing| existing.name == *name);
 
@@ -79,8 +91,8 @@ async fn skip_missing_tokens(earlier: &mut Declarations, file: &Path, endpoints:
 
 /// Adds to `earlier` the default of each property that only `later` sets.
 ///
-/// For example, if `later` adds `ttl: 60`, `earlier` gets `ttl: null`. Only properties that differ from their default
-/// in the cluster (`current`) are reset, because the cluster may have refused the later declaration.
+/// `current` are the bucket's properties in the cluster. A property that has its default there needs no reset, as when
+/// the cluster has refused the later declaration.
 fn add_resets(bucket: &str, earlier: &mut Properties, later: &Properties, current: &Properties, defaults: &Properties) {
     for (property, value) in current {
         if defaults.get(property) == Some(value) {
@@ -114,6 +126,7 @@ fn add_resets(bucket: &str, earlier: &mut Properties, later: &Properties, curren
             continue;
         }
 
+        // A property that `defaults` does not list is turned off: with false if it is a flag, and otherwise with null.
         let default = match defaults.get(property) {
             Some(default) => default.clone(),
             None if value.is_boolean() => false.into(),

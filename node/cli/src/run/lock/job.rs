@@ -1,7 +1,15 @@
 //! Supervises the command of `rondo lock`, from its start until no process of its group is left.
 //!
-//! The job forwards signals and the terminal to the command. It reports each renewal of the lock to the *guard*, a
-//! second process that kills the command before the lock expires even if this process is stopped.
+//! The command must not outlive the lock. It runs in a process group of its own, whose first process is the *leader*:
+//!
+//! 1. `wait_for_leader` waits until the leader ends, or until the lock is safe for no more than the *grace* period.
+//! 2. `supervise` then sends the group SIGTERM, and SIGKILL when the grace period or the lock ends.
+//!
+//! Meanwhile each `tick` forwards signals to the group, and reports renewals of the lock to the *guard*. That is a
+//! second process, which kills the group before the lock expires even if this process is stopped.
+//!
+//! Only the terminal's foreground group can read from it, and gets its Ctrl-C. So if the command needs the terminal,
+//! this process *lends* it: it makes the command's group the foreground group, as a shell does.
 
 use std::io;
 use std::process::Command;
@@ -27,7 +35,8 @@ pub(super) enum JobEnd {
     /// The command has ended, with the exit code that a shell would report.
     Exited(u8),
 
-    /// Ctrl-C has ended the command. The scope says whether to pass SIGINT on to this process or to its whole group.
+    /// Ctrl-C has ended the command. The caller passes SIGINT on, so that a script that runs `rondo lock` stops too.
+    /// The scope says whether to send it to this process only, or to this process's own group.
     Interrupted(InterruptScope),
 
     /// The command was ended because the lock was about to expire.
@@ -64,6 +73,7 @@ impl Job {
         rondo_platform::adopt_orphans();
 
         let signals = Signals::catch()?;
+        // Makes the command start a new process group, and report that to the guard before its program runs.
         guard.attach(&mut command, deadline)?;
 
         let group = ProcessGroup { leader: Pid::from_child(&command.spawn()?) };
@@ -119,8 +129,8 @@ impl Job {
         }
     }
 
-    /// Reports a renewal to the guard, puts the command in the terminal's foreground if it needs that (`lend`), and
-    /// waits briefly for a signal to forward.
+    /// Reports a renewal to the guard, lends the terminal if the command needs it, and waits briefly for a signal to
+    /// forward.
     async fn tick(&mut self, held_until: Instant) {
         if held_until > self.deadline {
             self.deadline = held_until;
@@ -145,6 +155,8 @@ impl Job {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             if let Some(signal) = status.stopping_signal() {
                 if let Some(terminal) = &mut self.terminal {
+                    // Notes that the command needs the terminal if it was stopped for using it. Undoes a Ctrl-Z,
+                    // because a stopped command would hold the lock indefinitely.
                     terminal.on_stop(signal);
                 }
             } else if pid == self.group.leader {
@@ -164,12 +176,13 @@ impl Job {
         if signal == libc::SIGINT
             && let Some(terminal) = &self.terminal
         {
-            // This process has received the Ctrl-C, and forwarded it.
+            // This process has received the Ctrl-C, and forwarded it. The rest of its group has received it too.
             if self.was_interrupted {
                 return JobEnd::Interrupted(InterruptScope::Process);
             }
 
-            // The command had the terminal, so the Ctrl-C reached only the command's group.
+            // The command had the terminal, so the Ctrl-C reached only the command's group. This process's group, with
+            // the calling script, still needs it.
             if terminal.is_lent() {
                 return JobEnd::Interrupted(InterruptScope::Group);
             }

@@ -1,8 +1,17 @@
 //! Takes, renews and releases a distributed lock, for `Client::lock`.
 //!
 //! The lock is a key with a TTL. Every write of it is conditional: the first requires that the key has no value, and
-//! each later one requires the ETag of the write before. The lock is *safe* until the TTL could have expired on any
-//! node, and is renewed well before that. With a TTL of 30 s, it is safe for 28 s, and is renewed every 7 s.
+//! each later one requires the ETag of the write before. Taking the lock needs three writes:
+//!
+//! 1. Create the key. If it exists, another client has the lock.
+//! 2. Increment the lock's counter, a separate key. The sum is the fencing number.
+//! 3. Write the key again, to confirm that this client had the lock all through step 2.
+//!
+//! The lock is *safe* until the TTL could have expired on any node, and is renewed well before that. With a TTL of 30
+//! s, it is safe for 28 s, and is renewed every 7 s. A background task does that, and keeps the *holder* informed: the
+//! application, which has the `Lock` handle.
+//!
+//! In this file, `error.may_pass()` means that a failure is temporary, so that a later attempt may succeed.
 
 use std::time::{Duration, Instant};
 
@@ -79,11 +88,12 @@ impl Lease {
     }
 
     async fn try_acquire(&mut self, waiter: &mut Waiter) -> Result<()> {
-        // The bucket is not checked again in each poll while others are ahead in the queue.
+        // Check the bucket, unless the last poll has found other waiters ahead. That saves a request in each poll.
         if !waiter.is_behind() {
             self.check_bucket().await?;
         }
 
+        // This polls the queue. Only the first waiter may try to take the lock.
         if !waiter.is_first().await? {
             let why = format!("another process holds the lock {:?}, or is waiting for it", self.options.name);
             return Err(Error::new(ErrorKind::Locked, why));
@@ -98,8 +108,13 @@ impl Lease {
         self.fence = self.next_fencing_number().await?;
         self.taken_at = Some(Instant::now());
 
-        // The lock may have expired before the increment above. Another client could then have taken it, and drawn a
-        // lower number than this client's. In that case this second write fails, so the higher number is never used.
+        // The second write protects the order of the fencing numbers:
+        //
+        // 1. Ann creates the key, and stalls until it has expired.
+        // 2. Bob takes the lock, and draws the number 7.
+        // 3. Ann continues, and draws 8, which would outrank Bob although he holds the lock.
+        //
+        // Ann's second write then fails, because the key has changed, so she never uses the 8.
         let until = self.write_lock().await?;
         self.until.send_replace(until);
         Ok(())
@@ -122,7 +137,8 @@ impl Lease {
     async fn next_fencing_number(&self) -> Result<u64> {
         let counter = format!("{FENCES}{}", self.options.name);
 
-        // A skipped number does no harm, so this addition can be sent more than once even if it may then count twice.
+        // A *hedge* is a second attempt beside a slow first one. The increment may then count twice, but a skipped
+        // number does no harm.
         let request = Request::object(Method::POST, &self.options.bucket, &counter).query("add", Some("1"));
         let request = request.allowing_hedge();
 
@@ -131,7 +147,8 @@ impl Lease {
 
     /// Renews the lock until its holder drops or abandons it. Fails as soon as the lock is lost.
     ///
-    /// A renewal that has begun is always completed, because the release needs its ETag.
+    /// A message on `stopped` abandons the lock, which is left to expire. Dropping the sender releases it. A renewal
+    /// that has begun is always completed, because the release needs its ETag.
     pub(super) async fn renew_until_stopped(mut self, mut stopped: oneshot::Receiver<()>) -> Result<()> {
         let mut pause = self.time_to_renewal();
 
@@ -177,6 +194,7 @@ impl Lease {
             // The lock is still safe, and the next renewal may succeed.
             Err(error) if error.may_pass() => {}
             Err(_) => {
+                // The failure is permanent, so the lock counts as lost from now on.
                 self.until.send_replace(Instant::now());
             }
         }
@@ -230,7 +248,8 @@ impl Lease {
         safe_for.saturating_sub(self.renewal_margin())
     }
 
-    /// Returns a client whose timeout is so short that a request can fail over to another node while the lock is safe.
+    /// Returns the client for the lock's requests. Its timeout is at most the time for which the lock is still safe
+    /// when a renewal begins, so that a request can fail over to another node before the lock is lost.
     pub(super) fn client(&self) -> Client {
         let client = &self.options.client;
         let timeout = client.settings.time_limit.duration().min(self.renewal_margin());

@@ -6,13 +6,22 @@
 //! The waiters poll three kinds of keys in the lock's bucket:
 //!
 //! - The *queue* has the ids of the waiters, one in each line. It is replaced with a conditional write.
-//! - Each waiter renews a short-lived key of its own, its *heartbeat*. A waiter without one is removed by the next in
-//!   line. The heartbeats of dead waiters expire side by side, so many of them hold up a queue no longer than one does.
 //! - The [*tickets*](super::tickets) are a second list of ids. A distant waiter can lose the race to write the queue
-//!   again and again. So a waiter first appends a ticket, which needs no condition. Waiters with only a ticket stand
-//!   behind the queue. A waiter that adds itself to the queue also adds the ticket holders before it.
+//!   again and again. So a waiter first secures its place by appending a ticket, which needs no condition. Tickets
+//!   alone would not do, because clients of release 0.3.0 know only the queue.
+//! - Each waiter renews a short-lived key of its own, its *heartbeat*. A waiter without one is dead, and is removed by
+//!   the next in line.
 //!
-//! Tickets alone would not do, because clients of release 0.3.0 know only the queue.
+//! The order is that of the queue, followed by the waiters that have only a ticket. Here is a poll by Dan, after Cy has
+//! died:
+//!
+//! ```text
+//! before:   queue: Ann           tickets: Ann Bob Cy Dan
+//! after:    queue: Ann Bob Dan   tickets: Ann Bob Dan
+//! ```
+//!
+//! Dan finds no heartbeat of Cy, but one of Bob, and looks no further. So two waiters are ahead of him. He removes Cy's
+//! ticket, and writes the queue with himself and those before him.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -25,7 +34,8 @@ use super::tickets::{Tickets, parse_ticket_ids};
 use crate::attempts::random_id;
 use crate::{Client, Entry, ErrorKind, Result, Version};
 
-// The counter of a lock is `fences/NAME`, and no lock's name begins with `fences/`. So no counter has these prefixes.
+// These keys must not collide with a lock (`NAME`) or with its counter of fencing numbers (`fences/NAME`). No lock's
+// name may begin with `fences/`, so neither can begin with `fences/fences/`.
 const QUEUES: &str = "fences/fences/queues/";
 const TICKETS: &str = "fences/fences/ticket/";
 const HEARTBEATS: &str = "fences/fences/waiters/";
@@ -107,7 +117,9 @@ impl Waiter {
         self.ahead > 0
     }
 
-    /// Joins the queue after a failed attempt to take the lock.
+    /// Begins to wait after a failed attempt to take the lock: starts the heartbeat, and appends a ticket. The next
+    /// poll adds this client to the queue. If the lock is free but another waiter is ahead, this may do nothing, and
+    /// the caller just polls on.
     pub(super) async fn join(&mut self) {
         if self.is_waiting {
             return;
@@ -138,7 +150,8 @@ impl Waiter {
         !lock.values.is_empty() || *first_seen != lock.version
     }
 
-    /// The time until the next poll. It is short near the head of a queue that moves.
+    /// The time until the next poll. It is short near the head of a queue that moves: 30 ms with two waiters ahead, but
+    /// 250 ms once the queue has stood still for 2 s.
     pub(super) fn poll_interval(&self) -> Duration {
         let by_standstill = self.moved_at.elapsed() / POLLS_PER_STANDSTILL;
         let by_position = POLL_INTERVAL_MIN * (self.ahead as u32 + 1);
@@ -153,6 +166,7 @@ impl Waiter {
         }
         self.is_waiting = false;
 
+        // With `is_waiting` false, the poll takes this client out of the queue and the tickets.
         let leaving = async {
             self.client.delete(&self.bucket, &heartbeat_key(&self.id)).await?;
             self.poll().await
@@ -181,6 +195,7 @@ impl Waiter {
         let ahead = self.count_through_last_living(&waiters[..position]).await?;
 
         let belongs_in_queue = self.is_waiting && ahead < WAITERS_MAX;
+        // This client is in neither list, for example because it was taken for dead. It goes to the end.
         if belongs_in_queue && position == waiters.len() {
             self.tickets.append(&self.id).await;
         }

@@ -24,7 +24,8 @@ pub(super) struct Header {
     pub(super) has_spaces_after_delimiters: bool,
 
     /// The number of columns before the first one that has a name in the file. pandas and R write their *index*, a
-    /// label for each row, there. The loader may give these columns a name in `names`.
+    /// label for each row, there: the header `,name,price` has one. The loader may give these columns a name in
+    /// `names`.
     pub(super) leading_unnamed: usize,
 
     /// The unnamed column that only numbers the rows, and is not stored.
@@ -50,7 +51,16 @@ impl Header {
         self.named().any(|name| is_word(name, wanted))
     }
 
-    /// Returns the column whose cell is the value, or `None` if the value is the whole row.
+    /// Returns the column whose cell is the value, or `None` if the value is the whole row, as a JSON object.
+    /// `key_columns` are the columns that make up the key: those of `--key`, or by default the column `key`.
+    ///
+    /// | columns | flags | the value is |
+    /// |---|---|---|
+    /// | any | `--value price` | the cell in `price` |
+    /// | `key,name,price` | none | the whole row |
+    /// | `key,value` | none | the cell in `value` |
+    /// | `key,value,unit` | `--key key` | the whole row |
+    /// | `key,value,unit` | none | unclear, so this is an error |
     pub(super) fn value_column(&self, key_columns: &[usize], options: &ReadOptions) -> Result<Option<usize>, String> {
         if let Some(name) = &options.value {
             return index_of(self.names.iter(), name).map(Some);
@@ -85,7 +95,8 @@ impl Header {
         Ok(None)
     }
 
-    /// Rejects a leading space that could belong either to its cell or to the delimiter before it.
+    /// Rejects a leading space that could belong either to its cell or to the delimiter before it. Under the header
+    /// `key, value`, the row `a, b` may mean the value `b` with or without a space. `--trim` settles that.
     pub(super) fn check_spaces(&self, cells: &StringRecord, options: &ReadOptions) -> Result<(), &'static str> {
         if !self.has_spaces_after_delimiters {
             return Ok(());
