@@ -129,11 +129,9 @@ class Tab:
             found = Axe().run(self.page, options={"resultTypes": ["violations"], **options})
             assert found.violations_count == 0, f"{name}, {scheme}: {found.generate_report()}"
 
-    def picture(self, name, scheme="light"):
-        self.page.emulate_media(color_scheme=scheme)
+    def picture(self, name):
         self.page.evaluate("document.querySelector('#message').replaceChildren()")
         self.page.screenshot(path=f"{IMAGES}/{name}.png")
-        self.page.emulate_media(color_scheme="light")
 
 
 def file_of(route):

@@ -47,7 +47,6 @@ def indexes(tab: Tab, cluster: Cluster) -> None:
         expect(tab.page.get_by_role("dialog").get_by_role("alert")).to_contain_text("unseen")
     tab.confirm("Cancel")
     tab.check_access("indexes")
-    tab.picture("indexes")
     tab.click("Drop unseen")
     tab.confirm("Drop")
     expect(names).to_have_text(["status"])
@@ -108,7 +107,6 @@ def defaults(tab: Tab, cluster: Cluster) -> None:
     ]:
         expect(rows.filter(has_text=row)).to_have_count(1)
     tab.check_access("what a reset changes")
-    tab.picture("defaults")
     set_properties(cluster, "events", ttl=60)
     tab.click("Restore")
     tab.shows("changed while this dialog was open")

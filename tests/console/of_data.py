@@ -180,11 +180,9 @@ def siblings(tab, cluster):
     tab.click("Reload")
     tab.shows("This key has 2 siblings")
     tab.check_access("a conflict")
-    tab.picture("conflict")
     tab.click("Merge")
     tab.click("Use as common ancestor")
     tab.check_access("a merge")
-    tab.picture("merge")
     tab.confirm("Save merged value")
     assert cluster.get("/v1/kv/carts/ada") == CART | {"items": {"apples": 6, "coffee": 1}, "delivery": "Saturday"}
 
@@ -236,7 +234,6 @@ def folders(tab, cluster):
     names.nth(1).click()
     expect(names).to_have_text(["01/", "notes"])
     tab.check_access("folders")
-    tab.picture("folders")
     tab.visit("home")
     tab.page.locator(".conflicts").get_by_role("link", name="archive").click()
     expect(names).to_have_text(["2026/01/b"])

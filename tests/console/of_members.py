@@ -89,7 +89,6 @@ def weight(tab, cluster):
     tab.field("New weight").fill("2")
     tab.shows("partition replicas would move")
     tab.check_access("a plan")
-    tab.picture("plan")
     assert cluster.member("n1")["weight"] == 1
     tab.confirm("Confirm")
     eventually("the new weight", lambda: cluster.member("n1")["weight"] == 2)
@@ -110,13 +109,11 @@ def failure(tab, cluster):
     tab.visit("home")
     tab.shows(re.compile(r"\d+ of \d+ partitions copied"))
     tab.check_access("a degraded cluster")
-    tab.picture("degraded", "dark")
     check_whole_banner(tab)
     tab.visit("ring")
     traveller = tab.page.locator(".traveller").first
     first = traveller.bounding_box()
     eventually("a partition to travel", lambda: traveller.bounding_box() != first, 10)
-    tab.picture("moving", "dark")
     tab.visit("nodes")
     change(tab, "Stay n5", "move")
     expect(row(tab, "n5")).not_to_contain_text("leaving")

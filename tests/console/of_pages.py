@@ -86,8 +86,6 @@ def tradeoffs(tab, cluster):
     expect(tab.page.locator(".waits [aria-current]").last).to_contain_text(re.compile(r"W = 1p50 [\d.]+ ms"))
     slide("Age", 1)
     tab.check_access("trade-offs")
-    tab.page.evaluate("scrollTo(0, 0)")
-    tab.picture("tradeoffs")
     slide("W", 3)
     slide("N", 2)
     expect(tab.page.locator(".waits li")).to_have_count(4)
@@ -181,7 +179,6 @@ def live_numbers(tab, cluster):
             expect(tab.page.get_by_role("row", name="Drain n2")).to_contain_text(part)
         expect(tab.page.locator(".heat td.measured")).to_have_count(5 * 4)
         tab.check_access("nodes")
-        tab.picture("nodes", "dark")
 
 
 def backup_progress(tab, cluster):
@@ -267,4 +264,3 @@ def narrow_screen(tab, _):
         assert tab.page.evaluate("document.documentElement.scrollWidth") <= NARROW["width"], address
         if address == "home":
             tab.check_access("a narrow screen")
-            tab.picture("narrow", "dark")

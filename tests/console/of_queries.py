@@ -41,7 +41,6 @@ def columns(tab: Tab, cluster: Cluster) -> None:
     expect(column(3)).to_have_text(["–", "12345678901234567890", '"7"', "–"])
     expect(column(4)).to_have_text(["–", '"a", "b"', "–", "–"])
     tab.check_access("columns")
-    tab.picture("columns")
     tab.page.get_by_role("link", name="old/").click()
     expect(column(2)).to_have_text(["Eve"])
     tab.field("Show fields as columns").fill("")
@@ -80,7 +79,6 @@ def queries(tab: Tab, cluster: Cluster) -> None:
     expect(keys).to_have_text(["01", "02", "03", "04"])
     expect(tab.page.locator("td:last-child")).to_have_text(["in 7 d", "never"] * 2)
     tab.check_access("a query")
-    tab.picture("query")
     tab.page.get_by_role("link", name="1 key").click()
     expect(keys).to_have_text(["long"])
 

@@ -19,11 +19,20 @@ fn every_check_has_an_alert() {
     };
     let checks = names(&metrics);
     assert!(!checks.is_empty() && names(&rules).iter().all(|name| checks.contains(name)), "{checks:?}");
-    for check in checks {
-        let row = page.lines().find(|line| line.starts_with(&format!("| `{check}` |")));
-        let row = row.unwrap_or_else(|| panic!("docs/guides/alerts.md has no row for {check}"));
-        for alert in row.rsplit('|').nth(1).unwrap().trim().split(", ") {
-            assert!(rules.contains(&format!("- alert: {alert}\n")), "{check}: there is no rule {alert}");
+    // The section of an alert names its check.
+    let sections = page.split("\n## ").filter_map(|section| section.split_once('\n'));
+    let named = sections.filter_map(|(alert, text)| Some((alert, text.split_once(" Check: `")?.1.split_once('`')?.0)));
+    let documented: Vec<(&str, &str)> = named.collect();
+    for check in &checks {
+        assert!(documented.iter().any(|&(_, name)| name == check), "docs/guides/alerts.md has no alert for {check}");
+    }
+    for &(alert, check) in &documented {
+        assert!(checks.iter().any(|name| name == check), "{alert}: there is no check {check}");
+        assert!(rules.contains(&format!("- alert: {alert}\n")), "{check}: there is no rule {alert}");
+    }
+    for (alert, rule) in rules.split("- alert: ").skip(1).map(|rule| rule.split_once('\n').unwrap()) {
+        for check in names(rule) {
+            assert!(documented.contains(&(alert, check.as_str())), "the section {alert} does not name {check}");
         }
     }
 }

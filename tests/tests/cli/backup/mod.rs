@@ -372,13 +372,14 @@ fn too_few_replicas_are_an_error_that_names_the_others() {
     assert!(parts.iter().all(|part| detail.contains(part)), "{detail}");
 }
 
-/// The page has two scripts. Only the addresses of the nodes are others.
+/// The page has two scripts before the part that `undo.rs` runs. Only the addresses of the nodes are others.
 #[test]
 fn the_commands_in_the_documentation_work() {
     let cluster = small(3).start();
     fill(&cluster[0], "fruit", 9, 10);
     put(&cluster, "fruit/apple", "red");
     let page = fs::read_to_string(workspace().join("docs/guides/backup.md")).unwrap();
+    let (page, _) = page.split_once("\n## Undoing a bad deploy\n").unwrap();
     let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let scripts = scripts.join("\n");
     let addresses = "http://127.0.0.1:7700,http://127.0.0.1:7710,http://127.0.0.1:7720";

@@ -1,4 +1,4 @@
-//! Undoing a bad deploy while clients keep writing, as docs/guides/undo.md describes it.
+//! Undoing a bad deploy while clients keep writing, as docs/guides/backup.md describes it.
 
 use std::fs;
 use std::path::Path;
@@ -115,7 +115,8 @@ fn the_commands_of_the_guide_undo_the_incident() {
     ["orders/18", "customers/bob"].into_iter().for_each(|path| put(&cluster, path, "later"));
     eventually(SOON, "the expiry", || holds(value(&cluster, "invoices/1").is_none(), String::new));
 
-    let page = fs::read_to_string(workspace().join("docs/guides/undo.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/guides/backup.md")).unwrap();
+    let (_, page) = page.split_once("\n## Undoing a bad deploy\n").unwrap();
     let script: String = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let script = script.replace("2027-03-04T14:00Z", &from).replace("2027-03-04T14:10Z", &until);
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
