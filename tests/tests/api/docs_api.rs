@@ -3,13 +3,14 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use rondo_tests::manual::pages;
-use rondo_tests::{Cluster, rondo, workspace};
+use rondo_tests::{Cluster, binary, command, rondo, workspace};
 
-/// Returns the ```` ```sh ```` blocks with a curl line, in order.
-fn examples(text: &str) -> Vec<String> {
+/// Returns the ```` ```sh ```` blocks, in order.
+fn shell_blocks(text: &str) -> Vec<String> {
     let mut blocks = Vec::new();
     let mut block: Option<String> = None;
     for line in text.lines() {
@@ -20,6 +21,12 @@ fn examples(text: &str) -> Vec<String> {
             (None, _) => {}
         }
     }
+    blocks
+}
+
+/// Returns the shell blocks with a curl line.
+fn examples(text: &str) -> Vec<String> {
+    let mut blocks = shell_blocks(text);
     blocks.retain(|block| block.lines().any(|line| line.starts_with("curl") || line.contains("$(curl")));
     blocks
 }
@@ -58,40 +65,85 @@ fn run_script(document: &str, lines: &str) -> Vec<u16> {
     statuses
 }
 
-fn count(statuses: &[u16], status: u16) -> usize {
-    statuses.iter().filter(|&&s| s == status).count()
+/// Runs the examples of these pages in the order of the book, and compares the statuses of each page that has any.
+fn check(cluster: &Cluster, is_chosen: impl Fn(&str) -> bool, expected: &[(&str, &[u16])]) {
+    let chosen: Vec<String> = pages().into_iter().filter(|page| is_chosen(page)).collect();
+    let with_examples: Vec<&String> = chosen.iter().filter(|page| !examples(&read(page)).is_empty()).collect();
+    assert_eq!(with_examples, expected.iter().map(|(page, _)| *page).collect::<Vec<_>>());
+    for &(page, statuses) in expected {
+        assert_eq!(run(page, cluster), statuses, "{page}");
+    }
 }
 
-#[test]
-#[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
-fn the_examples_of_indexes_work_as_they_stand() {
-    let statuses = run("docs/guides/indexes.md", &Cluster::start(3));
-    assert_eq!(statuses, [201, 201, 204, 204, 204, 200, 200, 200, 200, 201, 200, 200, 200]);
-}
-
-#[test]
-#[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
-fn the_examples_of_groups_work_as_they_stand() {
-    assert_eq!(run("docs/guides/groups.md", &Cluster::start(3)), [204, 204, 200, 200, 200, 200, 200]);
-}
-
-/// The tests of the Python client run the other half of these pages.
-#[test]
-#[cfg_attr(not(all(has = "bash", has = "curl", has = "jq")), ignore = "needs bash, curl and jq")]
-fn the_examples_of_the_chat_work_as_they_stand() {
+/// Starts a cluster with the buckets that the chat declares.
+fn cluster_of_the_chat() -> Cluster {
     let cluster = Cluster::start(3);
+    cluster.settled(&[0, 1, 2], "healthy");
     let page = read("docs/app/buckets.md");
     let buckets = tempfile::NamedTempFile::new().unwrap();
     fs::write(&buckets, page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap()).unwrap();
     rondo(["apply", buckets.path().to_str().unwrap()]).env("RONDO_ENDPOINT", cluster[0].url("")).run().expect(0);
+    cluster
+}
 
-    let of_chat = pages().into_iter().filter(|page| page.starts_with("docs/app/"));
-    let with_examples = of_chat.filter(|page| !examples(&read(page)).is_empty());
-    let statuses: Vec<Vec<u16>> = with_examples.map(|page| run(&page, &cluster)).collect();
-    assert_eq!(statuses, [&[204, 204, 200][..], &[204, 200, 200], &[200, 200], &[200], &[200, 204, 200], &[412]]);
+/// The tests of the Python client run the other half of these pages, and those of the command line run the recipes.
+#[test]
+#[cfg_attr(not(all(has = "bash", has = "curl", has = "jq")), ignore = "needs bash, curl and jq")]
+fn the_examples_of_the_chat_work_as_they_stand() {
+    let cluster = cluster_of_the_chat();
+    // The errors are those that the page shows: a room that is created twice, and two reads of siblings.
+    let objects = [204, 200, 204, 201, 204, 412, 200, 204, 204, 204, 204, 200, 204, 204, 409, 409, 204, 200, 204, 200];
+    let expected: [(&str, &[u16]); 9] = [
+        ("docs/app/buckets.md", &[200; 4]),
+        ("docs/app/objects.md", &objects),
+        ("docs/app/documents.md", &[204, 200, 200]),
+        ("docs/app/linearizable.md", &[200, 204, 204, 204]),
+        ("docs/app/listings.md", &[204, 204, 200, 200, 200, 200, 200, 200, 200]),
+        ("docs/app/indexes.md", &[201, 204, 204, 200, 200, 200, 200, 200]),
+        ("docs/app/retries.md", &[200, 200]),
+        ("docs/app/transactions.md", &[200, 200, 200]),
+        ("docs/app/watches.md", &[200, 204, 200]),
+    ];
+    check(&cluster, |page| page.starts_with("docs/app/") && page != "docs/app/recipes.md", &expected);
+
     let value = |bucket: &str, key: &str| cluster[2].object("GET", bucket, key).send().expect(200).text();
+    assert_eq!(value("drafts", "ann"), "Hello Bob and Eve");
+    assert_eq!(value("rooms", "quiz"), r#"{"by":"ann","free":2,"guests":["bob"],"status":"open"}"#);
     assert_eq!(value("users", "bob"), r#"{"visits":1}"#, "the retry counts once");
-    assert_eq!(value("rooms", "tea"), r#"{"free":1,"topic":"Tea"}"#);
+    assert_eq!(value("rooms", "chess"), r#"{"free":1,"topic":"Openings"}"#);
+    assert_eq!(value("users", "ann"), r#"{"city":"Bergen"}"#, "the batch has patched it");
+}
+
+/// Saves the consumer's script, and stands in for the reader's search index with commands that print their arguments.
+const SEARCH_INDEX: &str = r#"printf %s "$CONSUMER" >index.sh
+for name in update-index remove-from-index rebuild-index; do printf '#!/bin/sh\necho %s "$@"\n' $name >$name; done
+chmod +x index.sh *-index
+"#;
+
+#[test]
+#[cfg_attr(not(has = "bash"), ignore = "needs bash")]
+fn the_consumer_of_the_change_feed_works_as_it_stands() {
+    let cluster = cluster_of_the_chat();
+    let blocks = shell_blocks(&read("docs/app/watches.md"));
+    let [.., consumer, commands] = blocks.as_slice() else { panic!("{blocks:?}") };
+    let (listing, watching) = commands.split_once('\n').unwrap();
+    let changes = "rondo put messages~grouped tea/2 new; rondo delete messages~grouped tea/1";
+    let script = format!(
+        "{SEARCH_INDEX}rondo put messages~grouped tea/1 old\n{listing}\n{changes}\n{watching}RONDO_EVENT=gap ./index.sh"
+    );
+
+    let directory = tempfile::tempdir().unwrap();
+    let programs = format!("{}:{}", directory.path().display(), binary().parent().unwrap().display());
+    let mut bash = command(Path::new("bash"));
+    bash.args(["-ec", &script]).current_dir(&directory).env("CONSUMER", consumer);
+    bash.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()));
+    let output = bash.env("RONDO_ENDPOINT", cluster[0].url("")).output().unwrap();
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}\n{stderr}");
+    for part in ["update-index tea/2\n", "remove-from-index tea/1\n", " behind"] {
+        assert!(stdout.contains(part), "{part:?} is missing in\n{stdout}");
+    }
+    assert_eq!(stdout.matches("rebuild-index all.jsonl\n").count(), 2, "at the start and for the gap:\n{stdout}");
 }
 
 #[test]
@@ -99,16 +151,11 @@ fn the_examples_of_the_chat_work_as_they_stand() {
 fn the_examples_work_as_they_stand() {
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
-    // Later pages read what the page of objects has written.
-    let subjects = pages().into_iter().filter(|page| page.contains("/api"));
-    let with_examples = subjects.filter(|page| !examples(&read(page)).is_empty());
-    let api: Vec<u16> = with_examples.flat_map(|page| run(&page, &cluster)).collect();
-    // Only the errors that the pages show: a bad `w`, an unknown parameter, a missing key, a conflict (once in full and
-    // once for its context), and a key that is created twice.
-    assert_eq!((count(&api, 400), count(&api, 404), count(&api, 409)), (2, 1, 2), "{api:?}");
-    assert_eq!(count(&api, 412), 1, "{api:?}");
-    assert!(api.iter().all(|status| [200, 201, 204, 400, 404, 409, 412].contains(status)), "{api:?}");
-    assert!(count(&api, 201) == 2 && count(&api, 204) >= 6, "{api:?}");
+    let expected: [(&str, &[u16]); 2] = [
+        ("docs/reference/api.md", &[400, 400, 404, 204]),
+        ("docs/reference/api-admin.md", &[200]),
+    ];
+    check(&cluster, |page| page.contains("/api"), &expected);
     for document in ["README.md", "docs/start/consistency.md"] {
         let statuses = run(document, &cluster);
         assert!(statuses.iter().all(|status| [200, 204].contains(status)), "{document}: {statuses:?}");

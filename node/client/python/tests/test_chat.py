@@ -17,6 +17,7 @@ def blocks(page: str, language: str) -> str:
 
 def test_the_chat_of_the_manual(tmp_path: Path) -> None:
     pages = re.findall(r"\((app/.*?)\)", (DOCS / "SUMMARY.md").read_text())
+    pages.remove("app/recipes.md")  # The tests of the command line run it.
     pages.remove("app/testing.md")
     chat = "\n".join(blocks(page, "python") for page in pages)
     (tmp_path / "chat.py").write_text(chat)
