@@ -127,7 +127,7 @@ fn the_consumer_of_the_change_feed_works_as_it_stands() {
     let blocks = shell_blocks(&read("docs/app/watches.md"));
     let [.., consumer, commands] = blocks.as_slice() else { panic!("{blocks:?}") };
     let (listing, watching) = commands.split_once('\n').unwrap();
-    let changes = "rondo put messages~grouped tea/2 new; rondo delete messages~grouped tea/1";
+    let changes = "rondo put messages~grouped tea/2 new; rondo del messages~grouped tea/1";
     let script = format!(
         "{SEARCH_INDEX}rondo put messages~grouped tea/1 old\n{listing}\n{changes}\n{watching}RONDO_EVENT=gap ./index.sh"
     );
@@ -151,10 +151,8 @@ fn the_consumer_of_the_change_feed_works_as_it_stands() {
 fn the_examples_work_as_they_stand() {
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
-    let expected: [(&str, &[u16]); 2] = [
-        ("docs/reference/api.md", &[400, 400, 404, 204]),
-        ("docs/reference/api-admin.md", &[200]),
-    ];
+    let expected: [(&str, &[u16]); 2] =
+        [("docs/reference/api.md", &[400, 400, 404, 204]), ("docs/reference/api-admin.md", &[200, 200, 200, 201, 204])];
     check(&cluster, |page| page.contains("/api"), &expected);
     for document in ["README.md", "docs/start/consistency.md"] {
         let statuses = run(document, &cluster);
