@@ -1,7 +1,7 @@
 //! A cluster grows from 3 to 6 to 12 nodes, and copies hardly more bytes than it must. The measurement of larger
 //! clusters works.
 
-#![allow(clippy::print_stdout, reason = "shows the figures of docs/reference/benchmarks.md")]
+#![allow(clippy::print_stdout, reason = "shows the figures that tests/bench/README.md describes")]
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
