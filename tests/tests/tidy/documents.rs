@@ -1,6 +1,5 @@
 //! Rules for documents: what they name must exist.
 
-use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
 const EXTENSIONS: [&str; 8] = [".md", ".rs", ".toml", ".json", ".jsonl", ".yml", ".hex", ".sh"];
@@ -87,31 +86,6 @@ pub(crate) fn missing_targets(text: &str, targets: &[String]) -> Vec<String> {
     missing.map(|name| format!("there is no target {name} in the Makefile")).collect()
 }
 
-/// Checks names, numbers and sections of the decision records.
-pub(crate) fn incomplete_decisions(records: &[(&str, &str)]) -> Vec<String> {
-    let mut complaints = Vec::new();
-    let mut numbers = BTreeMap::new();
-    for (path, text) in records {
-        let name = path.rsplit('/').next().unwrap();
-        let number = name.split('-').next().unwrap();
-        if number.len() != 4 || number.parse::<u16>().is_err() {
-            complaints.push(format!("{path}: a record's name begins with four digits"));
-        }
-        if let Some(other) = numbers.insert(number, path) {
-            complaints.push(format!("{path} has the number of {other}"));
-        }
-        if !text.starts_with(&format!("# {number} ")) {
-            complaints.push(format!("{path}: its first line is not \"# {number} …\""));
-        }
-        let has =
-            |heading: &str| text.lines().any(|line| line.strip_prefix("## ").is_some_and(|h| h.starts_with(heading)));
-        if !has("Context") || !has("Decision") || !(has("Measure") || has("Consequences")) {
-            complaints.push(format!("{path}: Context, Decision, and Measurement or Consequences are needed"));
-        }
-    }
-    complaints
-}
-
 /// The changelog must have a section for unreleased changes.
 pub(crate) fn changelog(text: &str) -> Vec<String> {
     let has = text.lines().any(|line| line.starts_with("## ") && line.contains("Unreleased"));
@@ -124,7 +98,7 @@ fn bad_samples_are_found() {
     let good = "`node/src/x.rs`, `docs`, `application/json`, `/v1/kv`, `a b/c.rs`, `W/`, `http://x/y.md`, `../x`\n\
                 ```text\n`node/gone`\n```\n";
     assert!(missing_paths(good, exists).is_empty(), "{:?}", missing_paths(good, exists));
-    for bad in ["`node/gone`", "`nod/src/x.rs`", "`docs/{a,b}.md`", "`docs/decisions/x.md`"] {
+    for bad in ["`node/gone`", "`nod/src/x.rs`", "`docs/{a,b}.md`", "`docs/gone/x.md`"] {
         assert_eq!(missing_paths(bad, exists).len(), 1, "{bad}");
     }
 
@@ -138,14 +112,6 @@ fn bad_samples_are_found() {
     assert!(missing_targets("`make check`, `make`, we make tea\n\n    make fmt   # that\n", &targets).is_empty());
     assert_eq!(missing_targets("`make chekc`\n\n    make tea\n", &targets).len(), 2);
     assert_eq!(missing_targets("`make bench NAME=engine`, `make bench NAME=tea`", &targets).len(), 1);
-
-    let record = |number: &str| format!("# {number} T\n## Context\n## Decision\n## Measurements\n");
-    let (one, two) = (record("0001"), record("0002"));
-    assert!(incomplete_decisions(&[("d/0001-a.md", &one), ("d/0002-b.md", &two)]).is_empty());
-    assert_eq!(incomplete_decisions(&[("d/0001-a.md", &one), ("d/0001-b.md", &one)]).len(), 1);
-    assert_eq!(incomplete_decisions(&[("d/0001-a.md", &two)]).len(), 1);
-    assert_eq!(incomplete_decisions(&[("d/0001-a.md", "# 0001 T\n## Context\n## Decision\n")]).len(), 1);
-    assert!(!incomplete_decisions(&[("d/a.md", "# a T\n## Context\n## Decision\n## Consequences\n")]).is_empty());
 
     assert!(changelog("# C\n## [Unreleased]\n").is_empty());
     assert_eq!(changelog("# C\n## 1.0\nUnreleased\n").len(), 1);

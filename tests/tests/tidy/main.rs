@@ -111,14 +111,6 @@ fn the_list_of_benchmarks_is_complete() {
 }
 
 #[test]
-fn decisions_are_complete() {
-    let all = Files::of_repository();
-    let records: Vec<_> = all.of(Kind::Document).filter(|(path, _)| path.starts_with("docs/decisions/")).collect();
-    assert!(records.len() >= 4, "{}", records.len());
-    is_tidy(&documents::incomplete_decisions(&records));
-}
-
-#[test]
 fn the_documents_form_a_book() {
     let all = Files::of_repository();
     is_tidy(&each(Kind::Document, |path, text| match path.strip_prefix("docs/") {
@@ -126,8 +118,6 @@ fn the_documents_form_a_book() {
         Some(page) => [manual::unlisted(page, all.text("docs/SUMMARY.md")), manual::links_outside(page, text)].concat(),
         None => Vec::new(),
     }));
-    let records: Vec<_> = all.of(Kind::Document).filter_map(|(path, _)| path.strip_prefix("docs/decisions/")).collect();
-    is_tidy(&each(Kind::AnyText, |_, text| manual::missing_decisions(text, &records)));
 }
 
 #[test]

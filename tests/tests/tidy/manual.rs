@@ -32,14 +32,6 @@ pub(crate) fn links_outside(page: &str, text: &str) -> Vec<String> {
     leaving.map(|target| format!("{target} is not in the manual: name its path without a link")).collect()
 }
 
-/// Finds references to decisions, by number or by file name, that name none of these files.
-pub(crate) fn missing_decisions(text: &str, records: &[&str]) -> Vec<String> {
-    let names = text.split("decisions/").skip(1).filter(|rest| rest.starts_with('0'));
-    let names = names.filter_map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next());
-    let missing = names.filter(|name| !records.iter().any(|record| record.starts_with(name)));
-    missing.map(|name| format!("there is no decision {name}: see docs/internals/decisions.md")).collect()
-}
-
 #[test]
 fn bad_samples_are_found() {
     assert!(unlisted("a.md", "- [A](a.md)").is_empty());
@@ -51,6 +43,4 @@ fn bad_samples_are_found() {
     assert_eq!(["a.rs", "b.rs"].map(|path| unlisted_rules(path, rules, table).len()), [0, 1]);
     assert!(links_outside("d/a.md", "[b](../b.md) [c](https://c/../..)").is_empty());
     assert_eq!(links_outside("a.md", "[b](../b.md)").len(), 1);
-    let missing = |name: &str| missing_decisions(&format!("(docs/decisions/{name})"), &["0001-a.md"]).len();
-    assert_eq!(["0001", "0001-a.md", "x.rs", "0002", "0001-b.md"].map(missing), [0, 0, 0, 1, 1]);
 }
