@@ -24,7 +24,7 @@ PYTHONPATH=$made "$venv/bin/python" tests/clients/openapi_python_client.py "$url
 PYTHONPATH=$made-too "$venv/bin/python" tests/clients/openapi_generator.py "$url"
 
 # The Go client is made by the command that the manual prints.
-generate=$(sed -n '/^    openapi-generator-cli generate --generator-name go /,/^$/p' docs/reference/generated-clients.md)
+generate=$(sed -n '/^    openapi-generator-cli generate --generator-name go /,/^$/p' docs/clients/overview.md)
 programs=$(cd "$venv/bin" && pwd)
 (cd "$logs" && PATH=$programs:$PATH sh -ec "$generate" >generated 2>&1)
 cp tests/clients/openapi_generator_test.go "$logs/rondo"

@@ -36,7 +36,7 @@ fn the_list_of_metrics_is_complete() {
 /// Cron's own `PATH` is `/usr/bin:/bin`, and it does not read the user's profile.
 #[test]
 fn each_crontab_finds_the_program_and_the_cluster() {
-    let pages = [page("docs/guides/backup.md"), page("docs/guides/recipes.md")];
+    let pages: Vec<String> = pages().iter().map(|path| page(path)).collect();
     let blocks = pages.iter().flat_map(|page| page.split("\n\n"));
     let crontabs: Vec<_> = blocks.filter(|block| block.contains(" * * * ")).collect();
     assert_eq!(crontabs.len(), 3);

@@ -1,4 +1,4 @@
-//! The scripts in docs/guides/recipes.md do what the page says, exactly as they are printed.
+//! The scripts in config/scripts, and the command lines of docs/app/recipes.md, do what that page says.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -191,7 +191,7 @@ fn workers_share_the_jobs_while_a_node_dies() {
 #[test]
 fn a_configuration_follows_its_key_and_outlasts_the_cluster() {
     let recipes = Shell::alone();
-    recipes.run("rondo put settings/shop theme=light");
+    recipes.run(recipes.printed("rondo put settings/shop"));
     let _following = recipes.start(0, recipes.printed("rondo follow"));
     recipes.shows("output-0", "reload\n");
     assert_eq!(recipes.file("shop.conf"), "theme=light");

@@ -1,10 +1,11 @@
-//! A shell that has `rondo`, a cluster, and the scripts of docs/guides/recipes.md exactly as they are printed.
+//! A shell that has `rondo`, a cluster, and the scripts of config/scripts. The tests at the end run the curl recipes of
+//! docs/app/recipes.md exactly as they are printed.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -43,17 +44,16 @@ impl Shell {
         shell
     }
 
-    /// Writes each script to the file that its second line names.
+    /// Links each script into the directory.
     pub(super) fn at(cluster: Arc<Cluster>) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let page = fs::read_to_string(workspace().join("docs/guides/recipes.md")).unwrap();
-        let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+        let page = fs::read_to_string(workspace().join("docs/app/recipes.md")).unwrap();
+        let scripts: Vec<_> = fs::read_dir(workspace().join("config/scripts")).unwrap().map(Result::unwrap).collect();
         assert_eq!(scripts.len(), 11, "a script without a test, or a test without a script");
         for script in scripts {
-            let name = script.lines().nth(1).unwrap().trim_start_matches("# ").split([' ', ':']).next().unwrap();
-            let path = directory.path().join(name);
-            fs::write(&path, script).unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+            let name = script.file_name().into_string().unwrap();
+            assert!(page.contains(&format!("`{name}")), "the page does not name {name}");
+            symlink(script.path(), directory.path().join(name)).unwrap();
         }
         Self { cluster, directory, page }
     }
@@ -65,6 +65,13 @@ impl Shell {
         let found: Vec<&str> = lines.filter(|line| line.starts_with(beginning)).collect();
         assert_eq!(found.len(), 1, "{beginning}: {found:?}");
         found[0]
+    }
+
+    /// Returns a curl line of the page, addressed to the machine's first node. It prints its status after its body.
+    #[track_caller]
+    fn curl(&self, beginning: &str) -> String {
+        let line = self.printed(beginning);
+        format!("R=${{RONDO_ENDPOINT%%,*}}/v1; {line} --no-progress-meter -w ' status %{{http_code}}\\n'")
     }
 
     /// A command line on one of several machines. Each machine asks another node first.
@@ -161,4 +168,80 @@ impl Drop for Machine {
             let _ = self.0.wait();
         }
     }
+}
+
+#[test]
+#[cfg_attr(not(has = "curl"), ignore = "needs curl")]
+fn a_session_is_extended_by_each_visit_and_ends_with_the_logout() {
+    let shell = Shell::shared();
+    shell.run(shell.printed("rondo bucket set sessions"));
+    let id = shell.run(&format!("{}; printf %s \"$ID\"", shell.printed("ID=")));
+    assert_eq!(id.len(), 32, "{id}");
+    let send = |method: &str| shell.run(&format!("ID={id}; {}", shell.curl(&format!("curl -X {method}"))));
+    let expires = || {
+        let answer = shell.cluster[1].object("GET", "sessions", &id).send().expect(200);
+        answer.header("Rondo-Expires").unwrap().to_owned()
+    };
+
+    assert_eq!(send("PUT"), " status 204\n");
+    let at_login = expires();
+    shell.run(&format!("rondo renew sessions/{id} --ttl 10m"));
+    assert!(expires() < at_login);
+    assert_eq!(send("PATCH"), "{\"user\":\"ann\"} status 200\n");
+    assert!(expires() >= at_login);
+
+    assert_eq!(send("DELETE"), " status 204\n");
+    assert!(send("PATCH").ends_with(" status 404\n"));
+    shell.cluster[2].object("GET", "sessions", &id).send().expect(404);
+}
+
+#[test]
+#[cfg_attr(not(has = "curl"), ignore = "needs curl")]
+fn the_rate_limiter_admits_exactly_its_limit_through_all_nodes_at_once() {
+    const MACHINES: usize = 6;
+    let shell = Shell::shared();
+    shell.run(shell.printed("rondo bucket set requests"));
+    let request = shell.curl("curl -X POST \"$R/kv/requests");
+    let expires = || {
+        let answer = shell.cluster[1].object("GET", "requests", "ann").send().expect(200);
+        answer.header("Rondo-Expires").unwrap().to_owned()
+    };
+    assert_eq!(shell.run(&request), "1\n status 200\n");
+    let end_of_window = expires();
+
+    let line = format!("set -eu; for time in $(seq 25); do {request}; done");
+    let mut machines: Vec<Machine> = (0..MACHINES).map(|machine| shell.start(machine, &line)).collect();
+    machines.iter_mut().for_each(|machine| machine.ends_with(0));
+    let output: String = (0..MACHINES).map(|machine| shell.file(&format!("output-{machine}"))).collect();
+    let count = |status: u16| output.matches(&format!(" status {status}\n")).count();
+    assert_eq!((count(200), count(409)), (99, 51), "{output}");
+    assert_eq!(expires(), end_of_window, "later requests do not extend the window");
+    assert_eq!(shell.run(&request.replace("/ann?", "/bob?")), "1\n status 200\n");
+}
+
+#[test]
+#[cfg_attr(not(has = "curl"), ignore = "needs curl")]
+fn the_leaderboard_has_the_top_ten_and_a_rank() {
+    let shell = Shell::shared();
+    shell.run(shell.printed("rondo bucket set scores"));
+    shell.run(shell.printed("rondo index add scores"));
+    let score = shell.curl("curl -X POST \"$R/kv/scores");
+    assert_eq!(shell.run(&score), "30\n status 200\n");
+    // As text, 9 would rank above 108.
+    for points in (9..=108).step_by(9) {
+        shell.run(&score.replace("ann?add=30", &format!("p{points}?add={points}")));
+    }
+    // The command waits until the index is built.
+    shell.run("rondo ls scores --index points");
+    let results = |beginning: &str| -> Vec<serde_json::Value> {
+        let output = shell.run(&shell.curl(beginning));
+        let body = output.strip_suffix(" status 200\n").unwrap_or_else(|| panic!("{output}"));
+        body.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    };
+
+    let top = results("curl \"$R/kv/scores?index=points&reverse");
+    let players: Vec<&str> = top.iter().filter_map(|line| line["key"].as_str()).collect();
+    assert_eq!(players, ["p108", "p99", "p90", "p81", "p72", "p63", "p54", "p45", "p36", "ann"]);
+    assert_eq!(top[9]["value"]["points"], 30);
+    assert_eq!(results("curl \"$R/kv/scores?index=points&gt")[0]["count"], 9);
 }

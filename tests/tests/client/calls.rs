@@ -235,7 +235,7 @@ fn a_lock_has_one_holder_and_tells_when_it_is_lost() {
 #[test]
 fn the_guide_shows_the_example_that_is_compiled() {
     let read = |path| std::fs::read_to_string(workspace().join(path)).unwrap();
-    let page = read("docs/reference/rust.md");
+    let page = read("docs/clients/rust.md");
     let shown = page.split("```rust\n").nth(1).unwrap().split("```").next().unwrap();
     assert!(shown.contains("fn main") && read("node/client/examples/tour.rs").ends_with(shown));
 }

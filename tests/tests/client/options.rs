@@ -1,4 +1,4 @@
-//! The operations of docs/reference/clients.md that the other tests leave out, in Rust and on the command line.
+//! The operations and options that the other tests leave out, in Rust and on the command line.
 
 use std::time::Duration;
 

@@ -309,7 +309,7 @@ def test_a_lock_has_one_holder_and_tells_when_it_is_lost(db, name):
 
 
 def test_the_example_of_the_manual(cluster, monkeypatch):
-    page = (Path(__file__).parents[4] / "docs/reference/python.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/clients/python.md").read_text()
     code = re.sub(r'"http://.*?"', repr(cluster.url()), page.split("```python")[1].split("```")[0])
     monkeypatch.setenv("RONDO_TOKEN", ADMIN_TOKEN)
     monkeypatch.setenv("RONDO_CA_FILE", f"{cluster.folder}/certs/ca.pem")

@@ -1,4 +1,4 @@
-"""Probes and new connections, as in docs/reference/failover.md. Few attempts time out, so a call that ends has hedged."""
+"""Probes and new connections, as in docs/clients/overview.md. Few attempts time out, so a call that ends has hedged."""
 
 import socket
 import threading

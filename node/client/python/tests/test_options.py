@@ -1,4 +1,4 @@
-"""The operations of docs/reference/clients.md that the other tests leave out."""
+"""The operations and options that the other tests leave out."""
 
 import pytest
 from cluster import Answer, Cluster

@@ -47,7 +47,7 @@ def test_a_query_can_be_for_one_group(db: Client, name: str) -> None:
 
 
 def test_the_query_of_the_manual(db: Client, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    page = (Path(__file__).parents[4] / "docs/reference/python.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/clients/python.md").read_text()
     [code] = [block.split("```")[0] for block in page.split("```python") if block.startswith("\ndb.add_index(")]
     (tmp_path / "example.py").write_text(code.replace("orders", name))
     runpy.run_path(str(tmp_path / "example.py"), {"db": db})

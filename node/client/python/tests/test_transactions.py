@@ -47,7 +47,7 @@ def test_all_calls_take_effect_or_none(db, name):
 
 
 def test_the_example_of_the_manual(db, name, tmp_path):
-    page = (Path(__file__).parents[4] / "docs/reference/python.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/clients/python.md").read_text()
     code = page.split("## Transactions")[1].split("```python")[1].split("```")[0]
     db.request("PUT", f"/v1/buckets/{name}", {"mode": "linearizable"})
     (tmp_path / "example.py").write_text(code.replace("accounts", name))

@@ -1,4 +1,4 @@
-// The rule of docs/reference/failover.md, with a scripted `fetch` and a virtual clock.
+// The rule of docs/clients/overview.md, with a scripted `fetch` and a virtual clock.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

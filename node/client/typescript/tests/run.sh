@@ -36,7 +36,7 @@ run_tests() (
     . tests/three-nodes.sh
 
     cd "$work/app"
-    export ENDPOINTS=http://127.0.0.1:$port,http://127.0.0.1:$((port + 10)) MANUAL=$root/docs/reference/typescript.md
+    export ENDPOINTS=http://127.0.0.1:$port,http://127.0.0.1:$((port + 10)) MANUAL=$root/docs/clients/typescript.md
     export NODE_EXTRA_CA_CERTS=$PWD/certs/ca.pem
     "$program" --test --test-timeout=300000 --test-reporter=spec "$@"
 )
