@@ -14,7 +14,7 @@ use super::sample::PATIENCE;
 
 /// Parts of the facts of 167efcc that f0c303f has changed. Nothing may be added.
 const CONFLICTS: [&str; 5] = [
-    // `docs/guides/upgrading.md` lists these.
+    // `CHANGELOG.md` lists these.
     "rondo get c/k2: exit 1",
     "--if-none-match: exit 1",
     "not-in-this-release",
