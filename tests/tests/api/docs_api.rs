@@ -151,8 +151,9 @@ fn the_consumer_of_the_change_feed_works_as_it_stands() {
 fn the_examples_work_as_they_stand() {
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
+    let admin = [200, 200, 200, 200, 200, 200, 200, 200, 201, 204];
     let expected: [(&str, &[u16]); 2] =
-        [("docs/reference/api.md", &[400, 400, 404, 204]), ("docs/reference/api-admin.md", &[200, 200, 200, 201, 204])];
+        [("docs/reference/api.md", &[400, 400, 404, 204]), ("docs/reference/api-admin.md", &admin)];
     check(&cluster, |page| page.contains("/api"), &expected);
     for document in ["README.md", "docs/start/consistency.md"] {
         let statuses = run(document, &cluster);
