@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make test-long`: spreads a budget of time over the suites that search with random seeds (docs/internals/reliability.md).
+# `make test-long`: spreads a budget of time over the suites that search with random seeds (tests/README.md).
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 

@@ -1,7 +1,7 @@
 //! Refills a node that may have lost writes, so that its reads can count again.
 //!
 //! The affected partitions are *untrusted*. Each needs a complete round ([`crate::round`]) with each of its *sources*,
-//! the other nodes that may own keys of it (A1, `docs/decisions/0005-refill-before-voting.md`). Rounds move only what
+//! the other nodes that may own keys of it (A1, `docs/internals/repair.md#refill`). Rounds move only what
 //! differs. A round that fails keeps what it has merged, and the next one continues from there. A round is *complete*
 //! in that it fetches everything that the source had when it began.
 //!

@@ -7,7 +7,7 @@
 //! background work.
 //!
 //! Dynamo's admission controller uses the same kind of feedback (section 6.5 of the paper). The reasons for the details
-//! are in `docs/decisions/0046-the-pace-of-a-join.md`.
+//! are in `docs/internals/ring.md#the-pace-of-a-move`.
 //!
 //! A *transfer*, which moves a partition's rows to a new replica, has rules of its own. The operator sets its target,
 //! it begins with a pause if there are clients, and the usual p99 hardly rises while it lasts.

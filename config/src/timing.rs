@@ -1,4 +1,4 @@
-//! Notices about settings that are valid, but weaken a guarantee that depends on timing (docs/reference/timing.md).
+//! Notices about settings that are valid, but weaken a guarantee that depends on timing (docs/start/guarantees.md).
 //!
 //! They are collected after the settings have been validated, and do not keep a node from starting.
 

@@ -1,4 +1,4 @@
-//! The progress of a bucket conversion, as the catalogue records it (docs/decisions/0120-converting-a-bucket.md).
+//! The progress of a bucket conversion, as the catalogue records it (docs/internals/catalogue.md#converting-a-bucket).
 //!
 //! A *conversion* changes the kind or the N of a bucket that holds data. One node, the *runner*, closes the bucket and
 //! copies its values to a hidden *staging bucket*, in pages of many keys. It then gives the bucket its new properties,

@@ -1,5 +1,5 @@
 //! Keeps two replicas from evaluating conditions on one key at the same time (C31,
-//! docs/decisions/0110-conditions-change-hands.md).
+//! docs/internals/requests.md#conditional-writes).
 //!
 //! All nodes send a conditional write to the same replica, the key's *evaluator*. When that role moves, they learn of
 //! it at different times:

@@ -1,4 +1,4 @@
-//! A listing, from the client's request to its page of keys (C8; docs/decisions/0007-listings.md).
+//! A listing, from the client's request to its page of keys (C8; docs/internals/listings.md#listings).
 //!
 //! [`List`] is the state machine. The driver in `node/server` carries out its [actions](ListAction), and feeds the
 //! results back as [events](ListEvent).
@@ -22,10 +22,10 @@
 //! A *query* of a secondary index is the same listing over *positions* in that index instead of keys. A position
 //! consists of the indexed values, followed by the key. A replica that reports nothing at a position may hold the key
 //! with another value, so it is asked in the same way. Writes move keys from one position to another, so the *hits*
-//! (the keys that match) are collected and sorted in a [`Ranking`] (docs/decisions/0091-indexes.md).
+//! (the keys that match) are collected and sorted in a [`Ranking`] (docs/internals/listings.md#secondary-indexes).
 //!
 //! A listing within a group of keys covers only the group's partition. Its pages can have the values too, so that a
-//! dump needs no further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback stand
+//! dump needs no further round trip (docs/internals/listings.md#groups). In a sloppy quorum, the hints of a fallback stand
 //! in for the stream of a replica that fails or stays silent.
 //!
 //! A replica refuses a page if one of its partitions has other replicas than the listing knows. The listing then

@@ -1,4 +1,4 @@
-//! How long a request waits for a node before it tries something else (docs/reference/timing.md).
+//! How long a request waits for a node before it tries something else (docs/start/guarantees.md).
 //!
 //! Each such timeout, called a *patience*, is a setting plus an allowance for distance. The allowance is a multiple of
 //! the request's *reach*: the round-trip time to the farthest replica that the request needs. Within a data centre the

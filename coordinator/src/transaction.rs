@@ -1,4 +1,4 @@
-//! Transactions: several registers change together, or not at all (docs/decisions/0099-transactions.md).
+//! Transactions: several registers change together, or not at all (docs/internals/registers.md#transactions).
 //!
 //! A transaction is a list of *lines*, each with one operation on one key: a write, a *check* of a condition, or a
 //! read. The protocol is Percolator's (Peng and Dabek, OSDI 2010) without timestamps. Each write *lays* an

@@ -1,5 +1,5 @@
 //! Decides whether this node can write, and which of its peers are too slow to wait for. Routing, readiness, drains,
-//! the status and the metrics all read this one *verdict*, so they cannot disagree (docs/decisions/0095-slow-nodes.md).
+//! the status and the metrics all read this one *verdict*, so they cannot disagree (docs/internals/health.md#slow-nodes).
 //! Which nodes are *down* is a separate question, which [`Gossip`](crate::Gossip) answers.
 //!
 //! Many times a second, the driver (`node/server/src/membership/health.rs`) passes a [`Sample`] of all measurements to

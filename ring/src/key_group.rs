@@ -1,4 +1,4 @@
-//! Finds the group of a key in a grouped bucket (docs/decisions/0100-groups.md).
+//! Finds the group of a key in a grouped bucket (docs/internals/listings.md#groups).
 //!
 //! [`Token::of`] puts all keys of a group into the same partition. A listing within one group therefore asks only the
 //! replicas of that partition, instead of the whole cluster.

@@ -1,4 +1,4 @@
-//! The names of regions, and how the replica slots are divided among them (docs/decisions/0090-regions.md).
+//! The names of regions, and how the replica slots are divided among them (docs/internals/ring.md#regions).
 //!
 //! Each position in a partition's list of replicas, a *replica slot*, belongs to a region. [`ReplicaSlots`] says how many
 //! slots each region has; "place" is the word that flags and JSON use for a slot.

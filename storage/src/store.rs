@@ -23,7 +23,7 @@
 //!   the next write builds on a write that is still in the queue.
 //! - **S2** A dot is never used twice for a key, whatever happened to the directory or the clock. A new dot covers no
 //!   write that this instance made and lost: after a possible loss the store continues as another instance
-//!   (`docs/decisions/0004-storage-instances.md`).
+//!   (`docs/internals/versions.md#storage-instances`).
 //! - **S3** Damaged data is *unknown*: never a value, and never "missing".
 //! - **S4** No call except [`Partitions::install`] waits for the writer. [`Store::try_read`], and [`Store::update`] and
 //!   [`Store::merge`] with [`IoMode::NonBlocking`], also never wait for the disk, or for a lock whose holder waits for

@@ -28,7 +28,7 @@ const PATIENT: [(&str, &str); 8] = [
     ("RONDO_LIMITS__HEAD_TIMEOUT_MS", "60000"),
     ("RONDO_STORAGE__STALL_LIMIT_MS", "60000"),
     ("RONDO_COORDINATOR__BACKGROUND_MS", "60000"),
-    // A longer wait would weaken a guarantee (docs/reference/timing.md).
+    // A longer wait would weaken a guarantee (docs/start/guarantees.md).
     ("RONDO_COORDINATOR__FORWARD_PATIENCE_MS", "2000"),
 ];
 /// Settings that save time.

@@ -1,4 +1,4 @@
-//! Writes with `local-quorum` or `each-quorum` (docs/decisions/0083-local-quorums.md).
+//! Writes with `local-quorum` or `each-quorum` (docs/internals/requests.md#local-quorums).
 //!
 //! A *local write* waits only for a majority of the replicas in the site of the node that the client has asked (C19).
 //! Any two majorities of one site share a replica, so the clients of that site get the usual guarantees of a majority.

@@ -14,7 +14,7 @@
 //! with the earlier dot is first written again with a later dot. A DELETE always keeps its dot.
 //!
 //! Until then both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
-//! plain overwrites, of which readers get only the latest (docs/decisions/0071-overwrites-and-lifetimes.md).
+//! plain overwrites, of which readers get only the latest (docs/internals/versions.md#overwrites).
 
 use rondo_storage::versions::{CausalContext, ConcurrentValues, Conflict};
 

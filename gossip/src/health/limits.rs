@@ -1,4 +1,4 @@
-//! Every threshold of the health monitor, with its reason. `docs/reference/timing.md` has those that an operator
+//! Every threshold of the health monitor, with its reason. `docs/start/guarantees.md` has those that an operator
 //! notices.
 //!
 //! The monitor judges this node's disk and process, its peers, and the network paths to them. A node that cannot write

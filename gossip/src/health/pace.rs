@@ -2,7 +2,7 @@
 //! disk.
 //!
 //! A node counts as late only if it takes far longer than the pace of the others. So when all nodes are slow, time
-//! limits grow, and no node is blamed (docs/decisions/0095-slow-nodes.md).
+//! limits grow, and no node is blamed (docs/internals/health.md#slow-nodes).
 //!
 //! [`RecentTimes`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three seconds.
 

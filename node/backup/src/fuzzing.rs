@@ -1,4 +1,4 @@
-//! Exposes this crate's private decoders to the fuzz targets (docs/internals/fuzzing.md). Nothing else uses it.
+//! Exposes this crate's private decoders to the fuzz targets (tests/README.md#fuzzing). Nothing else uses it.
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};

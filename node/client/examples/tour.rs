@@ -1,4 +1,4 @@
-//! The example of docs/reference/rust.md. It needs `rondo dev`, and `rondo bucket set locks mode=linearizable`.
+//! The example of docs/clients/rust.md. It needs `rondo dev`, and `rondo bucket set locks mode=linearizable`.
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use rondo_client::{Client, Json};

@@ -1,4 +1,4 @@
-// The attempts of one request, and which failures are retried (rule 1 of docs/reference/failover.md).
+// The attempts of one request, and which failures are retried (rule 1 of docs/clients/overview.md#failover).
 
 package failover
 

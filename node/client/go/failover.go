@@ -1,5 +1,5 @@
 // Package failover is an http.RoundTripper for Rondo. It retries a failed request at the next node and hedges a late
-// one, and all attempts of a write count as one (docs/reference/go.md and docs/reference/failover.md).
+// one, and all attempts of a write count as one (docs/clients/go.md and docs/clients/overview.md#failover).
 package failover
 
 import (

@@ -1,4 +1,4 @@
-// The connections to each endpoint, and how calls leave one that is silent (rule 4 of docs/reference/failover.md).
+// The connections to each endpoint, and how calls leave one that is silent (rule 4 of docs/clients/overview.md#failover).
 //
 // net/http cannot be asked for a new connection. But a clone of an *http.Transport has no connections, so its first
 // request opens one, and its second one reuses that. retire.go covers a Base that cannot be cloned.

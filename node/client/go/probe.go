@@ -1,4 +1,4 @@
-// Looks for a node that responds (rule 2 of docs/reference/failover.md).
+// Looks for a node that responds (rule 2 of docs/clients/overview.md#failover).
 
 package failover
 

@@ -1,4 +1,4 @@
-// Races a late attempt against a hedge (rule 3 of docs/reference/failover.md).
+// Races a late attempt against a hedge (rule 3 of docs/clients/overview.md#failover).
 
 package failover
 

@@ -4,7 +4,7 @@
 //! slow as a whole, so they are paid from a *budget*, which responses refill.
 //!
 //! This module does no I/O: `attempts/race.rs` runs the attempts. The clients in all languages follow these rules
-//! (docs/reference/failover.md).
+//! (docs/clients/overview.md#failover).
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};

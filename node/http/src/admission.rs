@@ -1,7 +1,7 @@
 //! Admission control: decides whether this node starts a request, or refuses it with a 429.
 //!
 //! A request above a limit is refused before any work is done, instead of waiting in a queue until its deadline
-//! (`docs/decisions/0050-overload.md`). The router calls [`HttpState::admit`] when a request arrives, and handlers call
+//! (`docs/internals/requests.md#overload`). The router calls [`HttpState::admit`] when a request arrives, and handlers call
 //! it again before each costly step, such as reading a body. The caller names the step with a [`Class`], and gets
 //! either a [`Permit`] to hold during the step, or a 429 with a [`Reason`].
 //!

@@ -1,7 +1,7 @@
 //! Public entry points to this crate's private parsers, for the fuzz targets in `tests/decoders`.
 //!
 //! Each function passes its input to the code that a real request would reach, but needs no running node. Nothing else
-//! uses them. See `docs/internals/fuzzing.md`.
+//! uses them. See `tests/README.md#fuzzing`.
 
 use std::sync::Arc;
 

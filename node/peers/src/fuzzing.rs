@@ -1,4 +1,4 @@
-//! Exposes this crate's private decoders to the fuzz targets (docs/internals/fuzzing.md). Only tests call it.
+//! Exposes this crate's private decoders to the fuzz targets (tests/README.md#fuzzing). Only tests call it.
 //!
 //! The functions that decode their input return the result encoded again, or `None` if the input is invalid.
 //!

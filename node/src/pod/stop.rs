@@ -1,4 +1,4 @@
-//! What a node in a pod does between SIGTERM and its drain (docs/decisions/0101-stopping-safely.md).
+//! What a node in a pod does between SIGTERM and its drain (docs/internals/health.md#stopping-safely).
 //!
 //! If its StatefulSet was scaled down, the pod is *surplus*: it will not return, so the node leaves the cluster and
 //! gives its data to the others. In every other case the node stays a member, and keeps serving its peers until

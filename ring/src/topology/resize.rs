@@ -1,5 +1,5 @@
 //! Changes the N of buckets that already have data, which is called a *resize*
-//! (docs/decisions/0048-changing-the-n-of-a-bucket.md).
+//! (docs/internals/ring.md#changing-the-replication-factor).
 //!
 //! The bucket property `n` is only the requested N. The N in force is in the topology, because switching at once could
 //! lose or hide writes. [`Topology::advance`] takes a resize through three stages:

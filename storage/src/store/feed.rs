@@ -1,5 +1,5 @@
 //! This disk's part of the change feed: the changes of buckets with the property `keep_changes`, in the order in which
-//! this disk stored them (docs/decisions/0092-changes-that-are-kept.md).
+//! this disk stored them (docs/internals/watches.md#the-change-feed).
 //!
 //! Each change has an *entry*, an engine row that is sorted by its *stamp*. A stamp is a time in µs since 1970 that
 //! this disk assigns when it stores the change. It only increases, so it can be ahead of the clock. A watch that

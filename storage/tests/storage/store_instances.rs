@@ -1,5 +1,5 @@
 //! Contexts after hundreds of unclean stops. Each stop adds an instance to the context of every key that is written
-//! again, and a client's token cannot hold them all (`docs/decisions/0003-dotted-version-vectors.md`).
+//! again, and a client's token cannot hold them all (`docs/internals/versions.md#dotted-version-vectors`).
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 

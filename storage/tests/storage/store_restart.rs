@@ -1,5 +1,5 @@
 //! S2 across restarts: the storage instance of each start, and whether its reads count
-//! (`docs/decisions/0004-storage-instances.md`).
+//! (`docs/internals/versions.md#storage-instances`).
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 

@@ -1,5 +1,5 @@
 //! Disk reports between two nodes, and what they reveal after a disk was restored to an older state
-//! (`docs/decisions/0004-storage-instances.md`).
+//! (`docs/internals/versions.md#storage-instances`).
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 

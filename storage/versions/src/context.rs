@@ -6,7 +6,7 @@
 //! The papers on dotted version vectors use a vector and single dots beyond it. Both are ranges too: an entry (a, c) of
 //! the vector is the range 1..=c, and a dot is the range of its own counter. But ranges can also express "everything
 //! except one unseen sibling" in two entries, whereas a vector plus dots would grow with every write of a client that
-//! never reads (`docs/decisions/0003-dotted-version-vectors.md`).
+//! never reads (`docs/internals/versions.md#dotted-version-vectors`).
 //!
 //! Clients get a context in a *token*, the text of the `Rondo-Context` header, whose size is limited. `fitted` and
 //! `thin_out` keep a client's context small by leaving out ranges.

@@ -1,4 +1,4 @@
-//! Documents: JSON values whose concurrent changes merge (docs/start/documents.md, docs/decisions/0070-documents.md).
+//! Documents: JSON values whose concurrent changes merge (docs/app/documents.md, docs/internals/versions.md#documents).
 //!
 //! A document is an [`Object`] that stores *entries* instead of whole versions. An entry is one small part of a write,
 //! such as "the write with this dot sets `/price` to 3". Entries merge by the same rule as siblings: one stays unless

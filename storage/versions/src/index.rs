@@ -1,5 +1,5 @@
 //! Secondary indexes of JSON fields: which entries an object has in an index, and whether it is a hit of a query. There
-//! is no I/O here (docs/decisions/0091-indexes.md).
+//! is no I/O here (docs/internals/listings.md#secondary-indexes).
 //!
 //! Each replica indexes its own rows. An index *entry* consists of one *term* for each indexed field, followed by the
 //! key. A term encodes a JSON value so that byte order is the order of the values. A query therefore becomes a scan of

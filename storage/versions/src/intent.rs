@@ -1,6 +1,6 @@
 //! Intents: what a transaction stores beside the value of a register until it is decided.
 //!
-//! A transaction has one *line* for each key. It runs in two phases (`docs/decisions/0099-transactions.md`):
+//! A transaction has one *line* for each key. It runs in two phases (`docs/internals/registers.md#transactions`):
 //!
 //! 1. A [`Prepare`] has the key's leader evaluate the line, and store ("lay") the result as an [`Intent`]. The intent
 //!    locks the key. The intent on the lowest key is the *primary*, and the others are *secondaries* that point to it.

@@ -1,4 +1,4 @@
-//! Everything that reads bytes from outside: from clients, from other nodes, and from disks (docs/internals/fuzzing.md).
+//! Everything that reads bytes from outside: from clients, from other nodes, and from disks (tests/README.md#fuzzing).
 //!
 //! Each target is a function that takes any bytes and panics if a rule is broken:
 //!

@@ -35,7 +35,7 @@ impl Expiry {
     }
 }
 
-/// Whether a write leaves the TTL of an existing value alone. This is the table in docs/reference/api-objects.md, "Values that expire".
+/// Whether a write leaves the TTL of an existing value alone. This is the table in docs/app/objects.md, "Values that expire".
 pub(crate) fn keeps_ttl(request: &Request, kind: Kind) -> bool {
     match &request.operation {
         Operation::Put(_) | Operation::Refresh | Operation::Delete => false,
@@ -94,7 +94,7 @@ impl SingleCopy {
     }
 
     /// Whether the conditions of a write hold. In a linearizable bucket, a context is one of them. `None` if that depends on
-    /// whether a key without a value has left the disks (docs/start/linearizable.md, "Limits").
+    /// whether a key without a value has left the disks (docs/app/linearizable.md, "Limits").
     fn allows(&self, history: &KeyHistory, Call { request, .. }: &Call) -> Option<bool> {
         let is_current = |call: usize| self.current >> call & 1 == 1;
         let holds = request.condition.is_none_or(|condition| match condition {

@@ -1,4 +1,4 @@
-//! While the requests of a kind miss their timeouts, a node refuses further ones instead of letting them wait (decision 0050). Neither
+//! While the requests of a kind miss their timeouts, a node refuses further ones instead of letting them wait. Neither
 //! large values nor the refusals themselves use it up.
 
 use std::io::{BufRead, BufReader, Write};

@@ -1,4 +1,4 @@
-//! Buckets with groups, as docs/guides/groups.md describes them.
+//! Buckets with groups, as docs/app/listings.md describes them.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

@@ -1,4 +1,4 @@
-//! Queries of indexes, as docs/guides/indexes.md describes them.
+//! Queries of indexes, as docs/app/indexes.md describes them.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

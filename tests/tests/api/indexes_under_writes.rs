@@ -1,4 +1,4 @@
-//! Queries while clients rewrite the indexed fields, as "Query guarantees" in docs/guides/indexes.md describes them.
+//! Queries while clients rewrite the indexed fields, as "Query guarantees" in docs/app/indexes.md describes them.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

@@ -228,7 +228,7 @@ impl Files {
     }
 }
 
-/// The authority changes as docs/guides/tls.md describes, and the secret as docs/reference/configuration.md does. At each step one node has
+/// The authority changes as docs/guides/tls.md describes, and the secret as docs/reference/settings.md does. At each step one node has
 /// the new files, and connects to the others, which still have the old ones.
 #[test]
 fn certificates_authority_and_secret_change_under_load() {

@@ -9,7 +9,7 @@ use rondo_client::Endpoint;
 use crate::connection::{credentials, tls};
 use crate::terminal::output::Output;
 
-/// `rondo server`. Every flag except `--config` and `--exit-with-parent` is a setting (docs/reference/configuration.md).
+/// `rondo server`. Every flag except `--config` and `--exit-with-parent` is a setting (docs/reference/settings.md).
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ServerArgs {
     /// Configuration file

@@ -1,4 +1,4 @@
-//! Sends calls on several keys of which all take effect, or none (docs/reference/api-transactions.md).
+//! Sends calls on several keys of which all take effect, or none (docs/app/transactions.md).
 //!
 //! As in a batch, each call is a *line* of JSON. But a transaction is always one request, and is retried as a whole.
 

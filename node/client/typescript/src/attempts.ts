@@ -1,4 +1,4 @@
-// Failover and retries. All attempts of a write count as one (docs/reference/retries.md).
+// Failover and retries. All attempts of a write count as one (docs/app/retries.md).
 
 import { Attempt, type AttemptPlan, type Reader } from "./attempt.js";
 import { Connection, type Request } from "./connection.js";

@@ -1,4 +1,4 @@
-// When an attempt is late, and whether it may have a hedge (docs/reference/failover.md). This file does no I/O.
+// When an attempt is late, and whether it may have a hedge (docs/clients/overview.md#failover). This file does no I/O.
 
 /** Leaves a node time for its own hedge, which is cheaper. */
 export const DELAY_MS_MIN = 50;

@@ -1,4 +1,4 @@
-// The Rondo client for Node and browsers (docs/reference/typescript.md).
+// The Rondo client for Node and browsers (docs/clients/typescript.md).
 
 export type { Idempotency, Interruptible } from "./attempts.js";
 export { BatchFailed } from "./batch.js";

@@ -1,4 +1,4 @@
-// The search for a node that responds, while an attempt is late (docs/reference/failover.md).
+// The search for a node that responds, while an attempt is late (docs/clients/overview.md#failover).
 
 import { Connection } from "./connection.js";
 import type { ProbeQueue } from "./probe-queue.js";

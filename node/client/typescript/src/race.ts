@@ -1,4 +1,4 @@
-// Races a late attempt against its hedge (docs/reference/failover.md). `Hedging` has the policy.
+// Races a late attempt against its hedge (docs/clients/overview.md#failover). `Hedging` has the policy.
 
 import { type Attempt, type Reader, type Verdict, verdictOfError } from "./attempt.js";
 import { Failure } from "./errors.js";

@@ -1,4 +1,4 @@
-//! Refuses a request that would probably miss its timeout or find a full queue (`docs/decisions/0050-overload.md`).
+//! Refuses a request that would probably miss its timeout or find a full queue (`docs/internals/requests.md#overload`).
 //!
 //! The fixed limits of [`in_flight`](super::in_flight) only protect the memory. With a slow disk, large values or long
 //! listings, a node needs many seconds for all that those limits admit. Each request then ends after its deadline, and

@@ -1,4 +1,4 @@
-//! Chooses a busy connection to close when the node is at its connection limit (`docs/decisions/0050-overload.md`).
+//! Chooses a busy connection to close when the node is at its connection limit (`docs/internals/requests.md#overload`).
 //!
 //! [`connection_limit`](super::connection_limit) asks here when a new connection arrives and no open one is idle. The
 //! client with the most connections gives one up. So no address can keep the others out, yet a single address, such as

@@ -1,4 +1,4 @@
-//! Delays 429 responses, so that sending them does not use up the processor (`docs/decisions/0050-overload.md`).
+//! Delays 429 responses, so that sending them does not use up the processor (`docs/internals/requests.md#overload`).
 //!
 //! A 429 costs a good part of what a small request costs. Clients that retry at once, ignoring `Retry-After`, would
 //! leave no time for the requests that were admitted. So a busy worker thread sends such clients only a limited number

@@ -1,5 +1,5 @@
 //! Measures the round trips to a peer, and derives two values that extend its time limits
-//! (docs/decisions/0082-distance.md).
+//! (docs/internals/requests.md#distance).
 //!
 //! - The *distance* is the shortest recent round trip, or zero if the peer is near. It reflects where the peer is.
 //! - The *delay* is how much longer than the distance the last round trip took. It reflects a congested link or a busy

@@ -1,4 +1,4 @@
-//! The cluster's side of a backup (docs/decisions/0037-backups.md).
+//! The cluster's side of a backup (docs/internals/backups.md#taking-a-backup).
 //!
 //! A backup is written by `rondo backup`, or by a node itself (`backup/job.rs`). This *writer* copies each partition in
 //! *pages* of rows, and may request a page from any node. That node passes the request on to one replica of the

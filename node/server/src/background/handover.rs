@@ -1,5 +1,5 @@
 //! The handover of a drained node: it copies to other nodes the data that only it may have, so that it can stop and its
-//! disk can be replaced (docs/decisions/0101-stopping-safely.md).
+//! disk can be replaced (docs/internals/health.md#stopping-safely).
 //!
 //! A handover has three steps, and reports its progress to the [`DrainState`]:
 //!

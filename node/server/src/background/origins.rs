@@ -3,7 +3,7 @@
 //! A row's *origin* says when it last changed on the node that it is copied from. Without it, the receiver would record
 //! the row as a new change, and clients that follow the feed would get the key again. So for each page of a transfer,
 //! the receiver calls [`fetch`], and the source responds with [`answer`]
-//! (docs/decisions/0092-changes-that-are-kept.md).
+//! (docs/internals/watches.md#the-change-feed).
 
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, NodeId, View};

@@ -1,4 +1,4 @@
-//! Refills a disk that may have lost acknowledged writes (docs/decisions/0005-refill-before-voting.md).
+//! Refills a disk that may have lost acknowledged writes (docs/internals/repair.md#refill).
 //!
 //! The store marks the affected partitions as *untrusted*, and their reads do not count towards a quorum. A partition
 //! is trusted again after a round of anti-entropy with each of its other replicas, called its *sources*. While the

@@ -1,4 +1,4 @@
-//! Moves the processing of large JSON off the worker threads (docs/decisions/0011-no-worker-waits-for-the-disk.md).
+//! Moves the processing of large JSON off the worker threads (docs/internals/engine.md#threads).
 //!
 //! A worker thread serves many clients, which would all wait while it processed one large value. So callers wrap such
 //! work in [`aside`].

@@ -1,4 +1,4 @@
-//! Whether this node is drained (docs/decisions/0101-stopping-safely.md).
+//! Whether this node is drained (docs/internals/health.md#stopping-safely).
 //!
 //! A drained node still serves requests, but sends its clients elsewhere so that it can be stopped. It also begins a
 //! *handover*: it copies to other nodes the data that only it may have. This file holds the state that requests, the

@@ -1,4 +1,4 @@
-//! The default N, R, W and `strict`, and how buckets follow them (docs/decisions/0051-changing-the-defaults.md).
+//! The default N, R, W and `strict`, and how buckets follow them (docs/internals/catalogue.md#changing-the-defaults).
 //!
 //! A bucket *follows* each default that it has not set itself, also when an operator changes that default later. Its
 //! state records which values are its *own*. Two rules keep R + W > N from ending unnoticed:

@@ -1,7 +1,7 @@
 //! Asks the other members what they remember of this node's disk, and fetches the writes that the disk may lack.
 //!
 //! Nothing in a data directory shows that it is an old copy, so only other nodes can tell
-//! (docs/decisions/0004-storage-instances.md). Each keeps a [`DiskRecord`] of this node: the last state that this node
+//! (docs/internals/versions.md#storage-instances). Each keeps a [`DiskRecord`] of this node: the last state that this node
 //! reported of its disk, and the writes that it may have acknowledged without having reported them as durable. A record
 //! is fetched in pages.
 //!

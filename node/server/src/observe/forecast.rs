@@ -1,4 +1,4 @@
-//! Estimates whether the members' disks have room for a move of data (docs/decisions/0107-room-for-moves.md).
+//! Estimates whether the members' disks have room for a move of data (docs/internals/ring.md#disk-space).
 //!
 //! Data moves when the members change, or when buckets get another N. Plans, the commands that move data, the
 //! autoscaler and the status all ask the [`Forecaster`] about such a [`ProposedMove`]. It works in three steps:

@@ -1,4 +1,4 @@
-//! Shows what all members are doing, for the console and `rondo top` (docs/decisions/0044-the-console.md).
+//! Shows what all members are doing, for the console and `rondo top` (docs/internals/health.md#the-console).
 //!
 //! There are two sides, and every node has both:
 //!

@@ -7,7 +7,7 @@
 //!
 //! A node can measure only round trips. So the one-way delay to a replica is taken to be half the round trip of a read.
 //! The rest of a write's round trip, which includes the commit, is the time until the write can be read there.
-//! docs/internals/staleness.md lists the other assumptions.
+//! docs/internals/requests.md#estimating-staleness lists the other assumptions.
 //!
 //! A second simulation uses the same latencies to estimate how long a read or a write waits for 1 to N replicas. So a
 //! report shows both what a larger quorum gains and what it costs.

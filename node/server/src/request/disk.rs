@@ -1,4 +1,4 @@
-//! Threads that wait for the disk, so that the workers never do (docs/decisions/0011-no-worker-waits-for-the-disk.md).
+//! Threads that wait for the disk, so that the workers never do (docs/internals/engine.md#threads).
 //!
 //! When memory is not enough for a read or write of a key, `local_store.rs` submits it here as a *job*. The number of
 //! threads, the length of the queue and the time for each job are limited. A watchdog task refuses each job that takes

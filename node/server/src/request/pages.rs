@@ -60,7 +60,7 @@ impl Pages {
     /// Waits until a listing may request a page. Listings pass one at a time, each after the pages that are queued.
     ///
     /// So in an overload, a listing waits here and not for its pages, where the wait would make replicas seem late
-    /// (`docs/decisions/0050-overload.md`).
+    /// (`docs/internals/requests.md#overload`).
     pub(crate) async fn wait_for_turn(&self) {
         if self.reading.available_permits() > 0 {
             return;

@@ -1,4 +1,4 @@
-//! Changes the properties of a bucket (docs/decisions/0060-the-catalogue.md).
+//! Changes the properties of a bucket (docs/internals/catalogue.md).
 //!
 //! Most changes are one edit of the catalogue. But some depend on whether the bucket is empty. Another mode, or a
 //! switch to or from documents, is refused if the bucket has a key. Another N takes effect at once in an empty bucket,

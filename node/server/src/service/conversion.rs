@@ -1,5 +1,5 @@
 //! Converts a bucket that has data to another kind, or a linearizable bucket to another N
-//! (docs/decisions/0120-converting-a-bucket.md).
+//! (docs/internals/catalogue.md#converting-a-bucket).
 //!
 //! Plain values, documents and registers are stored differently, so every key has to be written anew. One node, the
 //! *runner*, does that in four steps. The bucket is *closed* to clients during the first three.

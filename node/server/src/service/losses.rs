@@ -1,4 +1,4 @@
-//! Linearizable buckets that have lost most copies of some keys (docs/decisions/0098-the-day-after-a-loss.md).
+//! Linearizable buckets that have lost most copies of some keys (docs/internals/ring.md#recoveries).
 //!
 //! A *recovery* lets the cluster continue without members that are gone for good. If they were a majority of a key's
 //! replicas, the key's counter could go back, and its lock could seem to be free. The bucket is then *lost*: it refuses

@@ -1,4 +1,4 @@
-//! Lets members take turns at stopping (docs/decisions/0101-stopping-safely.md).
+//! Lets members take turns at stopping (docs/internals/health.md#stopping-safely).
 //!
 //! `rondo drain --wait` and a pod that gets SIGTERM ask here, repeatedly, whether a member may stop. It may if the
 //! other members can still form every quorum, and if it has handed over the data that only it may have. The decision

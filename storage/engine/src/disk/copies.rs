@@ -1,4 +1,4 @@
-//! Decides when the writer may skip the commit log (`docs/decisions/0049-copies-bypass-the-log.md`).
+//! Decides when the writer may skip the commit log (`docs/internals/engine.md#bulk-copies`).
 //!
 //! A *copy* is a batch of rows that arrives in bulk from another node, such as in a partition transfer. It needs no
 //! durability of its own, so it can go straight to the memtables, and is then on disk only after a flush. But a crash

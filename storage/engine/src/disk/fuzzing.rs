@@ -1,5 +1,5 @@
 //! Public entry points to the encoders and decoders of the engine's files, for the fuzz targets in `tests/decoders`
-//! (`docs/internals/fuzzing.md`). Nothing else uses them.
+//! (`tests/README.md#fuzzing`). Nothing else uses them.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
 //! Keeps large values of objects apart from their keys, so that merges do not copy them (WiscKey: Lu and others, 2016;
-//! `docs/decisions/0075-value-tables.md`). This file has the list of the tables with such values, and reads from them.
+//! `docs/internals/engine.md#large-values`). This file has the list of the tables with such values, and reads from them.
 //!
 //! A **value table** is a table with one value in each block. The key's row in the levels holds a [`ValueReference`] to the
 //! value, and a **summary**: a short extract, such as the object's digest, that saves many readers from reading it.

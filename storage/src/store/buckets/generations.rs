@@ -61,7 +61,7 @@ pub struct BucketRule {
     pub first_round: Round,
 }
 
-/// The steps in which a bucket that has data is converted to another mode (docs/decisions/0120-converting-a-bucket.md).
+/// The steps in which a bucket that has data is converted to another mode (docs/internals/catalogue.md#converting-a-bucket).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ConversionStep {

@@ -1,4 +1,4 @@
-//! Tracks how many bytes each bucket with a quota has on this disk, by partition (docs/decisions/0105-quotas.md). Nodes
+//! Tracks how many bytes each bucket with a quota has on this disk, by partition (docs/internals/catalogue.md#quotas). Nodes
 //! send these sizes to each other as [`SizeReport`]s, so that each node can enforce the quotas.
 //!
 //! Every change of a row adjusts the size of its bucket, even a repair or an expiry. A [`count`] in the background adds

@@ -10,7 +10,7 @@
 //! 3. The operator restores the snapshot. Start 4 opens an engine that ends at write 60.
 //! 4. A peer remembers "start 3, write 70", so the directory is stale and must be refilled.
 //!
-//! `docs/decisions/0004-storage-instances.md` explains the design.
+//! `docs/internals/versions.md#storage-instances` explains the design.
 
 use rondo_simulation::{mutant, reached};
 use serde::{Deserialize, Serialize};

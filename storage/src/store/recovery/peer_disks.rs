@@ -1,5 +1,5 @@
 //! Remembers how far the disks of other nodes have come. A node that starts on an old copy of its disk cannot tell so
-//! by itself, and depends on this memory of its peers (`docs/decisions/0004-storage-instances.md`).
+//! by itself, and depends on this memory of its peers (`docs/internals/versions.md#storage-instances`).
 //!
 //! Every message between nodes carries a [`DiskReport`]. For each peer, this node keeps the last reported start and
 //! durable sequence number. It also keeps the *unconfirmed* writes: those that the peer has sent here, but has not yet

@@ -1,4 +1,4 @@
-//! Which writes may have removed a mark, and which must have (docs/start/consistency.md, "Conflicts"; docs/start/documents.md).
+//! Which writes may have removed a mark, and which must have (docs/start/consistency.md, "Conflicts"; docs/app/documents.md).
 
 use super::Judge;
 use super::marks::{self, Mark};
@@ -59,7 +59,7 @@ impl Judge<'_> {
     }
 
     /// Whether the context from a call may lack a write that its client has never seen. A local read leaves out what it takes
-    /// for expired, because another site may have renewed it (docs/reference/corner-cases.md, "A missed renewal"). So does
+    /// for expired, because another site may have renewed it (docs/start/exceptions.md, "A missed renewal"). So does
     /// the read of a document that was made anew: if the old one turns out to be renewed, its fields are unseen writes.
     fn may_withhold(&self, source: usize, origin: usize) -> bool {
         let Request { operation, quorum, context, .. } = &self.calls[source].request;
@@ -72,7 +72,7 @@ impl Judge<'_> {
     }
 
     /// Whether a write without a majority of all replicas may have given the mark's field a value in a new document, because the
-    /// old one had expired. If that was renewed elsewhere, it stays whole (docs/reference/corner-cases.md, "A missed renewal"). A read then
+    /// old one had expired. If that was renewed elsewhere, it stays whole (docs/start/exceptions.md, "A missed renewal"). A read then
     /// has the old value as a conflict, and shows it only if the new one was removed.
     pub(super) fn may_write_beside(&self, write: usize, mark: &Mark, origin: usize, read: usize) -> bool {
         let call = &self.calls[write];

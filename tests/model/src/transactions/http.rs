@@ -1,4 +1,4 @@
-//! Transactions, single requests and listings as HTTP (docs/reference/api-transactions.md).
+//! Transactions, single requests and listings as HTTP (docs/app/transactions.md).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Clients that keep a copy of a bucket by its kept changes. Like a job of cron, each asks any node now and then. It applies each
-//! event, and lists the bucket again after a gap (docs/guides/changes.md).
+//! event, and lists the bucket again after a gap (docs/app/watches.md).
 
 mod breaks;
 mod judge;

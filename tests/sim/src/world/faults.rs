@@ -242,7 +242,7 @@ impl World {
     }
 
     /// Whether an old disk that needs all members has yet to hear from one. Only the others can tell it from a restart, so
-    /// the operator keeps them within reach (docs/reference/corner-cases.md).
+    /// the operator keeps them within reach (docs/start/exceptions.md).
     pub(crate) fn an_old_disk_needs_witnesses(&mut self) -> bool {
         let waits = |&node: &usize| self.nodes[node].presence == Presence::Here && !self.has_heard_all(node);
         self.restored = self.restored.filter(waits);

@@ -1,4 +1,4 @@
-//! Every client follows docs/reference/failover.md: beside a frozen or vanished node, no call fails or takes a second.
+//! Every client follows docs/clients/overview.md#failover: beside a frozen or vanished node, no call fails or takes a second.
 //!
 //! Unlike in the other rows of the table, each client keeps its connections, and opens them before the fault begins.
 

@@ -1,6 +1,6 @@
 """When a request is late, and whether it may be hedged. This module does no I/O.
 
-docs/reference/failover.md states the rule, which all clients follow.
+docs/clients/overview.md#failover states the rule, which all clients follow.
 """
 
 import math

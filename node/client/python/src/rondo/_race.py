@@ -1,6 +1,6 @@
 """An attempt, the search for a node that responds, and the hedge. This module does no I/O.
 
-docs/reference/failover.md states the rule, and `_racing` carries it out.
+docs/clients/overview.md#failover states the rule, and `_racing` carries it out.
 """
 
 import math

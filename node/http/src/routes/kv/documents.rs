@@ -1,4 +1,4 @@
-//! The parts of a request that look inside a JSON value (docs/start/documents.md).
+//! The parts of a request that look inside a JSON value (docs/app/documents.md).
 //!
 //! A GET with `field` returns one field of the value. A GET with `conflicts` also returns a document's *conflicts*:
 //! where concurrent writes have set a field to different values, the document shows one and keeps the others.

@@ -1,4 +1,4 @@
-//! Enforces the quotas of buckets (docs/decisions/0105-quotas.md).
+//! Enforces the quotas of buckets (docs/internals/catalogue.md#quotas).
 //!
 //! Each store keeps the sizes of the buckets with a quota up to date, for its own partitions. Twice a second, every
 //! node runs a *round*: it asks one replica of each partition for the sizes that have changed, and adds them up in its

@@ -1,4 +1,4 @@
-//! Decides whether a member may stop now (docs/decisions/0101-stopping-safely.md).
+//! Decides whether a member may stop now (docs/internals/health.md#stopping-safely).
 //!
 //! `service/stopping.rs` asks here for `rondo drain --wait`, and when a pod is told to stop. It first takes a
 //! [`MemberReports`] of all members, from which a [`StopScenario`] works out what the cluster would be like without the

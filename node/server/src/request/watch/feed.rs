@@ -1,4 +1,4 @@
-//! Watches of buckets that have a change feed (docs/decisions/0092-changes-that-are-kept.md).
+//! Watches of buckets that have a change feed (docs/internals/watches.md#the-change-feed).
 //!
 //! In such a bucket, every replica records each change on its disk, under a *stamp* that is close to its wall clock.
 //! Live events still come from the members' logs in memory. But the id follows a [`FeedReader`] of their disks, which

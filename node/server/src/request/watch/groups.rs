@@ -1,5 +1,5 @@
 //! Chooses the subscription for the watch of a group, which must not fail because replicas of other partitions are down
-//! (docs/decisions/0100-groups.md). There are three kinds, each with its own [`WatchScope`]:
+//! (docs/internals/listings.md#groups). There are three kinds, each with its own [`WatchScope`]:
 //!
 //! 1. Normally all watchers of a bucket share one subscription to the *whole* bucket, so that a thousand watched groups
 //!    cost no more than one.

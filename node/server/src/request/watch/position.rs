@@ -1,5 +1,5 @@
 //! The position from which a client resumes a watch, and its forms as a number and as text
-//! (docs/decisions/0092-changes-that-are-kept.md).
+//! (docs/internals/watches.md#the-change-feed).
 //!
 //! Every change has a *stamp*, a time in µs from the node that stored it. Without a change feed, an id is simply a
 //! stamp. With one, the id encodes a [`ChangePosition`], and is valid only in the *period* for which the feed has been running:

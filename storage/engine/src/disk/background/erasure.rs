@@ -1,5 +1,5 @@
 //! An *erasure* removes from all files every row that was replaced or removed before it began (E9,
-//! `docs/decisions/0076-reclaiming-space.md`). Ordinary compaction may leave such rows on disk for ever.
+//! `docs/internals/engine.md#reclaiming-space`). Ordinary compaction may leave such rows on disk for ever.
 //!
 //! The store drives an erasure by calling [`Engine::erase`](crate::Engine::erase) repeatedly, on its own thread:
 //!

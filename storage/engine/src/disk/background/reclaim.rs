@@ -1,4 +1,4 @@
-//! Frees the disk space of deleted and overwritten values (`docs/decisions/0076-reclaiming-space.md`).
+//! Frees the disk space of deleted and overwritten values (`docs/internals/engine.md#reclaiming-space`).
 //!
 //! Ordinary merges are triggered by the sizes and row counts of the levels, and they end when the writes do. A delete
 //! is a small row, so a full disk would stay full after its data was deleted. Each keyspace therefore has a

@@ -1,5 +1,5 @@
 //! Public entry points to the encoders and decoders of a table's blocks and Bloom filter, for the fuzz targets in
-//! `tests/decoders` (`docs/internals/fuzzing.md`). Nothing else uses them.
+//! `tests/decoders` (`tests/README.md#fuzzing`). Nothing else uses them.
 
 use bytes::Bytes;
 

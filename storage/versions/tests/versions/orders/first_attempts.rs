@@ -1,4 +1,4 @@
-//! What a write with an `Idempotency-Key` must do before it stores a version (docs/decisions/0080-receipts.md).
+//! What a write with an `Idempotency-Key` must do before it stores a version (docs/internals/retries.md#receipts).
 //!
 //! The search takes each attempt apart: its read, its write and the arrival of its row can be any time apart, and a first attempt
 //! can come after its retry. A request is acknowledged once two replicas have an attempt that is answered, and its client then

@@ -5,7 +5,7 @@ use std::fs;
 use super::world::{World, fault_duration};
 
 /// The node loses its whole directory, including its identity. It comes back under its name and is refilled
-/// (docs/decisions/0035).
+/// (docs/internals/ring.md#deciding-the-topology).
 #[test]
 fn a_node_whose_disk_is_wiped_comes_back_and_nothing_is_lost() {
     let mut world = World::start(3);

@@ -1,5 +1,5 @@
 //! Clusters of real processes, with faults under load. The tests record the requests and answers of clients, and the
-//! checkers of the simulation judge them (docs/decisions/0022-histories-of-real-processes.md). `RONDO_CLUSTER_SECONDS`
+//! checkers of the simulation judge them (tests/README.md#real-clusters). `RONDO_CLUSTER_SECONDS`
 //! (default: 2) sets the duration of each fault, and `RONDO_TEST_SEED` the requests.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]

@@ -1,4 +1,4 @@
-//! Renders the events of a watch in the format of server-sent events. `docs/reference/api-watches.md` describes them.
+//! Renders the events of a watch in the format of server-sent events. `docs/app/watches.md` describes them.
 //!
 //! An event has the lines `id`, `event` and `data`, and ends with a blank line. The data is JSON on a single line.
 
