@@ -373,6 +373,15 @@ mod tests {
     }
 
     #[test]
+    fn the_acknowledgements_allow_every_n() {
+        let document = parsed();
+        let every_n = format!("^[0-9]/[1-{}]$", rondo_ring::ReplicationFactor::MAX);
+        for header in ["Acks", "AcksOfGroup"] {
+            assert_eq!(document["components"]["headers"][header]["schema"]["pattern"], every_n, "{header}");
+        }
+    }
+
+    #[test]
     fn it_has_every_route_that_openapi_has_a_place_for() {
         let document = parsed();
         let routes = PATHS.iter().flat_map(|path| path.routes.iter().map(|route| (route.method, path.template)));

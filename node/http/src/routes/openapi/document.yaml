@@ -297,11 +297,11 @@ headers:
   Acks:
     description: The number of replicas that responded, and N.
     required: true
-    schema: {type: string, pattern: '^[0-9]/[1-7]$'}
+    schema: {type: string, pattern: '^[0-9]/[1-9]$'}
     example: 2/3
   AcksOfGroup:
     description: Within a group, the number of votes that each key has, and N.
-    schema: {type: string, pattern: '^[0-9]/[1-7]$'}
+    schema: {type: string, pattern: '^[0-9]/[1-9]$'}
     example: 2/3
   Quorum:
     description: "`strict`: only the key's replicas were counted. `sloppy`: at least one fallback was counted, or a sloppy write may have missed a version that the replicas hold."
