@@ -73,6 +73,16 @@ fn the_demo_loses_a_node_and_gets_over_it() {
     }
 }
 
+/// With more than three nodes, the killed one is a replica of only some keys.
+#[test]
+fn the_demo_works_with_more_nodes_than_replicas() {
+    let port = own_ports().to_string();
+    let shown = rondo(["dev", "--nodes", "5", "--base-port", &port, "--demo", "--exit"]).run().expect(0).text();
+    for part in ["n5 now holds all 101 values", "n5: 500 of 500 equal"] {
+        assert!(shown.contains(part), "{part:?} is not in the transcript:\n{shown}");
+    }
+}
+
 #[test]
 fn a_port_in_use_is_an_error_before_anything_starts() {
     let base = own_ports();

@@ -97,6 +97,13 @@ fn packages() -> Result<Lines, Failure> {
 }
 
 impl Demo<'_> {
+    /// Whether the node is one of the key's replicas. The key does not have to exist.
+    async fn is_replica(&mut self, node: usize, bucket: &str, key: &str) -> Result<bool, Failure> {
+        let response = self.curl.check(node, &local_get(bucket, key), 200).await?.response;
+        let local_copy: serde_json::Value = response.json()?;
+        Ok(local_copy["owner"] == true)
+    }
+
     /// Waits until every node reports a healthy cluster, with all members up and no partitions moving.
     async fn wait_until_healthy(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
@@ -139,6 +146,11 @@ fn announce(title: &str) -> Result<(), Failure> {
 /// Creates a GET with R = 2.
 fn quorum_get(bucket: &str, key: &str) -> Request {
     Request::object(Method::GET, bucket, key).header("Rondo-R", "2")
+}
+
+/// Creates a request for a node's own copy of a key. It causes no read repair.
+fn local_get(bucket: &str, key: &str) -> Request {
+    Request::get(format!("/v1/local/{bucket}/{key}"))
 }
 
 /// Fails unless the response's body equals `value`. `key` is only for the error message.

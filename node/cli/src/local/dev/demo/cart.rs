@@ -87,9 +87,7 @@ impl Demo<'_> {
     async fn replicas_of_cart(&mut self) -> Result<Vec<usize>, Failure> {
         let mut replicas = Vec::new();
         for node in 0..self.cluster.nodes.len() {
-            let response = self.curl.check(node, &Request::get("/v1/local/carts/c1"), 200).await?.response;
-            let local_copy: serde_json::Value = response.json()?;
-            if local_copy["owner"] == true {
+            if self.is_replica(node, CARTS_BUCKET, CART_KEY).await? {
                 replicas.push(node);
             }
         }

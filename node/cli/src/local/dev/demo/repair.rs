@@ -8,7 +8,7 @@ use rondo_client::Request;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{DEMO_BUCKET, Demo, MissedWrite, PACKAGES_BUCKET, announce, expect_body, quorum_get};
+use super::{DEMO_BUCKET, Demo, MissedWrite, PACKAGES_BUCKET, announce, expect_body, local_get, quorum_get};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
@@ -34,7 +34,7 @@ impl Demo<'_> {
         let first = self.missed[0].clone();
         self.wait_until_stored(node, &first.key, &first.value).await?;
         print("  Read its local replica, without contacting the other nodes:")?;
-        self.curl.show(node, &local_get(&first.key), 200).await?;
+        self.curl.show(node, &local_get(DEMO_BUCKET, &first.key), 200).await?;
 
         for MissedWrite { key, value } in self.missed.clone() {
             self.wait_until_stored(node, &key, &value).await?;
@@ -52,7 +52,7 @@ impl Demo<'_> {
     async fn wait_until_stored(&mut self, node: usize, key: &str, value: &str) -> Result<(), Failure> {
         let deadline = Instant::now() + HANDOFF_TIMEOUT;
         loop {
-            let response = self.curl.check(node, &local_get(key), 200).await?.response;
+            let response = self.curl.check(node, &local_get(DEMO_BUCKET, key), 200).await?.response;
             if holds_only(&response.json()?, value) {
                 return Ok(());
             }
@@ -82,11 +82,6 @@ impl Demo<'_> {
         }
         Ok(())
     }
-}
-
-/// Creates a request for a node's own copy of a key in the demo bucket. It causes no read repair.
-fn local_get(key: &str) -> Request {
-    Request::get(format!("/v1/local/{DEMO_BUCKET}/{key}"))
 }
 
 /// Whether a node's own copy has exactly one version, with this text.

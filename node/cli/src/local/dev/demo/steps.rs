@@ -24,6 +24,21 @@ const REQUESTS_WHILE_DOWN: usize = 100;
 /// The distance between the records that are shown as examples.
 const SAMPLE_STRIDE: usize = 7;
 
+/// How many keys are tried to find one that a given node replicates. In the largest cluster, about one in five is.
+const KEY_CANDIDATES_MAX: usize = 1_000;
+
+/// The keys that are written while a node is down. That node is a replica of each, so it misses every write.
+struct OutageKeys {
+    /// The keys for the writes with W = 2.
+    quorum_writes: Vec<String>,
+
+    /// The key for the write with W = 3, which fails.
+    write_to_all: String,
+
+    /// The key that gets siblings.
+    conflict: String,
+}
+
 impl Demo<'_> {
     pub(super) async fn run_without_regions(&mut self) -> Result<(), Failure> {
         self.load_records().await?;
@@ -32,10 +47,12 @@ impl Demo<'_> {
         // The last node is killed, so the nodes with lower indexes are the survivors.
         let victim = self.cluster.nodes.len() - 1;
         let survivor_count = victim;
+        let keys = self.choose_outage_keys(victim).await?;
+
         self.kill(victim).await?;
-        self.read_and_write_while_down(survivor_count).await?;
-        self.fail_to_write_to_all().await?;
-        self.create_and_resolve_siblings(survivor_count).await?;
+        self.read_and_write_while_down(keys.quorum_writes, survivor_count).await?;
+        self.fail_to_write_to_all(&keys.write_to_all).await?;
+        self.create_and_resolve_siblings(&keys.conflict, survivor_count).await?;
 
         self.restart(victim).await?;
         self.show_hinted_handoff(victim).await?;
@@ -77,6 +94,33 @@ impl Demo<'_> {
         Ok(())
     }
 
+    /// Chooses keys that the victim replicates. With more than three nodes, other keys would not notice its outage.
+    async fn choose_outage_keys(&mut self, victim: usize) -> Result<OutageKeys, Failure> {
+        let mut quorum_writes = Vec::new();
+        for i in 0..REQUESTS_WHILE_DOWN {
+            let key = self.key_replicated_by(victim, &format!("meanwhile-{i}")).await?;
+            quorum_writes.push(key);
+        }
+
+        let write_to_all = self.key_replicated_by(victim, "all-three").await?;
+        let conflict = self.key_replicated_by(victim, "basket").await?;
+        Ok(OutageKeys { quorum_writes, write_to_all, conflict })
+    }
+
+    /// Returns the first of the keys `STEM`, `STEM-1`, `STEM-2` and so on in the demo bucket that the node replicates.
+    async fn key_replicated_by(&mut self, node: usize, stem: &str) -> Result<String, Failure> {
+        let mut key = stem.to_string();
+        for suffix in 1..=KEY_CANDIDATES_MAX {
+            if self.is_replica(node, DEMO_BUCKET, &key).await? {
+                return Ok(key);
+            }
+            key = format!("{stem}-{suffix}");
+        }
+
+        let name = &self.cluster.nodes[node].name;
+        Err(Failure::Failed(format!("{name} is a replica of none of {KEY_CANDIDATES_MAX} keys in {DEMO_BUCKET}")))
+    }
+
     async fn kill(&mut self, node: usize) -> Result<(), Failure> {
         let node = &mut self.cluster.nodes[node];
         let name = &node.name;
@@ -87,12 +131,11 @@ impl Demo<'_> {
     }
 
     /// Writes through one survivor and reads through the next. It starts before they have detected the failure.
-    async fn read_and_write_while_down(&mut self, survivor_count: usize) -> Result<(), Failure> {
+    async fn read_and_write_while_down(&mut self, keys: Vec<String>, survivor_count: usize) -> Result<(), Failure> {
         announce("Two of three replicas are a quorum, so reads and writes continue")?;
 
         let mut slowest = Duration::ZERO;
-        for i in 0..REQUESTS_WHILE_DOWN {
-            let key = format!("meanwhile-{i}");
+        for (i, key) in keys.into_iter().enumerate() {
             let value = format!("written while a node was down, {i}");
             let put = quorum_put(&key, &value);
             let get = quorum_get(DEMO_BUCKET, &key);
@@ -119,10 +162,10 @@ impl Demo<'_> {
         ))
     }
 
-    async fn fail_to_write_to_all(&mut self) -> Result<(), Failure> {
+    async fn fail_to_write_to_all(&mut self, key: &str) -> Result<(), Failure> {
         announce("A write that needs all three replicas fails, and the response says so")?;
 
-        let put = text_put("all-three", "needs three replicas").header("Rondo-W", "3");
+        let put = text_put(key, "needs three replicas").header("Rondo-W", "3");
         let response = self.curl.show(0, &put, 503).await?;
 
         let problem: serde_json::Value = response.json()?;
@@ -133,9 +176,8 @@ impl Demo<'_> {
     }
 
     /// Two clients replace the same version through two nodes. A third write then replaces both siblings.
-    async fn create_and_resolve_siblings(&mut self, survivor_count: usize) -> Result<(), Failure> {
+    async fn create_and_resolve_siblings(&mut self, key: &str, survivor_count: usize) -> Result<(), Failure> {
         announce("Two clients change the same value concurrently")?;
-        let key = "basket";
         let last_survivor = survivor_count - 1;
 
         let original = self.curl.show(0, &quorum_put(key, "apples"), 204).await?;
