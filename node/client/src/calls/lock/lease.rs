@@ -25,7 +25,8 @@ pub(super) struct Lease {
     /// The fencing number, or zero until the lock has one.
     pub(super) fence: u64,
 
-    /// The version of this client's last write of the lock.
+    /// The version of this client's last write of the lock. It is empty before the first write, and after another
+    /// client or the TTL has ended an attempt to take the lock.
     version: Version,
 
     /// When the lock got its fencing number.
@@ -53,10 +54,29 @@ impl Lease {
     /// Tries to take the lock until that succeeds or the caller's waiting time is over. `waiter` is this client's place
     /// in the lock's queue.
     pub(super) async fn acquire(&mut self, waiter: &mut Waiter) -> Result<()> {
+        let result = self.acquire_with_retries(waiter).await;
+
+        // A key that is left behind would block every client until it expires.
+        if result.is_err() && self.has_written_key() {
+            // The minimum hold time does not apply, because the caller never had the lock.
+            self.taken_at = None;
+
+            // The caller needs the reason why the lock was not taken, so an error of the release is dropped.
+            let _ = self.release().await;
+        }
+        result
+    }
+
+    async fn acquire_with_retries(&mut self, waiter: &mut Waiter) -> Result<()> {
         let began = Instant::now();
         let mut backoff = JitteredBackoff::default();
 
         while let Err(error) = self.try_acquire(waiter).await {
+            // If an earlier attempt has written the key, it has expired or changed since. The next attempt starts over.
+            if error.kind() == ErrorKind::Locked {
+                self.version = Version::default();
+            }
+
             let time_left = self.options.wait.saturating_sub(began.elapsed());
             if time_left.is_zero() {
                 return Err(error);
@@ -76,19 +96,15 @@ impl Lease {
         Ok(())
     }
 
+    /// Makes one attempt to take the lock. If an earlier attempt has written the key, this one carries on with it.
     async fn try_acquire(&mut self, waiter: &mut Waiter) -> Result<()> {
-        if !waiter.is_behind() {
-            self.check_bucket().await?;
+        // A client that has the key skips the queue, because the waiters there are waiting for that key.
+        if !self.has_written_key() {
+            self.check_turn(waiter).await?;
         }
 
-        if !waiter.is_first().await? {
-            let why = format!("another process holds the lock {:?}, or is waiting for it", self.options.name);
-            return Err(Error::new(ErrorKind::Locked, why));
-        }
-
-        // With an empty version, the write requires that the key has no value.
+        // With an empty version, the write requires that the key has no value. Otherwise it renews this client's key.
         self.fence = 0;
-        self.version = Version::default();
         self.taken_at = None;
         self.write_lock().await?;
 
@@ -99,6 +115,24 @@ impl Lease {
         // write then fails, so the number is never used.
         let until = self.write_lock().await?;
         self.until.send_replace(until);
+        Ok(())
+    }
+
+    /// Whether this client has written the lock's key, and has not found it expired or changed since.
+    fn has_written_key(&self) -> bool {
+        self.version.etag.is_some()
+    }
+
+    /// Fails unless the bucket is suitable for locks and no waiter stands before this client.
+    async fn check_turn(&self, waiter: &mut Waiter) -> Result<()> {
+        if !waiter.is_behind() {
+            self.check_bucket().await?;
+        }
+
+        if !waiter.is_first().await? {
+            let why = format!("another process holds the lock {:?}, or is waiting for it", self.options.name);
+            return Err(Error::new(ErrorKind::Locked, why));
+        }
         Ok(())
     }
 
