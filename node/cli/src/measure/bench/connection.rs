@@ -181,8 +181,9 @@ async fn send_and_receive(stream: &mut dyn Stream, request: &[u8], input: &mut [
         }
     };
 
+    let total_bytes = head.head_bytes.checked_add(head.body_bytes).ok_or(NoResponse::Malformed)?;
+
     // No further request was sent, so nothing may follow the response.
-    let total_bytes = head.head_bytes + head.body_bytes;
     if filled > total_bytes {
         return Err(NoResponse::Malformed);
     }
@@ -315,6 +316,12 @@ mod tests {
         assert_eq!(connection.exchange(b"GET").await, Err(NoResponse::Timeout));
         drop(listener);
         assert_eq!(connection_to(silent, PATIENCE).exchange(b"GET").await, Err(NoResponse::Connect));
+    }
+
+    #[tokio::test]
+    async fn a_length_that_overflows_is_malformed() {
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", usize::MAX);
+        assert_eq!(answer(&[head.as_bytes()]).await.0, Err(NoResponse::Malformed));
     }
 
     #[test]
