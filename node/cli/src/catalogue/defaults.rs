@@ -52,7 +52,7 @@ pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOption
 
     let plan_request = admin_request(&format!("{command}?plan=true"), body).only_reading();
     let plan_response = send(target, plan_request).await?;
-    if !confirm(&plan_response, options)? {
+    if !confirm_plan(&plan_response, options)? {
         return Err(Failure::Failed("nothing has changed; --yes makes this change".into()));
     }
 
@@ -72,7 +72,7 @@ pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOption
 }
 
 /// Shows the plan, and returns whether to carry it out.
-fn confirm(plan_response: &Answer, options: &DefaultsOptions) -> Result<bool, Failure> {
+fn confirm_plan(plan_response: &Answer, options: &DefaultsOptions) -> Result<bool, Failure> {
     let plan: DefaultsChange = plan_response.json()?;
     let show_plan = || show(&options.target, plan_response, || describe_plan(&plan));
 
