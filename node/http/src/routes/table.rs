@@ -52,7 +52,7 @@ macro_rules! routes {
         pub(crate) static PATHS: &[Path] = &[$(Path::new($path, &[$(Route {
             method: stringify!($method),
             handler: Handler::$name,
-            need: Need::$need $(($scopes))?,
+            need: RequiredAccess::$need $(($scopes))?,
             audit: Audit::$audit,
             metric: Operation::$metric,
             class: Class::$class,
