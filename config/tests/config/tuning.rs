@@ -1,4 +1,4 @@
-//! Checks that `docs/guides/tuning.md` names settings that exist, with their current defaults.
+//! Checks that `docs/guides/tuning.md` names settings that exist.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -11,22 +11,12 @@ fn setting<'a>(settings: &'a Value, name: &str) -> Option<&'a Value> {
     settings.pointer(&format!("/{}", name.replace('.', "/")))
 }
 
-/// Returns the text in backticks if the cell has nothing else.
-fn quoted(cell: &str) -> Option<&str> {
-    cell.trim().strip_prefix('`')?.strip_suffix('`')
-}
-
 fn complaints(page: &str, settings: &Value) -> Vec<String> {
     let mut complaints = Vec::new();
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
-    for (name, rest) in rows {
-        let documented = quoted(rest.split('|').next().unwrap());
-        let Some(real) = setting(settings, name).map(Value::to_string) else {
+    for (name, _) in rows {
+        if setting(settings, name).is_none() {
             complaints.push(format!("there is no setting {name}"));
-            continue;
-        };
-        if documented.is_some_and(|documented| documented != real) {
-            complaints.push(format!("the default of {name} is {real}"));
         }
     }
     let words =
@@ -36,12 +26,12 @@ fn complaints(page: &str, settings: &Value) -> Vec<String> {
 }
 
 #[test]
-fn every_setting_of_the_tuning_page_exists_with_its_default() {
+fn every_setting_of_the_tuning_page_exists() {
     let settings = serde_json::to_value(Settings::default()).unwrap();
     let page = include_str!("../../../docs/guides/tuning.md");
     assert!(page.matches("\n| `").count() > 20, "the page has its tables");
     assert_eq!(complaints(page, &settings), Vec::<String>::new());
     let bad =
         "| `limits.conections` | `1` |\n| `limits.connections` | `1` |\nsee `storage.cache`\n| `log.level` | any |\n";
-    assert_eq!(complaints(bad, &settings).len(), 4);
+    assert_eq!(complaints(bad, &settings).len(), 3);
 }

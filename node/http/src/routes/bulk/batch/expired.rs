@@ -67,9 +67,8 @@ impl ExpiredPuts {
         let probe = Write::of_body(state, request, put, Some(never)).await?;
         let refusal = match write::answer(state, probe, timing).await {
             Ok(reply) => return Ok(reply),
-            // return Err(Need:: => If no majority could be reached, the error says that it is the expired put that
-            // needs one.
             Err(problem) if problem.kind() == Kind::ConditionFailed => problem,
+            // If no majority could be reached, the error says that it is the expired put that needs one.
             Err(problem) => return Err(MajorityReason::ExpiredPut.explain(state, request, problem)),
         };
 
