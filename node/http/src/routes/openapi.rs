@@ -382,6 +382,14 @@ mod tests {
     }
 
     #[test]
+    fn a_line_allows_every_word_that_a_write_does() {
+        let n = rondo_ring::ReplicationFactor::new(1).unwrap();
+        let allowed = rondo_coordinator::ConsistencyLevel::allowed(n, rondo_coordinator::LevelUse::Write);
+        let words: Vec<&str> = allowed.split(", ").skip(1).collect();
+        assert_eq!(parsed()["components"]["schemas"]["BatchQuorum"]["oneOf"][1]["enum"], serde_json::json!(words));
+    }
+
+    #[test]
     fn it_has_every_route_that_openapi_has_a_place_for() {
         let document = parsed();
         let routes = PATHS.iter().flat_map(|path| path.routes.iter().map(|route| (route.method, path.template)));

@@ -162,8 +162,8 @@ schemas:
         type: string
       if_fields: $IfFields
   BatchQuorum:
-    description: Same as the query parameter with this name.
-    oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum, strong]}]
+    description: Same as the query parameter with this name. Only `w` can be `each-quorum`.
+    oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum, each-quorum, strong]}]
   BatchAnswer:
     description: 'Each element of the array is one line: the result of the operation in the same position.'
     type: array

@@ -33,7 +33,9 @@ errors:
 
 schemas:
   Transaction:
-    description: Each element of the array is one line. No line has `siblings`, `r` or `w`, and a `get` has no condition.
+    description: >-
+      Each element of the array is one line. No line has `siblings`, and a `get` has no condition. A line's `r` and `w` must be
+      levels that a majority satisfies.
     type: array
     minItems: 1
     maxItems: 100
