@@ -1,4 +1,4 @@
-//! Writes with `local-quorum` or `each-quorum` (docs/decisions/0083-local-quorums.md).
+//! Writes with `local-quorum` or `each-quorum` (docs/internals/requests.md#local-quorums).
 //!
 //! These levels count replicas by *site*: by region, or by zone if there are no regions. The *client's site* is that of
 //! the node that the client has asked (C19). Suppose that a key has three replicas in Europe and three in Asia, and

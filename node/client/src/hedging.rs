@@ -10,7 +10,7 @@
 //! 4. For 10 s, n1 is *avoided* (`avoid`): requests prefer other nodes, and hedges of attempts at n1 are free.
 //!
 //! This module does no I/O: `attempts/race.rs` runs the attempts. The clients in all languages follow these rules
-//! (docs/reference/failover.md).
+//! (docs/clients/overview.md#failover).
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,7 +1,7 @@
 //! Defines *intents*, the pending changes that a transaction stores beside the values of its keys, and the requests and
 //! responses about them.
 //!
-//! A transaction has one *line* for each key. It runs in two phases (`docs/decisions/0099-transactions.md`):
+//! A transaction has one *line* for each key. It runs in two phases (`docs/internals/registers.md#transactions`):
 //!
 //! 1. A [`Prepare`] has the key's leader evaluate the line, and store ("lay") the result as an [`Intent`]. The intent
 //!    locks the key. The intent on the lowest key is the *primary*, and the others are *secondaries* that point to it.

@@ -1,4 +1,4 @@
-//! Sends calls on several keys of which all take effect, or none (docs/reference/api-transactions.md).
+//! Sends calls on several keys of which all take effect, or none (docs/app/transactions.md).
 //!
 //! The request's body has one *line* of JSON for each call, as in a batch, and the response has one for each result.
 //! Unlike a batch, a transaction is always one request, and is retried as a whole.

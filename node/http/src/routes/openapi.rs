@@ -374,6 +374,23 @@ mod tests {
     }
 
     #[test]
+    fn the_acknowledgements_allow_every_n() {
+        let document = parsed();
+        let every_n = format!("^[0-9]/[1-{}]$", rondo_ring::ReplicationFactor::MAX);
+        for header in ["Acks", "AcksOfGroup"] {
+            assert_eq!(document["components"]["headers"][header]["schema"]["pattern"], every_n, "{header}");
+        }
+    }
+
+    #[test]
+    fn a_line_allows_every_word_that_a_write_does() {
+        let n = rondo_ring::ReplicationFactor::new(1).unwrap();
+        let allowed = rondo_coordinator::ConsistencyLevel::allowed(n, rondo_coordinator::LevelUse::Write);
+        let words: Vec<&str> = allowed.split(", ").skip(1).collect();
+        assert_eq!(parsed()["components"]["schemas"]["BatchQuorum"]["oneOf"][1]["enum"], serde_json::json!(words));
+    }
+
+    #[test]
     fn it_has_every_route_that_openapi_has_a_place_for() {
         let document = parsed();
         let routes = PATHS.iter().flat_map(|path| path.routes.iter().map(|route| (route.method, path.template)));

@@ -1,4 +1,4 @@
-//! The cluster's side of a backup (docs/decisions/0037-backups.md).
+//! The cluster's side of a backup (docs/internals/backups.md#taking-a-backup).
 //!
 //! `rondo backup`, or a node itself (`backup/job.rs`), copies each partition in *pages* of rows. It may ask any node:
 //!

@@ -1,4 +1,4 @@
-//! Watches of buckets that have a change feed (docs/decisions/0092-changes-that-are-kept.md).
+//! Watches of buckets that have a change feed (docs/internals/watches.md#the-change-feed).
 //!
 //! In such a bucket, a write is recorded twice: in each replica's *log* in memory, which is quick but can be lost, and
 //! in its change feed on disk, under a *stamp* that is close to its wall clock. A watch uses both:

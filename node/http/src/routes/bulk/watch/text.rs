@@ -1,4 +1,4 @@
-//! Renders the events of a watch in the format of server-sent events. `docs/reference/api-watches.md` describes them.
+//! Renders the events of a watch in the format of server-sent events. `docs/app/watches.md` describes them.
 //!
 //! An event ends with a blank line, and its data is JSON on a single line:
 //!
