@@ -130,7 +130,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
 impl<T> fmt::Debug for Reloaded<T> {
     /// Shows no value, because it may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Followed").field("files", &self.files).finish_non_exhaustive()
+        f.debug_struct("Reloaded").field("files", &self.files).finish_non_exhaustive()
     }
 }
 

@@ -156,7 +156,7 @@ fn a_directory_lost_while_the_whole_cluster_was_stopped() {
     whole(&cluster[1], &written);
 }
 
-/// The steps are those of the runbook in docs/guides/membership.md.
+/// The steps are those of docs/guides/recovery.md, "Two of three nodes are lost".
 #[test]
 fn two_of_three_members_are_lost_for_good() {
     let mut cluster = Cluster::for_faults(3).start();

@@ -15,7 +15,7 @@ const POINTER_BYTES_MAX: usize = 2 * PATH_BYTES_MAX;
 
 /// The options of a line, each as the text of the header that it stands for.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "docs/app/transactions.md describes the headers")]
+#[allow(missing_docs, reason = "docs/app/objects.md describes the headers")]
 pub struct Options {
     pub r: Option<String>,
     pub w: Option<String>,

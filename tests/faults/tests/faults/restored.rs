@@ -1,5 +1,5 @@
 //! A restored volume snapshot. The disk of a node goes back to an earlier state, and the node gets no sign of it. Even
-//! so, no read at R=2 misses a write that was acknowledged at W=2 (docs/internals/versions.md#storage-instances).
+//! so, no read at R=2 misses a write that was acknowledged at W=2 (docs/internals/versions.md#detecting-an-old-disk).
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

@@ -151,7 +151,6 @@ pub(crate) struct RestoreArgs {
     pub(crate) disks: Vec<PathBuf>,
 
     /// Write only keys that currently have no value, regardless of when they were deleted. With --undo-from or --disks,
-
     /// also write keys that the cluster has no trace of
     #[arg(long)]
     pub(crate) missing: bool,

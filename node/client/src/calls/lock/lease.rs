@@ -1,17 +1,8 @@
-//! Takes, renews and releases a distributed lock, for `Client::lock`.
+//! Takes, renews and releases a lock.
 //!
 //! The lock is a key with a TTL. Every write of it is conditional: the first requires that the key has no value, and
-//! each later one requires the ETag of the write before. Taking the lock needs three writes:
-//!
-//! 1. Create the key. If it exists, another client has the lock.
-//! 2. Increment the lock's counter, a separate key. The sum is the fencing number.
-//! 3. Write the key again, to confirm that this client had the lock all through step 2.
-//!
-//! The lock is *safe* until the TTL could have expired on any node, and is renewed well before that. With a TTL of 30
-//! s, it is safe for 28 s, and is renewed every 7 s. A background task does that, and keeps the *holder* informed: the
-//! application, which has the `Lock` handle.
-//!
-//! In this file, `error.may_pass()` means that a failure is temporary, so that a later attempt may succeed.
+//! each later one requires the ETag of the write before. The lock is *safe* until the TTL could have expired on any
+//! node, and is renewed well before that.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +20,6 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
 /// One client's claim to a lock. Once the lock is taken, this belongs to the task that renews it.
 pub(super) struct Lease {
-    /// The lock's bucket, name and `ttl`, how long to `wait` for it, and the minimum time to `hold` it.
     pub(super) options: Locking,
 
     /// The fencing number, or zero until the lock has one.
@@ -92,7 +82,6 @@ impl Lease {
                 return Err(error);
             }
 
-            // Queue for a lock that is taken, back off after a temporary failure, and give up after any other.
             let pause = if error.kind() == ErrorKind::Locked {
                 waiter.join().await;
                 waiter.poll_interval()
@@ -109,18 +98,12 @@ impl Lease {
 
     /// Makes one attempt to take the lock. If an earlier attempt has written the key, this one carries on with it.
     async fn try_acquire(&mut self, waiter: &mut Waiter) -> Result<()> {
-        // Check the bucket, unless the last poll has found other waiters ahead. That saves a request in each poll.
-        if !waiter.is_behind() {
-            self.check_bucket().await?;
+        // A client that has the key skips the queue, because the waiters there are waiting for that key.
+        if !self.has_written_key() {
+            self.check_turn(waiter).await?;
         }
 
-        // This polls the queue. Only the first waiter may try to take the lock.
-        if !waiter.is_first().await? {
-            let why = format!("another process holds the lock {:?}, or is waiting for it", self.options.name);
-            return Err(Error::new(ErrorKind::Locked, why));
-        }
-
-        // With an empty version, the write requires that the key has no value.
+        // With an empty version, the write requires that the key has no value. Otherwise it renews this client's key.
         self.fence = 0;
         self.taken_at = None;
         self.write_lock().await?;
@@ -128,13 +111,8 @@ impl Lease {
         self.fence = self.next_fencing_number().await?;
         self.taken_at = Some(Instant::now());
 
-        // The second write protects the order of the fencing numbers:
-        //
-        // 1. Ann creates the key, and stalls until it has expired.
-        // 2. Bob takes the lock, and draws the number 7.
-        // 3. Ann continues, and draws 8, which would outrank Bob although he holds the lock.
-        //
-        // Ann's second write then fails, because the key has changed, so she never uses the 8.
+        // If the lock expired before the counter was incremented, a later holder may have a lower number. This second
+        // write then fails, so the number is never used.
         let until = self.write_lock().await?;
         self.until.send_replace(until);
         Ok(())
@@ -175,8 +153,7 @@ impl Lease {
     async fn next_fencing_number(&self) -> Result<u64> {
         let counter = format!("{FENCES}{}", self.options.name);
 
-        // A *hedge* is a second attempt beside a slow first one. The increment may then count twice, but a skipped
-        // number does no harm.
+        // A skipped number does no harm, so this addition can be retried and hedged even if it may count twice.
         let request = Request::object(Method::POST, &self.options.bucket, &counter).query("add", Some("1"));
         let request = request.allowing_hedge();
 
@@ -185,8 +162,7 @@ impl Lease {
 
     /// Renews the lock until its holder drops or abandons it. Fails as soon as the lock is lost.
     ///
-    /// A message on `stopped` abandons the lock, which is left to expire. Dropping the sender releases it. A renewal
-    /// that has begun is always completed, because the release needs its ETag.
+    /// A renewal that has begun is always completed, because the release needs its ETag.
     pub(super) async fn renew_until_stopped(mut self, mut stopped: oneshot::Receiver<()>) -> Result<()> {
         let mut pause = self.time_to_renewal();
 
@@ -232,7 +208,6 @@ impl Lease {
             // The lock is still safe, and the next renewal may succeed.
             Err(error) if error.may_pass() => {}
             Err(_) => {
-                // The failure is permanent, so the lock counts as lost from now on.
                 self.until.send_replace(Instant::now());
             }
         }
@@ -286,8 +261,7 @@ impl Lease {
         safe_for.saturating_sub(self.renewal_margin())
     }
 
-    /// Returns the client for the lock's requests. Its timeout is at most the time for which the lock is still safe
-    /// when a renewal begins, so that a request can fail over to another node before the lock is lost.
+    /// Returns a client whose timeout is so short that a request can fail over to another node while the lock is safe.
     pub(super) fn client(&self) -> Client {
         let client = &self.options.client;
         let timeout = client.settings.time_limit.duration().min(self.renewal_margin());
@@ -295,7 +269,6 @@ impl Lease {
         client.with_settings(RetrySettings {
             time_limit: TimeLimit::Within(timeout),
             fails_fast: false,
-            // If a write was sent twice and one attempt is rejected, wait for the outcome of the other.
             needs_certainty: true,
             ..client.settings
         })
