@@ -1,6 +1,6 @@
 //! Sites: the groups of nodes within which `local-quorum` and `each-quorum` count replicas.
 //!
-//! A site is a region, or a zone in a cluster without regions (docs/start/consistency.md, "Local quorums").
+//! A site is a region, or a zone in a cluster without regions (docs/guides/regions.md, "Local quorums").
 
 use std::collections::BTreeSet;
 

@@ -15,7 +15,7 @@
 //! dot. A DELETE always keeps its dot.
 //!
 //! Meanwhile both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
-//! plain overwrites, of which readers get only the latest (docs/decisions/0071-overwrites-and-lifetimes.md).
+//! plain overwrites, of which readers get only the latest (docs/internals/versions.md#overwrites).
 //!
 //! The methods belong to the state machine `Write`. A round's `version` is the object that it sends, and its `here` is
 //! the progress of this node's own store with it.

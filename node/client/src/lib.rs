@@ -1,6 +1,6 @@
 //! A client for Rondo, on Tokio, with failover, retries and routing.
 //!
-//! Begin with [`Client`]. `docs/clients/rust.md` has an example, and describes what happens when nodes fail.
+//! Begin with [`Client`]. `docs/clients/rust.md` has an example, and `docs/clients/overview.md` explains failover.
 //!
 //! # Code map
 //! A call such as [`Client::put`] builds a [`Request`], and [`Attempts`] sends that to one node after another until

@@ -1,7 +1,7 @@
 //! The engine on disk: an LSM tree with a commit log, memtables, and tables in levels.
 //!
 //! This file opens and closes the engine, and implements [`Engine`] by calling its submodules. The state that all
-//! threads share is in `core`. The design is in `docs/internals/engine.md#why-rondo-has-its-own-engine`, and the file formats
+//! threads share is in `core`. The design is in `docs/internals/engine.md`, and the file formats
 //! are in `docs/internals/formats.md`.
 //!
 //! # Life of a batch

@@ -1,4 +1,4 @@
-//! Refuses to start a node on a copy of another member's data directory (docs/internals/health.md#in-kubernetes).
+//! Refuses to start a node on a copy of another member's data directory (docs/internals/gossip.md#addresses).
 //!
 //! A copy has the node id of its original. Of two processes with one id, the later one is the member (G11), so the
 //! copy's first gossip message would make the original exit. But a member that has moved to another address looks the

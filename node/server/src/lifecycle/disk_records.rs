@@ -1,7 +1,7 @@
 //! Asks the other members what they remember of this node's disk, and fetches the writes that the disk may lack.
 //!
 //! Nothing in a data directory shows that it is an old copy, so only other nodes can tell
-//! (docs/decisions/0004-storage-instances.md). Each keeps a [`DiskRecord`] of this node: the last state that this node
+//! (docs/internals/versions.md#detecting-an-old-disk). Each keeps a [`DiskRecord`] of this node: the last state that this node
 //! reported of its disk, and the writes that it has sent to that member without having reported them as durable here.
 //!
 //! The state names a *start*, one run of this node, and the last durable write in it. For example, if a member

@@ -1,5 +1,5 @@
 //! Remembers how far the disks of other nodes have come. A node that starts on an old copy of its disk cannot tell so
-//! by itself, and depends on this memory of its peers (`docs/internals/versions.md#storage-instances`).
+//! by itself, and depends on this memory of its peers (`docs/internals/versions.md#detecting-an-old-disk`).
 //!
 //! Every message between nodes carries a [`DiskReport`]. From the reports of a peer, say n1, this node learns two
 //! things:

@@ -2,7 +2,7 @@
 //!
 //! For example, a key has three replicas in each of two regions, and one region is down. A write with `w=local-quorum`
 //! succeeds, but the same write with a condition fails, because a condition needs four of the six replicas. The error
-//! counts replicas against W, so it does not show that cause (docs/start/consistency.md, "Local quorums").
+//! counts replicas against W, so it does not show that cause (docs/guides/regions.md, "Local quorums").
 //!
 //! Handlers pass such errors through [`MajorityReason::explain`]. If the request would have succeeded without needing
 //! the majority, that function replaces the message with one that names the cause and an alternative.

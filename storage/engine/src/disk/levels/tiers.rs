@@ -1,5 +1,5 @@
 //! Chooses merges in *tiers*, the style of compaction that suits keys in random order
-//! (`docs/internals/engine.md#why-rondo-has-its-own-engine`).
+//! (`docs/internals/engine.md#merging-tables`).
 //!
 //! The levels fill from the bottom. While there is nothing below a table, it *sinks* to the next level without being
 //! rewritten. So each level comes to hold a sorted run of its own, until all levels are taken. Then one merge passes
