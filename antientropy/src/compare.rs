@@ -13,7 +13,7 @@
 //! Filled    A, B, C, F     A, B, F
 //! ```
 //!
-//! The methods named `shares…` test who takes writes, and `owns` and `is_owned_by_peer` test the read set. A *resize*
+//! The methods named `shares…` test who takes writes, and `reads_from_this` and `is_owned_by_peer` test the read set. A *resize*
 //! is a change of a bucket's N, and moves partitions in the same way.
 //!
 //! The store keeps only the leaves of each partition's Merkle tree. The digest of any other tree node, including the
@@ -158,7 +158,7 @@ impl ReplicaPair<'_> {
     }
 
     /// Whether reads of this partition ask this node, at least in the bucket with the largest N.
-    pub(crate) fn owns(&self, partition: PartitionId) -> bool {
+    pub(crate) fn reads_from_this(&self, partition: PartitionId) -> bool {
         self.has_partition(partition)
             && self.view.placement_of(partition, self.n_max).read_set().contains(&self.view.this())
     }

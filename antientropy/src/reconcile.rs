@@ -60,7 +60,7 @@ struct DifferingRow {
     /// The digest of the other node's object.
     digest: u64,
     /// Whether this node has an object in the row as well. If so, the other node may lack some of its versions.
-    is_held: bool,
+    is_stored_here: bool,
 }
 
 /// The range of one listing (a *page of versions*): the rows in `spans` from beyond `after` up to `upto`.
@@ -366,10 +366,10 @@ impl Reconciliation {
                 continue;
             }
 
-            let differing = DifferingRow { row, digest, is_held: our_digest.is_some() };
+            let differing = DifferingRow { row, digest, is_stored_here: our_digest.is_some() };
             match self.direction {
                 Direction::Both => self.to_fetch.push_back(differing),
-                Direction::Outward if differing.is_held => self.to_offer.push(differing),
+                Direction::Outward if differing.is_stored_here => self.to_offer.push(differing),
                 Direction::Outward => {}
             }
         }
@@ -486,7 +486,7 @@ fn partition_of(pair: &ReplicaPair<'_>, row: &[u8]) -> PartitionId {
 
 /// This node's object in the row, encoded without its values. Empty if there is no readable object.
 fn summary_of(pair: &ReplicaPair<'_>, differing: &DifferingRow) -> Bytes {
-    if differing.is_held
+    if differing.is_stored_here
         && let Ok(Some(envelope)) = pair.store.row(&differing.row)
         && let Ok(object) = Object::decode(&envelope)
     {

@@ -48,7 +48,7 @@ pub enum NextStep {
     /// worst that any source reported about its own data.
     Trust(Vec<PartitionId>, PartitionSyncStatus),
     /// Trust these partitions for the buckets with up to this N, because there was a round with each of their replicas.
-    /// [`Refill::follow_store`] must follow.
+    /// [`Refill::confirm_partial_trust`] must follow.
     TrustPartly(Vec<PartitionId>, ReplicationFactor),
     /// Wait until a round ends, or until this time.
     Wait(Duration),
@@ -213,14 +213,14 @@ impl Refill {
         let leaves_per_partition = store.merkle().leaf_count().unwrap_or(LEAVES_MAX);
         let mut refill = Self::of([], LEAVES_MAX / leaves_per_partition);
 
-        refill.take_up(store.recovery().untrusted(), view, n_max);
+        refill.add_untrusted_partitions(store.recovery().untrusted(), view, n_max);
         refill
     }
 
     /// Adds the `untrusted` partitions that are not in this refill: those that have lost rows since it began, and those
     /// that could not be trusted yet. Call it about once a second, so that they need not wait until the whole refill
     /// has finished.
-    pub fn take_up(&mut self, untrusted: Vec<PartitionId>, view: &View, n_max: ReplicationFactor) {
+    pub fn add_untrusted_partitions(&mut self, untrusted: Vec<PartitionId>, view: &View, n_max: ReplicationFactor) {
         let known: BTreeSet<PartitionId> = self.untrusted.iter().map(|entry| entry.partition).collect();
 
         for partition in untrusted {
@@ -250,8 +250,8 @@ impl Refill {
     /// in part, each with the greatest trusted N.
     ///
     /// The store refuses or withdraws that trust if a partition may have lost rows since its rounds, which must then be
-    /// repeated. So the partition is dropped here, and [`take_up`](Self::take_up) adds it again from scratch.
-    pub fn follow_store(&mut self, partly: &BTreeMap<PartitionId, u8>) {
+    /// repeated. So the partition is dropped here, and [`add_untrusted_partitions`](Self::add_untrusted_partitions) adds it again from scratch.
+    pub fn confirm_partial_trust(&mut self, partly: &BTreeMap<PartitionId, u8>) {
         self.untrusted.retain(|entry| match entry.n_trusted {
             Some(n) => partly.get(&entry.partition).is_some_and(|&n_in_store| n_in_store >= n.get()),
             None => true,

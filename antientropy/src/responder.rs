@@ -18,7 +18,7 @@
 //! A `ReplicaPair` is this node's store and view, together with the asking node (`peer`). Its checks are:
 //!
 //! - `shares`, `shares_row`: both nodes take the writes of the partition or row.
-//! - `owns`, `takes_row`: this node serves the reads of the partition or row. From a node that the cluster has
+//! - `reads_from_this`, `takes_row`: this node serves the reads of the partition or row. From a node that the cluster has
 //!   forgotten, `takes_row` also accepts a row of which this node only takes writes.
 //! - `is_in_table`: the layout lists a node as a replica, before or after a move.
 //!
@@ -345,7 +345,7 @@ fn stable_contexts(pair: &ReplicaPair<'_>, partitions: &[PartitionId], their_rep
 /// The stable context of a partition, or an empty one if this node may lack some of the writes that it covers.
 fn stable_context(pair: &ReplicaPair<'_>, partition: PartitionId) -> StableContext {
     let context = pair.store.stability().context(partition);
-    let has_all_writes = pair.owns(partition) && is_complete(pair, partition);
+    let has_all_writes = pair.reads_from_this(partition) && is_complete(pair, partition);
 
     if has_all_writes { (*context).clone() } else { StableContext::default() }
 }
@@ -368,7 +368,8 @@ fn join_stable(
         return Reply::Answer(AntiEntropyResponse::Refused);
     }
 
-    let has_all_writes = contexts.iter().all(|&(partition, _)| is_complete(pair, partition) && pair.owns(partition));
+    let has_all_writes =
+        contexts.iter().all(|&(partition, _)| is_complete(pair, partition) && pair.reads_from_this(partition));
     if !has_all_writes {
         return Reply::Answer(AntiEntropyResponse::Refused);
     }

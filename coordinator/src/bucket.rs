@@ -339,7 +339,7 @@ impl Bucket {
 
     /// Whether the bucket refuses requests, because a recovery has given up most copies of some registers. A counter
     /// that is stored in such a register could go back, and a lock that is held could seem to be free.
-    pub fn is_lost(&self, topology: &Topology) -> bool {
+    pub fn is_blocked_by_loss(&self, topology: &Topology) -> bool {
         self.is_linearizable() && topology.last_loss(self.n) > self.state.accepted_loss
     }
 

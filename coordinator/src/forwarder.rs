@@ -28,7 +28,7 @@
 //!   sync.
 //!
 //! The state machine calls `begin` with the candidates, `ask` for each request that it sends, and `take_reply` for each
-//! reply. After a failure, `ask_again` may put the same node first again. At a wake-up, `compare` may extend the turn,
+//! reply. After a failure, `ask_again` may put the same node first again. At a wake-up, `extend_turn_if_needed` may extend the turn,
 //! `pass_over_stalled` may end it early, and `advance` tells whether it is over.
 
 use rondo_ring::view::NodeList;
@@ -56,12 +56,12 @@ pub(crate) struct Forwarder {
     pub(crate) asked: SmallVec<NodeId, 2>,
     /// The nodes that were asked and have not replied.
     pub(crate) waiting: SmallVec<NodeId, 3>,
-    /// The end of the current turn, when the next node is asked: `due_at`, or later if the turn is extended.
+    /// The end of the current turn, when the next node is asked: `min_turn_end`, or later if the turn is extended.
     pub(crate) next_ask_at: Now,
     /// The node that may still begin the request, until `next_ask_at`.
     may_begin: Option<NodeId>,
     /// The end of the current turn without any extension. `next_ask_at` falls back to it once the extension is moot.
-    due_at: Now,
+    min_turn_end: Now,
     /// Whether the candidate is a common node: a leader or an evaluator, which all nodes must choose alike.
     pub(crate) seeks_common_node: bool,
     /// The votes that a candidate needs to carry out the request: a majority, W replicas, or any W nodes.
@@ -92,9 +92,9 @@ struct CandidateTurn {
     asks: u8,
     /// How long the turn lasts if the other replicas are quick.
     normal_length: Now,
-    /// The last result of `Forwarder::extended_length`, counted from `began`. Zero before the first `compare`.
+    /// The last result of `Forwarder::extended_length`, counted from `began`. Zero before the first `extend_turn_if_needed`.
     extended_length: Now,
-    /// When `compare` next decides whether to extend the turn.
+    /// When `extend_turn_if_needed` next decides whether to extend the turn.
     compare_at: Now,
     compare_interval: Now,
 }
@@ -126,7 +126,7 @@ impl Forwarder {
 
         // The reply of the last node is no longer awaited, so all that is left of its turn is its time to begin.
         self.turn = None;
-        self.next_ask_at = self.due_at;
+        self.next_ask_at = self.min_turn_end;
     }
 
     /// Continues with these candidates, in this order, except those that were already asked.
@@ -158,8 +158,8 @@ impl Forwarder {
         self.asked.push(to);
         self.waiting.push(to);
         self.may_begin = Some(to);
-        self.due_at = now + patience;
-        self.next_ask_at = self.due_at;
+        self.min_turn_end = now + patience;
+        self.next_ask_at = self.min_turn_end;
 
         let remaining = deadline.saturating_sub(now);
         let start_within = brief_time.unwrap_or(patience).min(remaining);
@@ -170,7 +170,7 @@ impl Forwarder {
     fn begin_or_continue_turn(&mut self, node: NodeId, timers: &Timers, now: Now) -> CandidateTurn {
         let patience = timers.forward_timeout();
 
-        // For a common node, `compare` has to measure the other replicas. That takes a while, so it starts half-way
+        // For a common node, `extend_turn_if_needed` has to measure the other replicas. That takes a while, so it starts half-way
         // through the turn. For any other node it is first needed at the end of the turn.
         let compare_at = if self.seeks_common_node { now + patience / 2 } else { now + patience };
         let compare_interval = if self.seeks_common_node { timers.comparison_interval() } else { timers.retry_pause() };
@@ -208,9 +208,9 @@ impl Forwarder {
         if let Some(brief) = self.brief
             && result.is_err()
         {
-            self.due_at = brief.begin_until;
+            self.min_turn_end = brief.begin_until;
         }
-        self.next_ask_at = self.due_at;
+        self.next_ask_at = self.min_turn_end;
 
         match result {
             // The node has replied or never got the request, so the caller may ask the next one at once.
@@ -223,10 +223,10 @@ impl Forwarder {
     /// Sets when the next node is asked. While a node may still begin the request, this can only postpone that time.
     pub(crate) fn wait_until(&mut self, at: Now) {
         if self.may_begin() {
-            self.due_at = self.due_at.max(at);
+            self.min_turn_end = self.min_turn_end.max(at);
             self.next_ask_at = self.next_ask_at.max(at);
         } else {
-            self.due_at = at;
+            self.min_turn_end = at;
             self.next_ask_at = at;
         }
     }
@@ -256,12 +256,12 @@ impl Forwarder {
         if plan.passes_over(brief.node, self.votes, view) {
             reached("stalled nodes passed over");
             self.turn = None;
-            self.due_at = now;
+            self.min_turn_end = now;
             self.next_ask_at = now;
         }
     }
 
-    /// When to call [`compare`](Self::compare) and [`pass_over_stalled`](Self::pass_over_stalled) next, or [`Now::MAX`]
+    /// When to call [`extend_turn_if_needed`](Self::extend_turn_if_needed) and [`pass_over_stalled`](Self::pass_over_stalled) next, or [`Now::MAX`]
     /// if there is no need.
     pub(crate) fn compare_at(&self) -> Now {
         let stall_check_at = self.awaited_brief_attempt().map_or(Now::MAX, |brief| brief.check_at);
@@ -272,7 +272,7 @@ impl Forwarder {
     /// Extends the turn of a late node if the next node would be no quicker. Call it before [`advance`](Self::advance).
     ///
     /// `plan` has the key's replicas and its quorum. `measure` has the newest view, and the paces of the replicas.
-    pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: ReplicaTimings<'_>, now: Now) {
+    pub(crate) fn extend_turn_if_needed(&mut self, key: &Key, plan: &Plan, measure: ReplicaTimings<'_>, now: Now) {
         let Some(turn) = self.awaited_turn() else { return };
 
         // `probe` sends requests to the peers to measure their pace, for later calls to use. That costs messages and
@@ -289,7 +289,7 @@ impl Forwarder {
 
         // The extension shrinks if the peers have become quicker. If the turn should then have ended already, it ends
         // now. An end that had passed before this call stays as it is.
-        let turn_ends_at = self.due_at.max(turn.began + extended_length);
+        let turn_ends_at = self.min_turn_end.max(turn.began + extended_length);
         let earliest = now.min(self.next_ask_at);
         self.next_ask_at = turn_ends_at.max(earliest);
     }
@@ -333,7 +333,7 @@ impl Forwarder {
 
     /// If the node has just failed a brief attempt, makes it the next candidate again, because it may only have lacked
     /// the time. Returns true in that case.
-    pub(crate) fn repeat_brief(&mut self, from: NodeId) -> bool {
+    pub(crate) fn requeue_if_brief(&mut self, from: NodeId) -> bool {
         let was_brief = self.brief.is_some_and(|brief| brief.node == from);
         if !was_brief {
             return false;
@@ -349,7 +349,7 @@ impl Forwarder {
     /// Makes a node that has just failed the next candidate again, if its attempt was brief, or if it is a common node
     /// and another replica would do no better. Returns true in those cases.
     pub(crate) fn ask_again(&mut self, from: NodeId, setback: ForwardingFailure, now: Now) -> bool {
-        if self.repeat_brief(from) {
+        if self.requeue_if_brief(from) {
             return true;
         }
         if !self.seeks_common_node {
@@ -366,7 +366,7 @@ impl Forwarder {
     }
 
     /// Returns true if the current turn is over, and then notes that its node can no longer begin. Also schedules the
-    /// next `compare` and the next check for a stall, if they were due.
+    /// next `extend_turn_if_needed` and the next check for a stall, if they were due.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         if let Some(turn) = &mut self.turn
             && now >= turn.compare_at

@@ -269,7 +269,7 @@ impl List {
 
         // A query starts over if the page has a new key at a decided position. The stream then drops its decided rows.
         self.go_back_for(index);
-        self.streams[index].skip(&self.decided);
+        self.streams[index].drop_decided_through(&self.decided);
         if !untrusted.is_empty() {
             self.drop_partitions(index, &untrusted);
         }

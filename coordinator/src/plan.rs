@@ -236,7 +236,7 @@ impl Plan {
     }
 
     /// Returns a plan for the same replicas without any votes.
-    pub(crate) fn anew(&self, purpose: QuorumPurpose) -> Self {
+    pub(crate) fn with_fresh_votes(&self, purpose: QuorumPurpose) -> Self {
         let RequestScope { view, token, n, entry, .. } = &self.scope;
         let plan = match &self.reported {
             None => Self::for_client_of(*entry, view, *token, *n, purpose),

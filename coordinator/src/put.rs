@@ -183,9 +183,9 @@ impl Write {
         };
 
         // The read for a condition may need more distant replicas than W does, so the timeouts must allow for them.
-        // `anew` makes a second plan, for the quorum of that read. `distances` is empty if all members are near.
+        // `with_fresh_votes` makes a second plan, for the quorum of that read. `distances` is empty if all members are near.
         if kind.is_conditional() && !view.distances().is_empty() {
-            let read_distance = write.plan.anew(write.votes_to_read()).reach();
+            let read_distance = write.plan.with_fresh_votes(write.votes_to_read()).reach();
             write.timers = write.timers.reaching(read_distance);
         }
 

@@ -379,9 +379,9 @@ impl Register {
     /// tell. Every other leader would say the same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
         // `OutcomeForgotten` is meant for a client that retries. If only this node has made several attempts, the
-        // client just learns that the outcome is unknown. `is_marked` is true for a client's retry, for an operation
+        // client just learns that the outcome is unknown. `needs_version_8` is true for a client's retry, for an operation
         // with data by which retries are recognised, and for a part of a transaction.
-        let is_clients_first_attempt = self.is_from_client() && !self.request.operation.is_marked();
+        let is_clients_first_attempt = self.is_from_client() && !self.request.operation.needs_version_8();
         let failure =
             if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };
         self.answer(Err(failure), actions);
@@ -455,7 +455,7 @@ impl Register {
 
     /// A new tally for a write, in which no replica has voted yet.
     fn empty_quorum(&self) -> Quorum {
-        self.plan.anew(self.plan.scope.purpose).quorum
+        self.plan.with_fresh_votes(self.plan.scope.purpose).quorum
     }
 }
 

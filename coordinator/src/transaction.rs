@@ -269,7 +269,7 @@ impl Transaction {
         match phase {
             TransactionPhase::Reading(pass) => self.on_reads(replies, pass, moment),
             TransactionPhase::Preparing => self.on_prepared(replies, moment),
-            TransactionPhase::Probing => self.on_probed(only_reply(replies), moment),
+            TransactionPhase::Probing => self.on_lock_holder(only_reply(replies), moment),
             TransactionPhase::GivingWay(entry) => self.on_given_way(replies, entry),
             TransactionPhase::Committing { was_attempted } => {
                 self.on_commit(only_reply(replies), was_attempted, moment)
@@ -350,7 +350,7 @@ impl Transaction {
     /// The driver queues this node's transactions on the same keys. It uses this to start the next one early, on all
     /// keys but this one. That is safe because a leader takes its requests in order, so the calls that unlock those
     /// keys come first.
-    pub fn last_key(&self) -> Option<&Key> {
+    pub fn key_still_locked(&self) -> Option<&Key> {
         match self.phase {
             TransactionPhase::Applying => Some(&self.entries[self.primary].key),
             _ => None,
@@ -372,7 +372,7 @@ impl Transaction {
 
     /// A read of each key that this attempt locks. After a call has timed out, only these reads can tell which intents
     /// the transaction has left behind.
-    pub fn look_at_keys(&self) -> Vec<RegisterCall> {
+    pub fn reads_of_locked_keys(&self) -> Vec<RegisterCall> {
         self.entries.iter().filter(|entry| entry.locks).map(|entry| RegisterCall::read(&entry.key)).collect()
     }
 

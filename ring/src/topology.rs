@@ -290,7 +290,7 @@ impl Topology {
     /// For each partition, the node's replica slot: its position in the list of replicas that reads ask. `None` where
     /// it is not in that list.
     pub fn places_of(&self, node: NodeId) -> impl Iterator<Item = (PartitionId, Option<u8>)> + '_ {
-        self.partitions().map(move |partition| (partition, self.place_of(partition, node)))
+        self.partitions().map(move |partition| (partition, self.read_slot_of(partition, node)))
     }
 
     /// The member with this id.

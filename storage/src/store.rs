@@ -287,11 +287,11 @@ impl Store {
         partitions: PartitionCount,
     ) -> Self {
         let mut starts = StartHistory::default();
-        starts.count(actor);
+        starts.record_start(actor);
 
         let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
         // No bucket uses leases, which would let the leader of a register serve reads alone.
-        store.registers().follow_leases([]);
+        store.registers().set_leased_factors([]);
         store
     }
 
@@ -334,7 +334,7 @@ impl Store {
         // Until the distrusted partitions are refilled, their reads do not count and their stable contexts are not
         // used.
         let save_nothing = |_: &UntrustedPartitions| Ok::<_, Infallible>(());
-        let Ok(_) = core.recovery.eligibility.remove(partitions, distrusted, save_nothing);
+        let Ok(_) = core.recovery.eligibility.distrust_lost(partitions, distrusted, save_nothing);
         let serving = core.serving.get().expect("invariant: the store serves");
         for &partition in distrusted {
             serving.stable.suspend(partition);

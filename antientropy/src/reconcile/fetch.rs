@@ -101,9 +101,9 @@ impl Reconciliation {
 
         // A row can differ merely because the other node has already dropped from its context the *retired* storage
         // instances, which no longer write (the stable context's `gone`). Every merge drops them, so merging the local
-        // object with itself makes the two rows equal. `is_held` says that there is a local object.
+        // object with itself makes the two rows equal. `is_stored_here` says that there is a local object.
         for differing in &asked {
-            if differing.is_held
+            if differing.is_stored_here
                 && let Some(envelope) = envelope_with_retired_instances(pair, &differing.row)
             {
                 rows.push((differing.row.clone(), envelope));
@@ -121,7 +121,7 @@ impl Reconciliation {
     /// Queues the rows that still differ after the merge, which now contain more here than on the other node.
     pub(super) fn after_merge(&mut self, examined: Vec<DifferingRow>, pair: &ReplicaPair<'_>) -> RepairAction {
         for differing in examined {
-            if !differing.is_held {
+            if !differing.is_stored_here {
                 continue;
             }
 

@@ -88,7 +88,7 @@ fn a_partition_that_loses_rows_later_does_not_wait_for_an_earlier_one() {
     let view = View::of_layout(A, Arc::new(Layout::bootstrap(members, partitions, n).unwrap()), |_| Liveness::Up);
     let mut refill = Refill::of([(PartitionId(0), vec![B])], 2);
     assert_eq!(rounds(&mut refill, MS), [(B, of(0..1))]);
-    refill.take_up(of(0..2), &view, n);
+    refill.add_untrusted_partitions(of(0..2), &view, n);
     assert_eq!((refill.remaining(), rounds(&mut refill, MS)), (2, vec![(B, of(1..2))]));
 }
 
@@ -109,7 +109,7 @@ fn buckets_without_replicas_in_an_absent_region_are_trusted_first() {
     let view = View::of_layout(A, layout.into(), |node| if node.0 <= 3 { Liveness::Up } else { Liveness::Down });
     let after_near_rounds = |status| {
         let mut refill = Refill::of([], 2);
-        refill.take_up(of(0..1), &view, six);
+        refill.add_untrusted_partitions(of(0..1), &view, six);
         loop {
             match refill.next(MS) {
                 NextStep::Round(source, partitions) => refill.on_round_ended(source, &partitions, Some(status), MS),
@@ -120,9 +120,9 @@ fn buckets_without_replicas_in_an_absent_region_are_trusted_first() {
     assert!(matches!(after_near_rounds(PartitionSyncStatus::Recovered).0, NextStep::Wait(_)));
     let (step, mut refill) = after_near_rounds(PartitionSyncStatus::Complete);
     assert_eq!(step, NextStep::TrustPartly(of(0..1), three));
-    refill.follow_store(&[(PartitionId(0), 3)].into());
+    refill.confirm_partial_trust(&[(PartitionId(0), 3)].into());
     assert!(matches!(refill.next(MS), NextStep::Wait(_)), "the far sources are still needed");
-    refill.follow_store(&BTreeMap::new());
+    refill.confirm_partial_trust(&BTreeMap::new());
     assert_eq!(refill.remaining(), 0, "after a further loss, all rounds are repeated");
 }
 
@@ -141,7 +141,7 @@ fn a_lone_replica_has_nothing_better_than_its_own_disk() {
     let layout = Layout::bootstrap(vec![Member { id: A, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
     let view = View::of_layout(A, Arc::new(layout), |_| Liveness::Up);
     let (engine, mut starts) = (Arc::new(MemoryEngine::new()), StartHistory::default());
-    starts.count(ActorId(1));
+    starts.record_start(ActorId(1));
     let store = Store::over_distrusting(engine, Arc::new(FixedClock), starts, partitions, &of(0..2));
     assert_eq!(Refill::new(&store, &view, one).next(MS), NextStep::Trust(of(0..2), PartitionSyncStatus::Recovered));
 }

@@ -81,7 +81,7 @@ pub fn member_report(
 /// The highest counter of each storage instance in a partition. `None` unless this node is a replica of the partition,
 /// and is missing no data there.
 fn counters_seen(pair: &ReplicaPair<'_>, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
-    if !pair.owns(partition) {
+    if !pair.reads_from_this(partition) {
         return None;
     }
     let mut counters = pair.store.stability().counters_seen(partition)?;

@@ -119,8 +119,8 @@ impl Transfers {
             return None;
         }
 
-        // `place_of` is this node's position in the list of the replicas that serve reads.
-        let is_replica = topology.place_of(partition, self.this).is_some();
+        // `read_slot_of` is this node's position in the list of the replicas that serve reads.
+        let is_replica = topology.read_slot_of(partition, self.this).is_some();
         if is_replica {
             topology.foreign_buckets(partition, self.this, n_min).map(RemovalScope::Buckets)
         } else {

@@ -135,7 +135,7 @@ impl Transfers {
 
     /// The epoch of the current *resize* (a change of a bucket's N), once this node has shed all rows for it. The
     /// voters wait for this before they end the resize.
-    pub fn shed(&self) -> Option<Epoch> {
+    pub fn shed_resize(&self) -> Option<Epoch> {
         self.shedding.done()
     }
 

@@ -105,7 +105,7 @@ impl Shedding {
         self.unchecked.ready.clear();
 
         for partition in partitions(topology) {
-            let position = topology.place_of(partition, this);
+            let position = topology.read_slot_of(partition, this);
             let position_before = self.positions.insert(partition, position).flatten();
             // A later position in the replica list means that this node owns fewer buckets.
             let has_moved_down = matches!((position_before, position), (Some(before), Some(now)) if now > before);

@@ -28,7 +28,7 @@ fn a_replica_sheds_a_bucket_before_it_receives_it() {
         transfers.on_removed(partition);
         shed.push(partition);
     }
-    let is_later = |partition: &PartitionId| bootstrapped.place_of(*partition, id(0)) != Some(0);
+    let is_later = |partition: &PartitionId| bootstrapped.read_slot_of(*partition, id(0)) != Some(0);
     assert_eq!(shed, (0..8).map(PartitionId).filter(is_later).collect::<Vec<_>>());
 }
 
@@ -49,7 +49,7 @@ fn after_a_start_a_replica_sheds_narrow_buckets_once_and_reports_no_move() {
             shed.push(partition);
         }
     }
-    let is_later = |partition: &PartitionId| topology.place_of(*partition, id(0)) > Some(0);
+    let is_later = |partition: &PartitionId| topology.read_slot_of(*partition, id(0)) > Some(0);
     assert!(!shed.is_empty());
     assert_eq!(shed, (0..8).map(PartitionId).filter(is_later).collect::<Vec<_>>());
 }

@@ -226,7 +226,7 @@ impl List {
         }
 
         for stream in &mut self.streams {
-            stream.skip(&through);
+            stream.drop_decided_through(&through);
         }
         if let Some(ranking) = &mut self.ranking {
             ranking.advance_to(&through);

@@ -63,7 +63,7 @@ impl ListRequest {
         let is_merged_document = merged.is_document() && rows.iter().any(|row| *row != merged);
         let mut hit = self.hit_ignoring_cursor(key, merged)?;
         if is_merged_document {
-            self.move_to_an_entry(search, &mut hit, &rows);
+            self.move_to_indexed_position(search, &mut hit, &rows);
         }
 
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
@@ -99,7 +99,7 @@ impl ListRequest {
     /// The merge of two documents can have a position that neither has, for example if each has removed the other's
     /// value. A later page finds keys only through index entries, so it would miss a hit at that position. So the hit
     /// takes the first position that the document has at any replica.
-    fn move_to_an_entry(&self, search: &Search, hit: &mut ListItem, rows: &[Object]) {
+    fn move_to_indexed_position(&self, search: &Search, hit: &mut ListItem, rows: &[Object]) {
         let order = self.selection.order;
         let mut indexed_terms = Vec::new();
         for row in rows {

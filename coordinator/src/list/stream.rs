@@ -359,7 +359,7 @@ impl ReplicaStream {
 
     /// Drops the rows and holes up to a position that is decided. If that position is in a hole, this also rewinds the
     /// stream to the hole's beginning.
-    pub(super) fn skip(&mut self, through: &Position) {
+    pub(super) fn drop_decided_through(&mut self, through: &Position) {
         while self.rows.front().is_some_and(|(key, _)| through.covers(key)) {
             self.rows.pop_front();
         }

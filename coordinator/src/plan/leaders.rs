@@ -204,7 +204,7 @@ impl Plan {
             (VotesToLead::Majority, local @ QuorumPurpose::Write(ConsistencyLevel::LocalQuorum)) => local,
             (VotesToLead::Majority, _) => QuorumPurpose::Write(ConsistencyLevel::Quorum),
         };
-        self.anew(purpose).quorum
+        self.with_fresh_votes(purpose).quorum
     }
 }
 

@@ -344,7 +344,7 @@ impl Write {
         }
 
         let level = if self.request.stays_in_site() { ConsistencyLevel::LocalQuorum } else { ConsistencyLevel::Quorum };
-        let majority = self.plan.anew(QuorumPurpose::Write(level)).quorum;
+        let majority = self.plan.with_fresh_votes(QuorumPurpose::Write(level)).quorum;
         // The acknowledgement of a fallback does not count, because it does not put the version on a replica.
         majority.is_met_by(|replica| self.plan.quorum.has_voted_itself(replica))
     }

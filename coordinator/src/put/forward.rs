@@ -82,11 +82,11 @@ impl Write {
     ///
     /// `measure` has the replicas' current response times, and may send requests to measure them. The driver calls this
     /// before each wake-up, and before each reply that may mean that the candidate ran out of time.
-    pub fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
+    pub fn extend_turn_if_all_slow(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         if !self.is_answered
             && let Phase::Forwarding(forwarding) = &mut self.phase
         {
-            forwarding.nodes.compare(&self.request.key, &self.plan, measure, now);
+            forwarding.nodes.extend_turn_if_needed(&self.request.key, &self.plan, measure, now);
         }
     }
 
@@ -188,7 +188,7 @@ impl Write {
             now,
         };
         let decision = decide(forwarding, &context);
-        // The time at which the driver should next call `compare` and `notice_stalls`.
+        // The time at which the driver should next call `extend_turn_if_all_slow` and `notice_stalls`.
         let compare_at = forwarding.nodes.compare_at();
 
         match decision {

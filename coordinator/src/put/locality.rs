@@ -79,7 +79,7 @@ impl Write {
     /// The store makes room by removing expired versions. But a version that has expired in this site may have been
     /// renewed in another one, so the store first asks for a read of a majority of all replicas. The write continues
     /// even if that read fails.
-    pub(super) fn asks_for_room(&self) -> bool {
+    pub(super) fn reads_to_make_room(&self) -> bool {
         // `SiteMajority`: W is a majority in the client's site, but not of all replicas.
         let is_local_write = self.kind.quorum_size == QuorumSize::SiteMajority;
         // For a write that neither edits a document nor has a condition, the store asks only when the key is full.
@@ -92,7 +92,7 @@ impl Write {
     /// The quorum for the read before the write. It overlaps the quorum of every earlier write with the same W from the
     /// same site.
     pub(super) fn votes_to_read(&self) -> QuorumPurpose {
-        if self.request.stays_in_site() && !self.asks_for_room() {
+        if self.request.stays_in_site() && !self.reads_to_make_room() {
             QuorumPurpose::Read(ConsistencyLevel::LocalQuorum)
         } else if self.request.w.is_regional() {
             // `is_regional` is true for both `local-quorum` and `each-quorum`.

@@ -229,7 +229,7 @@ impl Write {
         assert!(self.phase.round().is_none(), "C1: a write that has a dot does not begin anew");
 
         self.phase = Phase::Unwritten;
-        self.plan = self.plan.anew(self.plan.scope.purpose);
+        self.plan = self.plan.with_fresh_votes(self.plan.scope.purpose);
         self.decide_kind();
         self.reset_fallbacks();
 

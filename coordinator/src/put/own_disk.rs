@@ -77,7 +77,7 @@ impl Write {
         }
 
         // Keep the replicas, and forget their votes.
-        self.plan = self.plan.anew(self.plan.scope.purpose);
+        self.plan = self.plan.with_fresh_votes(self.plan.scope.purpose);
         self.reset_fallbacks();
 
         let mut candidates = self.other_coordinators();

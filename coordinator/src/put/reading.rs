@@ -13,7 +13,7 @@
 //!
 //! ```text
 //! read_for_condition -> on_read -> merge_read -> on_read_merged -> evaluate -> update
-//! read_replicas      -> on_read -> note_learnt -----------------------------> update
+//! read_replicas      -> on_read -> keep_read_result -----------------------------> update
 //! ```
 //!
 //! The last two are in other files. `evaluate` waits for other nodes that evaluate a condition on the key, and `update`
@@ -65,13 +65,13 @@ impl Write {
         self.instructions.findings.is_final = is_for_store;
 
         let mut deadline = self.request.deadline;
-        if !self.needs_read() {
+        if !self.is_read_mandatory() {
             deadline = deadline.min(now + self.optional_read_timeout(now));
         }
 
         // `before_write` makes it a read that repairs no replicas.
         let mut read = self.quorum_read(missing, deadline, now).before_write(self.replicas_to_ask());
-        if !is_for_store && self.may_be_turned_away() {
+        if !is_for_store && self.may_fail_as_busy() {
             // A frugal read fails as busy rather than hold a large object.
             read = read.frugal();
         }
@@ -83,7 +83,7 @@ impl Write {
     /// A batch runs very many operations at once on the assumption that their values are small, and marks those as
     /// `is_extra`. If one fails as busy, the batch runs it again as an ordinary request. So it must certainly have
     /// written nothing.
-    fn may_be_turned_away(&self) -> bool {
+    fn may_fail_as_busy(&self) -> bool {
         self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
 
@@ -91,7 +91,7 @@ impl Write {
     fn replicas_to_ask(&self) -> ReplicasToAsk {
         // An optional read has too short a timeout to try another replica after a silent one. The write would then miss
         // the receipts of earlier attempts.
-        if !self.needs_read() {
+        if !self.is_read_mandatory() {
             return ReplicasToAsk::All;
         }
 
@@ -109,7 +109,7 @@ impl Write {
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
         // The read has the same replicas as the write, but counts its own votes. It needs a majority of all replicas,
         // of the client's site, or both. This plan decides that, and not `r` below.
-        let plan = self.plan.anew(self.votes_to_read());
+        let plan = self.plan.with_fresh_votes(self.votes_to_read());
         let request = ReadRequest {
             key: self.request.key.clone(),
             n: self.request.n,
@@ -133,10 +133,10 @@ impl Write {
 
     /// Whether the read is mandatory, so that the write fails if its read does. That is so if W is a strict majority.
     ///
-    /// The exception (`asks_for_room`) is a `local-quorum` write whose store has asked for a read of all sites, only to
+    /// The exception (`reads_to_make_room`) is a `local-quorum` write whose store has asked for a read of all sites, only to
     /// remove expired versions from a full key. That write must not depend on the other sites.
-    fn needs_read(&self) -> bool {
-        self.kind.needs_majority && !self.asks_for_room()
+    fn is_read_mandatory(&self) -> bool {
+        self.kind.needs_majority && !self.reads_to_make_room()
     }
 
     /// How long the write waits for an optional read.
@@ -147,7 +147,7 @@ impl Write {
     fn optional_read_timeout(&self, now: Now) -> Now {
         // `reach` is the round trip to the farthest replica that the read needs, and `reaching` extends the timeouts by
         // it.
-        let read_distance = self.plan.anew(self.votes_to_read()).reach();
+        let read_distance = self.plan.with_fresh_votes(self.votes_to_read()).reach();
         let wanted = self.timers.reaching(read_distance).forward_timeout() / 2;
 
         // Leave an eighth of the time in which the write must begin, but never wait less than the normal half.
@@ -182,14 +182,14 @@ impl Write {
         if self.kind.is_conditional() {
             self.merge_read(&answer.object, now, actions);
         } else {
-            self.note_learnt(*answer.object);
+            self.keep_read_result(*answer.object);
             self.update(actions);
         }
     }
 
     /// Fails the write, unless it can do without the read.
     fn on_read_failed(&mut self, failure: &Failure, actions: &mut Actions) {
-        if matches!(failure, Failure::Busy) && self.may_be_turned_away() {
+        if matches!(failure, Failure::Busy) && self.may_fail_as_busy() {
             self.fail_here(actions);
             return self.answer(Err(Failure::Busy), actions);
         }
@@ -197,7 +197,7 @@ impl Write {
         // `ContextNotReached` means that no reachable replica has all that the client has seen. The store then decides
         // whether the write can go ahead.
         let is_left_to_store = matches!(failure, Failure::ContextNotReached);
-        if !self.kind.is_conditional() && (is_left_to_store || !self.needs_read()) {
+        if !self.kind.is_conditional() && (is_left_to_store || !self.is_read_mandatory()) {
             return self.update(actions);
         }
 
@@ -206,7 +206,7 @@ impl Write {
     }
 
     /// Keeps what the quorum holds, so that the store gets it together with the write.
-    fn note_learnt(&mut self, quorum_object: Object) {
+    fn keep_read_result(&mut self, quorum_object: Object) {
         let findings = &mut self.instructions.findings;
         // `is_weak` tells the store that the write goes on without having read a majority. This write has read one.
         findings.is_weak = false;

@@ -200,11 +200,11 @@ impl Register {
                 self.conclude(&proposed, acks, now, actions);
             }
             Decision::Impossible if self.lacks_only_space() => self.use_reserve_or_fail(now, actions),
-            // Too many replicas have refused or failed, perhaps because another node has taken over. `take_over`
+            // Too many replicas have refused or failed, perhaps because another node has taken over. `elect_or_pause`
             // usually starts an election for a round above `outvoted_by`, so raising that rules out the failed round.
             Decision::Impossible => {
                 self.outvoted_by = self.outvoted_by.max(proposed.round);
-                self.take_over(now, actions);
+                self.elect_or_pause(now, actions);
             }
         }
     }

@@ -160,7 +160,7 @@ impl Register {
                 // This round has failed to get a majority, so it is treated as outvoted, and is not used again.
                 self.outvoted_by = self.outvoted_by.max(consultation.round);
                 // Seek a higher round, or leave the lead to another replica.
-                self.take_over(now, actions);
+                self.elect_or_pause(now, actions);
             }
         }
     }

@@ -201,7 +201,7 @@ impl Election {
 
     /// Sets up the tally for a new round.
     fn reset_votes(&mut self) {
-        self.plan.quorum = self.plan.anew(self.plan.scope.purpose).quorum;
+        self.plan.quorum = self.plan.with_fresh_votes(self.plan.scope.purpose).quorum;
         self.plan.quorum.ask(self.plan.this);
 
         // An election after a refill counts the members that were declared lost as having promised. They stay replicas

@@ -84,13 +84,13 @@ impl Register {
     /// may have run out of time. `measure` holds the response times of the nodes.
     pub fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         if matches!(self.phase, RegisterPhase::Forwarding(_)) {
-            self.forwarder.compare(&self.request.key, &self.plan, measure, now);
+            self.forwarder.extend_turn_if_needed(&self.request.key, &self.plan, measure, now);
         }
     }
 
     /// Whether the request should start again from the first candidate: the last one has failed for lack of votes, and
     /// asking the next one is unlikely to help.
-    fn is_exhausted(&self) -> bool {
+    fn should_start_over(&self) -> bool {
         let RegisterPhase::Forwarding(forwarding) = &self.phase else { return false };
         if !matches!(forwarding.failure, Some(Failure::Unavailable { .. })) {
             return false;
@@ -149,7 +149,7 @@ impl Register {
     fn ask_next(&mut self, now: Now, actions: &mut RegisterActions) {
         // Start again from the first candidate, after a pause. `may_retry` limits how often, and requires that a
         // majority seems to be up.
-        if self.is_exhausted() && self.may_retry() {
+        if self.should_start_over() && self.may_retry() {
             // A candidate that has not replied may have carried out the request.
             if !self.forwarder.waiting.is_empty() {
                 self.note_attempt(self.request.reached);

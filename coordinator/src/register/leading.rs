@@ -107,12 +107,12 @@ impl Register {
         use RegisterEvent::{Durable, Elected, Reply, Wake};
 
         // The leader is stuck if it is overtaken, and every replica that has yet to vote seems down or stalled.
-        // `take_over` then starts again, with an election or with a pause and a new plan.
+        // `elect_or_pause` then starts again, with an election or with a pause and a new plan.
         let is_stuck = self.votes_if_overtaken(now).is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
         let RegisterPhase::Leading(leading) = &mut self.phase else { return };
 
         match (leading, event) {
-            (_, Wake) if is_stuck => self.take_over(now, actions),
+            (_, Wake) if is_stuck => self.elect_or_pause(now, actions),
 
             (LeaderPhase::Proposing { durable }, Durable(is_durable)) => *durable = Some(is_durable),
             (LeaderPhase::Proposing { .. }, RegisterEvent::Proposed(result)) => match result {
@@ -193,7 +193,7 @@ impl Register {
             StoreError::NotLeader(by) | StoreError::Outvoted(by) => {
                 self.outvoted_by = self.outvoted_by.max(by);
                 self.tried_in = self.tried_in.max(by);
-                self.take_over(now, actions);
+                self.elect_or_pause(now, actions);
             }
             // This is the first request on the key in this round. `digest` is that of this node's own copy.
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
@@ -202,9 +202,9 @@ impl Register {
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
             // The key may have discarded the receipt of an earlier attempt, so it is unknown whether the write was
             // applied. Older releases cannot decode this failure. So it is reported only if the request has something
-            // that they never send: a start time, or (`is_marked`) a retry flag, a series, a fingerprint or a step of a
+            // that they never send: a start time, or (`needs_version_8`) a retry flag, a series, a fingerprint or a step of a
             // transaction.
-            StoreError::OutcomeForgotten if self.request.operation.is_marked() || self.has_start_time() => {
+            StoreError::OutcomeForgotten if self.request.operation.needs_version_8() || self.has_start_time() => {
                 self.answer_forgotten(actions);
             }
             // A full disk ends the request only if no attempt can have written, and this node cannot pass the request

@@ -23,7 +23,7 @@ use crate::answer::Failure;
 
 impl Register {
     /// Starts an election for this node, unless the request should wait or fail instead.
-    pub(super) fn take_over(&mut self, now: Now, actions: &mut RegisterActions) {
+    pub(super) fn elect_or_pause(&mut self, now: Now, actions: &mut RegisterActions) {
         let rank = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
         let is_later_replica = rank > 0;
 

@@ -44,7 +44,7 @@ impl Witnesses {
         };
 
         let copies = copies_under_way(view, view.partition_of(*token), &placement);
-        Self { plan: request.anew(purpose), copies }
+        Self { plan: request.with_fresh_votes(purpose), copies }
     }
 
     /// Whether the replies so far show every version that a majority has, or may get by copying.

@@ -148,7 +148,7 @@ impl Transaction {
         if let Some(entry) = locked {
             if self.is_readers_primary(entry) {
                 // Read the key to see whether its holder is another reader, whose locks this one can share.
-                return self.probe();
+                return self.read_lock_holder();
             }
 
             // A transaction that has just gained precedence asks again at once, and this time aborts those in its way.

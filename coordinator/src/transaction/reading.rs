@@ -130,17 +130,17 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    /// Reads the lowest key that a reader wants to lock, after it has found that key locked. `is_held` makes the driver
+    /// Reads the lowest key that a reader wants to lock, after it has found that key locked. `ignores_intent` makes the driver
     /// return the key's intent, instead of waiting for it or removing it.
-    pub(super) fn probe(&mut self) -> TransactionStep {
+    pub(super) fn read_lock_holder(&mut self) -> TransactionStep {
         self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| RegisterCall {
-            is_held: true,
+            ignores_intent: true,
             ..RegisterCall::read(&this.entries[entry].key)
         })
     }
 
     /// Relies on the holder's locks if it is another reader. Otherwise tries to lock the key again.
-    pub(super) fn on_probed(&mut self, reply: Reply, moment: ClockReading) -> TransactionStep {
+    pub(super) fn on_lock_holder(&mut self, reply: Reply, moment: ClockReading) -> TransactionStep {
         let Ok(RegisterAnswer::Read(read)) = reply else {
             return self.fail_at(self.primary, reply);
         };
@@ -228,7 +228,7 @@ impl Transaction {
     fn read_call(&self, entry: usize) -> RegisterCall {
         let mut call = RegisterCall::read(&self.entries[entry].key);
         // The driver must not wait for, or resolve, the transaction's own intent.
-        call.is_held = self.entries[entry].intent.is_some();
+        call.ignores_intent = self.entries[entry].intent.is_some();
 
         // To avoid deadlocks, a transaction waits for a key only while it holds no higher key (N7).
         call.waits = self.intents_above(entry).is_empty();

@@ -7,7 +7,7 @@
 //! of a typical transaction create the intents, commit, and apply the intents.
 //!
 //! A call can meet the intent of another transaction. The driver then *resolves* that intent, by applying it if its
-//! transaction has committed or removing it if that has aborted, and repeats the call. The fields `waits`, `is_held`
+//! transaction has committed or removing it if that has aborted, and repeats the call. The fields `waits`, `ignores_intent`
 //! and `precedence` adjust this.
 
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub struct RegisterCall {
     pub was_attempted: bool,
     /// Whether the driver returns the reply to a read as it is, without resolving or waiting for the key's intent. That
     /// intent is the transaction's own, or one that it wants to inspect.
-    pub is_held: bool,
+    pub ignores_intent: bool,
     /// The transaction's rank, if it may abort undecided transactions of a lower rank that are in its way (N13). A
     /// transaction that was aborted before ranks higher, and otherwise the one with more keys.
     pub precedence: Option<u64>,
@@ -54,7 +54,7 @@ impl RegisterCall {
             generation: None,
             waits: false,
             was_attempted: false,
-            is_held: false,
+            ignores_intent: false,
             precedence: None,
         }
     }

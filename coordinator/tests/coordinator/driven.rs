@@ -55,7 +55,7 @@ impl DrivenWrite {
 
     /// Wakes the write while this is the newest view.
     pub(crate) fn wake_in(&mut self, view: &View, now: Now) -> Actions {
-        self.write.compare(ReplicaTimings { view, probe: &|_, _, _| {}, pace_of: &|_| Now::ZERO }, now);
+        self.write.extend_turn_if_all_slow(ReplicaTimings { view, probe: &|_, _, _| {}, pace_of: &|_| Now::ZERO }, now);
         self.write.notice_stalls(view, now);
         self.on_event(Event::Wake, now)
     }

@@ -143,7 +143,7 @@ fn a_node_that_asked_to_join_before_the_version_rose_must_ask_again() {
     let join = RequestedChange { change: Change::Join(info(4).topology_member()), by: String::new() };
     (0..2).for_each(|second| reports.request(join.clone(), at(second)));
     let (report, _) = reports.report(&before, before.epoch(), Vec::new(), at(1));
-    reports.take(id(0), report, at(1));
+    reports.receive_report(id(0), report, at(1));
     reports.facts(&before, BTreeSet::new(), at(1));
     assert_eq!(reports.facts(&before, BTreeSet::new(), at(4)).changes, [join.change]);
     assert_eq!(reports.facts(&after, BTreeSet::new(), at(4)).changes, []);

@@ -54,7 +54,7 @@ pub(crate) async fn choose<S: Source>(
     // all its partitions is dropped from the chain. The first one that remains is the actual base.
     let partitions = 0..manifest.partitions;
     let mut chain = catalogue.chain(&manifest.name)?;
-    chain.retain(|backup| partitions.clone().any(|partition| !backup.shares(partition)));
+    chain.retain(|backup| partitions.clone().any(|partition| !backup.shares_partition_with_base(partition)));
     let chain_length = chain.len();
     let base = BackupReader::new(verifier.target.clone(), chain);
 

@@ -57,7 +57,7 @@ pub struct CopyOptions {
 
     /// Whether the cluster version supports surveys. Only then may the backup leave out unchanged partitions, and
     /// choose its own number of partitions. That needs backup format 3, which every release of such a cluster can read.
-    pub has_surveys: bool,
+    pub supports_surveys: bool,
 
     /// The approximate size of the cluster's data, if it is known. It determines the backup's number of partitions.
     pub size: Option<LiveCount>,
@@ -109,7 +109,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
 
     // The snapshot is taken after the backup is named, because a backup has every write from before the time in its
     // name.
-    let needs_snapshot = witness.has_seen_any() && !gaps.lacks_buckets();
+    let needs_snapshot = witness.cluster_has_transactions() && !gaps.lacks_buckets();
     let snapshot = if needs_snapshot { snapshot::take(source).await? } else { None };
     if snapshot.is_none() {
         // Wait briefly for running transactions to end, so that the backup can be consistent without a snapshot.
@@ -131,7 +131,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
         let mut survey = Survey::take(source, &options, &gaps).await?;
         if let Some(snapshot) = &snapshot {
             // Discard the digests that may not describe the snapshot. Their partitions then count as changed.
-            survey.limit_to(snapshot, &gaps);
+            survey.discard_unfit_for_snapshot(snapshot, &gaps);
         }
 
         // A region may have become unreachable since the start.
@@ -244,7 +244,7 @@ async fn begin_or_continue(
 
     // Continue only if the cluster has no transactions. The interrupted run copied its partitions from another
     // snapshot, so mixing them with this run's could leave half of a transaction in the backup.
-    let may_continue = !witness.has_seen_any();
+    let may_continue = !witness.cluster_has_transactions();
     if may_continue
         && let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
         && options.allows_partitions(partitions)
@@ -293,7 +293,7 @@ fn shared_buckets(
     writer: &BackupWriter,
     options: &CopyOptions,
 ) -> Option<BTreeMap<String, LiveCount>> {
-    if !options.has_surveys {
+    if !options.supports_surveys {
         return None;
     }
 
@@ -366,7 +366,7 @@ impl TransactionEvidence {
             return Some(Transactions::MaybeSplit);
         }
 
-        if !witness.has_seen_any() {
+        if !witness.cluster_has_transactions() {
             return None;
         }
 

@@ -158,7 +158,7 @@ impl Manifest {
     }
 
     /// The record that the cluster keeps of this backup. `target` is the directory or URL in which it is stored.
-    pub fn note(&self, target: String) -> FinishedBackup {
+    pub fn to_finished_backup(&self, target: String) -> FinishedBackup {
         let name = self.name.to_string();
         let started = self.name.started().to_string();
         let live = self.live();
@@ -171,7 +171,7 @@ impl Manifest {
     }
 
     /// A sentence that says whether each transaction is whole in the backup. `None` if the cluster had seen none.
-    pub fn of_transactions(&self) -> Option<String> {
+    pub fn transactions_sentence(&self) -> Option<String> {
         let transactions = self.transactions?;
         let warning = if self.may_split_transactions() { "warning: " } else { "" };
         Some(format!("{warning}the backup {} {}", self.name, transactions.in_words()))
@@ -205,7 +205,7 @@ impl Manifest {
     }
 
     /// Whether a partition was left out, because it is the same as in the backup that this one builds on.
-    pub(crate) fn shares(&self, partition: u16) -> bool {
+    pub(crate) fn shares_partition_with_base(&self, partition: u16) -> bool {
         let can_share = self.format >= SHARING_FORMAT && self.builds_on.is_some();
         can_share && self.file(partition, PartitionFile::Index).is_none()
     }

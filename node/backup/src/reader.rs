@@ -109,7 +109,7 @@ impl BackupReader {
     /// The part of the chain that matters for a partition. It starts at the newest backup with its own index of the
     /// partition, because later ones have left the partition out as unchanged. It is never empty.
     fn chain_for(&self, partition: u16) -> &[Manifest] {
-        let start = self.chain.iter().position(|manifest| !manifest.shares(partition)).unwrap_or(0);
+        let start = self.chain.iter().position(|manifest| !manifest.shares_partition_with_base(partition)).unwrap_or(0);
         &self.chain[start..]
     }
 
@@ -187,7 +187,7 @@ fn path_of(manifest: &Manifest, file: &str) -> String {
 
 impl Damage {
     /// Records a damaged or missing file, and returns `None` for it. Any other result is passed on.
-    pub fn note<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    pub fn record_if_damage<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.is_damage() => {
@@ -210,7 +210,7 @@ impl<'a> Objects<'a> {
             };
 
             let result = partition.next(self.backup).await;
-            let Some(object) = self.damage.note(result)? else {
+            let Some(object) = self.damage.record_if_damage(result)? else {
                 partition.skip_damaged_file();
                 continue;
             };
@@ -227,7 +227,7 @@ impl<'a> Objects<'a> {
     }
 
     async fn open_partition(&mut self, number: u16) -> Result<PartitionReader<'a>, Error> {
-        let ids = self.damage.note(self.backup.ids(number).await)?;
+        let ids = self.damage.record_if_damage(self.backup.ids(number).await)?;
         let index = ids.map(|ids| ids.into_iter().map(|id| ListedRow { id, is_returned: false }).collect());
 
         // Without the index, only the newest backup's rows are safe to use. A row of an earlier backup may have been

@@ -14,7 +14,7 @@
 //!                          skipped       copied
 //! ```
 //!
-//! In `CopyOptions`, `partitions` and `size` describe the cluster, and `has_surveys` says whether its cluster version
+//! In `CopyOptions`, `partitions` and `size` describe the cluster, and `supports_surveys` says whether its cluster version
 //! supports surveys. `Gaps` says what a backup has to do without, such as unreachable regions (`absent_regions`).
 
 use std::ops::Range;
@@ -52,7 +52,7 @@ impl CopyOptions {
     ///
     /// For example, 300 KiB get 2 partitions, 50 MiB get 4, and 1 GiB gets 64.
     pub(crate) fn fitting_partitions(&self) -> Option<u16> {
-        if !self.has_surveys {
+        if !self.supports_surveys {
             return None;
         }
 
@@ -66,7 +66,7 @@ impl CopyOptions {
     /// Whether a backup of this cluster can have this many partitions: as many as the cluster, or with surveys any
     /// divisor of that number.
     pub(crate) fn allows_partitions(&self, count: u16) -> bool {
-        count == self.partitions || (self.has_surveys && self.partitions.is_multiple_of(count))
+        count == self.partitions || (self.supports_surveys && self.partitions.is_multiple_of(count))
     }
 }
 
@@ -78,7 +78,7 @@ impl Survey {
     /// Surveys all partitions, without the regions that `gaps` lists as unreachable.
     pub(crate) async fn take<S: Source>(source: &S, options: &CopyOptions, gaps: &Gaps) -> Result<Self, S::Error> {
         let cluster_partitions = options.partitions;
-        if !options.has_surveys {
+        if !options.supports_surveys {
             return Ok(Self(vec![None; cluster_partitions.into()]));
         }
 
@@ -108,7 +108,7 @@ impl Survey {
     /// To contain no half of a transaction, a backup copies linearizable buckets from a *snapshot*: their state at one
     /// moment before the survey, which the members in `holders` keep readable. A digest describes a replica's present
     /// rows instead, so a partition could wrongly be skipped if that replica lacks a key of the snapshot.
-    pub(crate) fn limit_to(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
+    pub(crate) fn discard_unfit_for_snapshot(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
         // With regions unreachable, a replica may have caught up with too few others to have the snapshot's rows.
         if !gaps.absent_regions.is_empty() {
             self.0.fill(None);

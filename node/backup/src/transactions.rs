@@ -61,7 +61,7 @@ impl TransactionWitness {
     pub(crate) async fn settle<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
         let deadline = Instant::now() + SETTLING_TIMEOUT;
 
-        while self.has_seen_any() && Instant::now() < deadline {
+        while self.cluster_has_transactions() && Instant::now() < deadline {
             sleep(SETTLING_PAUSE).await;
             let latest = source.marks(MarksRequest::default()).await?;
 
@@ -83,13 +83,13 @@ impl TransactionWitness {
     }
 
     /// Whether the cluster has ever had a transaction.
-    pub(crate) fn has_seen_any(&self) -> bool {
+    pub(crate) fn cluster_has_transactions(&self) -> bool {
         self.before.iter().chain(&self.after).any(Marks::has_any)
     }
 
     /// Whether the marks prove that each transaction is whole in the rows that were copied between them.
     ///
-    /// The caller asks only if `has_seen_any`. So `before` is missing only if an upgrade enabled transactions during
+    /// The caller asks only if `cluster_has_transactions`. So `before` is missing only if an upgrade enabled transactions during
     /// the copy, and then nothing is proved.
     pub(crate) fn verdict(&self) -> Transactions {
         if let Some(before) = &self.before
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn an_upgrade_during_the_copy_leaves_it_open() {
         let witness = TransactionWitness { before: None, after: Some(marks(&[5])) };
-        assert_eq!((witness.has_seen_any(), witness.verdict()), (true, MaybeSplit));
-        assert!(!TransactionWitness { before: None, after: Some(marks(&[0])) }.has_seen_any());
+        assert_eq!((witness.cluster_has_transactions(), witness.verdict()), (true, MaybeSplit));
+        assert!(!TransactionWitness { before: None, after: Some(marks(&[0])) }.cluster_has_transactions());
     }
 }

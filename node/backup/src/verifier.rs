@@ -132,7 +132,7 @@ impl Verifier {
     }
 
     /// Stores the ledger, for later runs.
-    pub async fn remember(&self) -> Result<(), Error> {
+    pub async fn save_ledger(&self) -> Result<(), Error> {
         self.target.write(ledger::FILE, manifest::seal(&self.ledger)).await
     }
 
@@ -151,7 +151,7 @@ impl Verifier {
     ) -> Result<Vec<String>, Error> {
         let mut damage = Damage::default();
         // The backup and those that it builds on. The chain is empty if one of their manifests is damaged.
-        let chain = damage.note(catalogue.chain(name))?.unwrap_or_default();
+        let chain = damage.record_if_damage(catalogue.chain(name))?.unwrap_or_default();
 
         for manifest in chain {
             let key = (manifest.name.clone(), depth);
@@ -179,7 +179,7 @@ impl Verifier {
         let mut damage = Damage::default();
         for (file, expected) in &manifest.files {
             let full_path = self.target.full_path(&format!("{name}/{file}"));
-            damage.note(expected.check_size(&full_path, sizes.get(file).copied()))?;
+            damage.record_if_damage(expected.check_size(&full_path, sizes.get(file).copied()))?;
         }
         Ok(damage)
     }
@@ -212,7 +212,7 @@ impl Verifier {
 
         let mut damage = Damage::default();
         while let Some((check, result)) = results.next().await {
-            if let Some(checksums) = damage.note(result)? {
+            if let Some(checksums) = damage.record_if_damage(result)? {
                 match check.due {
                     DueCheck::File => self.ledger.record_file(name, check.position, &checksums, now),
                     DueCheck::Slice { number, .. } => self.ledger.record_slice(name, check.position, number, Some(now)),
@@ -224,7 +224,7 @@ impl Verifier {
         }
 
         if is_manifest_due {
-            let is_intact = damage.note(check_manifest(target, name).await)?.is_some();
+            let is_intact = damage.record_if_damage(check_manifest(target, name).await)?.is_some();
             if is_intact {
                 // A manifest is one slice. It carries its own checksum, so the ledger gets a placeholder.
                 self.ledger.record_file(name, manifest_position, &[0], now);

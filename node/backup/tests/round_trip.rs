@@ -360,7 +360,7 @@ async fn only_partitions_whose_copied_rows_are_unchanged_are_shared() {
         let mut source =
             Changing { surveyed: all[..surveyed].into(), paged: all[..paged].into(), ..Changing::default() };
         let (size, since) = (Some(LiveCount { keys: 0, bytes: 1 << 20 }), Some(Since::Latest));
-        let options = CopyOptions { partitions: 64, has_surveys: true, size, since, ..CopyOptions::default() };
+        let options = CopyOptions { partitions: 64, supports_surveys: true, size, since, ..CopyOptions::default() };
         let mut verifier = Verifier::new(target(folder.path()), drop);
         let manifest = copy(&source, &mut verifier, options).await.unwrap();
         assert_eq!((manifest.partitions, manifest.live().keys, source.asked.take().len()), (4, paged as u64, pages));
@@ -437,7 +437,7 @@ async fn a_backup_claims_no_more_than_its_snapshot_the_marks_and_the_rows_show()
     ] {
         let folder = tempfile::tempdir().unwrap();
         let source = Marked { marks: marks.into(), has_commit, keeps_snapshot, ..Marked::default() };
-        let options = CopyOptions { partitions: 1, has_surveys: true, ..Default::default() };
+        let options = CopyOptions { partitions: 1, supports_surveys: true, ..Default::default() };
         let manifest = copy(&source, &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
         assert_eq!((manifest.transactions, manifest.format), (expected, if expected.is_some() { 4 } else { 3 }));
         let asked = source.asked.take();
@@ -451,7 +451,7 @@ async fn an_increment_copies_a_partition_with_a_commit_again() {
     let (folder, source) = (tempfile::tempdir().unwrap(), Marked { has_commit: true, ..Marked::default() });
     for _ in 0..2 {
         let options =
-            CopyOptions { partitions: 1, has_surveys: true, since: Some(Since::Latest), ..Default::default() };
+            CopyOptions { partitions: 1, supports_surveys: true, since: Some(Since::Latest), ..Default::default() };
         let manifest = copy(&source, &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
         assert_eq!(manifest.transactions, Some(Transactions::MaybeSplit));
     }

@@ -199,11 +199,11 @@ impl Client {
     pub async fn send_once_waiting(&self, request: &Request, wait: Duration) -> Result<Answer> {
         let mut attempts = Attempts::once(self, request, wait);
 
-        // An error status comes back as `Err` here. `explain_failure` picks the most telling of all failed attempts,
+        // An error status comes back as `Err` here. `error_response_for` picks the most telling of all failed attempts,
         // and returns `Ok` with its response if it had one.
         match attempts.send_expecting_success(request).await {
             Ok(answer) => Ok(answer),
-            Err(error) => attempts.explain_failure(error),
+            Err(error) => attempts.error_response_for(error),
         }
     }
 
@@ -216,7 +216,7 @@ impl Client {
             Ok(lines) => Ok(lines),
             Err(error) => {
                 // This is the response with the most telling error status, never a success.
-                let answer = attempts.explain_failure(error)?;
+                let answer = attempts.error_response_for(error)?;
                 Err(answer.error())
             }
         }

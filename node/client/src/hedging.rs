@@ -5,7 +5,7 @@
 //! slow as a whole, so they are paid from a *budget*, which responses refill. For example:
 //!
 //! 1. GETs in one bucket take up to 40 ms (the 90th percentile), so an attempt is late after 80 ms (`delay`).
-//! 2. The node n1 freezes. After 80 ms, the caller pays for a hedge (`admit`) and sends it to n2.
+//! 2. The node n1 freezes. After 80 ms, the caller pays for a hedge (`try_pay_for_hedge`) and sends it to n2.
 //! 3. n2 responds with a success, which wins the race (`Verdict`).
 //! 4. For 10 s, n1 is *avoided* (`avoid`): requests prefer other nodes, and hedges of attempts at n1 are free.
 //!
@@ -167,7 +167,7 @@ impl Hedging {
 
     /// Returns whether a late attempt may be hedged, and pays for the hedge if so. After a refusal, the caller keeps
     /// asking while the attempt stays silent.
-    pub(crate) fn admit(&mut self, late: &LateAttempt<'_>, now: Instant) -> bool {
+    pub(crate) fn try_pay_for_hedge(&mut self, late: &LateAttempt<'_>, now: Instant) -> bool {
         // The hedge is free if the node has recently lost a race. That has shown that this node is slow, and not the
         // whole cluster.
         if self.is_avoided(late.node, now) {
@@ -265,7 +265,7 @@ mod tests {
         let hedges = (0..6_400).map(|tick| start + tick * DELAY_MIN).filter(|&began| {
             hedging.record(KIND, DELAY_MIN);
             hedging.stop_avoiding(&node);
-            hedging.admit(&LateAttempt { node: &node, began, delay: DELAY_MIN }, began + 2 * DELAY_MIN)
+            hedging.try_pay_for_hedge(&LateAttempt { node: &node, began, delay: DELAY_MIN }, began + 2 * DELAY_MIN)
         });
         assert_eq!(hedges.count(), 103);
     }
@@ -276,9 +276,12 @@ mod tests {
         let late = LateAttempt { node: &node, began: Instant::now(), delay: DELAY_MIN };
         let now = late.began + OVERDRAFT_INTERVAL;
         let mut hedging = Hedging { budget: 0, ..Hedging::default() };
-        let admitted = |hedging: &mut Hedging| (0..64).filter(|_| hedging.admit(&late, now)).count();
+        let admitted = |hedging: &mut Hedging| (0..64).filter(|_| hedging.try_pay_for_hedge(&late, now)).count();
 
-        assert!(hedging.admit(&LateAttempt { node: &other, ..late }, now), "each node has its own overdraft");
+        assert!(
+            hedging.try_pay_for_hedge(&LateAttempt { node: &other, ..late }, now),
+            "each node has its own overdraft"
+        );
         assert_eq!(admitted(&mut hedging), 1);
 
         hedging.avoid(&node, now);

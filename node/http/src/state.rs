@@ -106,7 +106,7 @@ impl SharedHttpState {
     /// The latency histogram of requests on single objects: the upper bounds of its buckets, and their counts. The last
     /// bucket has no bound.
     pub fn latencies(&self) -> (Vec<Duration>, Vec<u64>) {
-        self.counters.foreground()
+        self.counters.single_object_latencies()
     }
 
     /// Counts the requests on single objects and the batch lines since the node started.

@@ -164,7 +164,7 @@ impl Observers {
     ///
     /// So the key can have the value only between the step's begin and this moment, and only steps that are open in
     /// that time can see it.
-    fn overwritten_by(&self, step: &Step) -> Moment {
+    fn overwritten_at(&self, step: &Step) -> Moment {
         let first_later = self.overwrites.partition_point(|overwrite| overwrite.begin < step.end);
         self.overwrites.get(first_later).map_or(Moment::MAX, |overwrite| overwrite.earliest_end)
     }
@@ -180,14 +180,14 @@ impl Observers {
             Some(&self.other_readers),
             Some(&self.other_replacers),
         ];
-        let until = self.overwritten_by(step);
+        let until = self.overwritten_at(step);
         let last_begins = groups.into_iter().flatten().filter_map(|group| group.last_begin(step.begin, until));
         last_begins.max().unwrap_or(0)
     }
 
     /// Returns true if a step with a guard, other than the follower, can replace the `state` that `step` writes.
     fn can_be_replaced(&self, step: &Step, state: State, follower: Option<usize>) -> bool {
-        let until = self.overwritten_by(step);
+        let until = self.overwritten_at(step);
 
         // If there is a follower, it is the only exact replacer.
         if follower.is_none()
@@ -215,7 +215,7 @@ impl Observers {
     }
 }
 
-/// Builds the table in which `overwritten_by` searches.
+/// Builds the table in which `overwritten_at` searches.
 fn overwrites(steps: &[Step]) -> Vec<Overwrite> {
     let mut overwrites = Vec::new();
     for step in steps {

@@ -298,8 +298,8 @@ impl Channel {
 
             // Silence is no failure if the response has arrived, and only waits for earlier batches.
             let is_overdue = silence >= silence_max && !has_response.load(Relaxed);
-            // If all other nodes are slow too, the peer gets more time: `excused` is a multiple of their response time.
-            if is_overdue && silence >= self.network.excused(self.node, self.class) {
+            // If all other nodes are slow too, the peer gets more time: `tolerated_delay` is a multiple of their response time.
+            if is_overdue && silence >= self.network.tolerated_delay(self.node, self.class) {
                 return Err(PeerError::TimedOut);
             }
 

@@ -119,7 +119,7 @@ pub struct PeerStats {
     last_failure: AtomicU64,
     /// When the peer last opened a connection to this node. That shows that it is alive, but not that this node can
     /// reach it, so it is kept apart from `last_success`.
-    last_greeting: AtomicU64,
+    last_inbound_handshake: AtomicU64,
     /// Whether the peer's last message reported that its disk is stuck.
     says_it_is_stuck: AtomicBool,
     classes: [ClassStats; TrafficClass::ALL.len()],
@@ -137,7 +137,7 @@ impl PeerStats {
             origin,
             last_success: AtomicU64::new(0),
             last_failure: AtomicU64::new(0),
-            last_greeting: AtomicU64::new(0),
+            last_inbound_handshake: AtomicU64::new(0),
             says_it_is_stuck: AtomicBool::new(false),
             classes: std::array::from_fn(|_| ClassStats::default()),
             paces: Default::default(),
@@ -281,7 +281,7 @@ impl PeerStats {
 
     /// Whether the peer has answered on any connection, or connected to this node, after `since`.
     pub(super) fn was_alive_since(&self, since: Now) -> bool {
-        let last = self.last_success.load(Relaxed).max(self.last_greeting.load(Relaxed));
+        let last = self.last_success.load(Relaxed).max(self.last_inbound_handshake.load(Relaxed));
         from_stamp(last) > Some(since)
     }
 
@@ -291,7 +291,7 @@ impl PeerStats {
 
     /// Records that the peer has completed a handshake on a connection to this node.
     pub(super) fn on_greeting(&self) {
-        self.last_greeting.store(stamp(self.now()), Relaxed);
+        self.last_inbound_handshake.store(stamp(self.now()), Relaxed);
     }
 
     /// Records that the peer has responded.

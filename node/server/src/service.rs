@@ -284,7 +284,7 @@ impl Service {
     }
 
     /// Waits until this node shuts down.
-    pub async fn drained(&self) {
+    pub async fn until_shutdown(&self) {
         let mut readiness = self.shared.readiness.clone();
         // An error means that the process is ending.
         drop(readiness.wait_for(|readiness| *readiness == Readiness::Draining).await);

@@ -184,7 +184,7 @@ impl Topology {
             // Some changes have to wait for the right members to be up or down.
             let is_possible_now = match change {
                 // Every region with slots, and a majority of the future voters, must be up.
-                Change::Regions(places) => self.check_reach(places, &facts.down).is_ok(),
+                Change::Regions(places) => self.check_needed_members_up(places, &facts.down).is_ok(),
                 // A member can be declared lost only while it is down.
                 Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
                 _ => true,

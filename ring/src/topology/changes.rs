@@ -218,7 +218,7 @@ impl Topology {
     }
 
     /// Returns whether a change has been carried out, or has become pointless because its member is gone.
-    pub fn shows(&self, change: &Change) -> bool {
+    pub fn is_carried_out(&self, change: &Change) -> bool {
         match change {
             Change::Join(new) | Change::Replace { by: new, .. } => self.member(new.id).is_some(),
             Change::Leave(id) => self.member(*id).is_none_or(|member| !member.is_normal()),

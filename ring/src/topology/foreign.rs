@@ -50,14 +50,14 @@ impl Topology {
     /// never resized.
     ///
     /// Returns `None` in two cases: the node's slot is low enough for every bucket, or reads of the partition do not
-    /// ask the node at all. `place_of` tells them apart.
+    /// ask the node at all. `read_slot_of` tells them apart.
     pub fn foreign_buckets(
         &self,
         partition: PartitionId,
         node: NodeId,
         n_min: ReplicationFactor,
     ) -> Option<ForeignBuckets> {
-        let slot = self.place_of(partition, node)?;
+        let slot = self.read_slot_of(partition, node)?;
         let is_foreign = |n: ReplicationFactor| n.get() <= slot;
 
         let has_foreign_resized = self.resized_buckets().any(|(_, n)| is_foreign(self.n_of_reads(partition, n)));
@@ -95,7 +95,7 @@ impl Topology {
 
     /// The node's slot, counted from 0, among the replicas that reads of a partition ask. `None` if it is not among
     /// them.
-    pub fn place_of(&self, partition: PartitionId, node: NodeId) -> Option<u8> {
+    pub fn read_slot_of(&self, partition: PartitionId, node: NodeId) -> Option<u8> {
         // `self.n` is the greatest N of all buckets, so this list has every slot.
         let replicas = self.placement(partition, self.n).read_set();
         let slot = replicas.iter().position(|replica| *replica == node)?;

@@ -7,7 +7,7 @@
 //!   survive. `recover` marks the three as `Lost`, chooses voters from D and E, and plans to copy their partitions to D
 //!   and E. A partition that only A, B and C had is reported as lost.
 //! - No member is gone, but most voters were restored from old copies of their disks, and may have forgotten their
-//!   votes. `recovered_as_it_is` then changes little more than the epoch.
+//!   votes. `recover_keeping_members` then changes little more than the epoch.
 //!
 //! An [`Epoch`] is a pair: the number of the last recovery, and a version. A recovery turns (0, 41) into (1, 42), which
 //! is above every (0, x) that the old voters may still decide. It also sets each partition's *fence* (`since`) to the
@@ -39,14 +39,14 @@ impl Topology {
     /// A survivor that was leaving stays, since it may have the only copy of its data. Writes that only lost members
     /// acknowledged are lost.
     pub fn recover(&self, survivors: &BTreeSet<NodeId>, recovery_id: u64) -> Result<Recovery, ChangeRefused> {
-        self.recover_again(0, survivors, recovery_id, "")
+        self.recover_after_agreed(0, survivors, recovery_id, "")
     }
 
     /// Like [`recover`](Self::recover), but the recovery gets a number above `agreed`.
     ///
     /// `agreed` is the number of the last recovery that the survivors agreed to. That one may never have taken effect,
     /// so this topology may not show it. `by` names who requested the recovery.
-    pub fn recover_again(
+    pub fn recover_after_agreed(
         &self,
         agreed: u16,
         survivors: &BTreeSet<NodeId>,
@@ -89,8 +89,8 @@ impl Topology {
     }
 
     /// A recovery that keeps the members, replicas and moves as they are, for voters that may have forgotten their
-    /// votes. Its number is above `agreed`, as in `recover_again`. `None` if there is no higher epoch.
-    pub fn recovered_as_it_is(&self, agreed: u16, recovery_id: u64) -> Option<Self> {
+    /// votes. Its number is above `agreed`, as in `recover_after_agreed`. `None` if there is no higher epoch.
+    pub fn recover_keeping_members(&self, agreed: u16, recovery_id: u64) -> Option<Self> {
         let epoch = self.recovery_epoch(agreed)?;
         let mut new = Self { epoch, recovery_id, requested_by: "the voters, after old disks".into(), ..self.clone() };
 

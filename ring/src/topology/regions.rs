@@ -168,7 +168,7 @@ impl Topology {
     /// No region loses a slot. If the limit on the total does not allow all new slots, the first regions take
     /// precedence. For example, if eu, us and asia have three members each and the limit is seven, `eu=3` becomes
     /// `eu=3, asia=3, us=1`.
-    pub fn places_everywhere(&self) -> ReplicaSlots {
+    pub fn propose_slots_everywhere(&self) -> ReplicaSlots {
         let size_of = |region| self.normal_members_in(Some(region)).count();
         let regions = self.regions().into_iter().filter(|region| size_of(region) > 0);
         let mut proposal = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
@@ -192,7 +192,7 @@ impl Topology {
     }
 
     /// Refuses new replica slots while the members that the change depends on are down.
-    pub fn check_reach(&self, places: &ReplicaSlots, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
+    pub fn check_needed_members_up(&self, places: &ReplicaSlots, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
         let mut after = self.clone();
         after.apply(&Change::Regions(places.clone()))?;
 

@@ -128,7 +128,7 @@ impl Topology {
     }
 
     /// The bucket's own entry. Unlike `resize_of`, this ignores the entry of the default N.
-    pub fn resized(&self, bucket: &str) -> Option<Replication> {
+    pub fn own_resize_entry(&self, bucket: &str) -> Option<Replication> {
         self.resizes.buckets.get(bucket).copied()
     }
 
@@ -138,7 +138,7 @@ impl Topology {
     }
 
     /// How many replicas have all of a bucket's writes: the old N until every partition has moved, then the new one.
-    pub fn filled(&self, n: Replication) -> ReplicationFactor {
+    pub fn n_with_all_writes(&self, n: Replication) -> ReplicationFactor {
         if self.resizes.pending.is_empty() { n.after } else { n.before }
     }
 
@@ -198,7 +198,7 @@ impl Topology {
     fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &TopologyFacts) -> Option<Replication> {
         // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own. If
         // it has no entry yet, it is leaving the default now, and the N in force is still that of the default.
-        let leaves_default = facts.began_with_default.contains(bucket) && self.resized(bucket).is_none();
+        let leaves_default = facts.began_with_default.contains(bucket) && self.own_resize_entry(bucket).is_none();
         let first = if leaves_default { FirstN::Default(requested.before) } else { FirstN::Own(requested.before) };
         let n_in_force = self.replication(bucket, first).after;
 

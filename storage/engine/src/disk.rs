@@ -149,7 +149,7 @@ impl DiskEngine {
         let recovered = recovery::recover(&log_dir(dir), flushed, insert)?;
         if recovered.is_damaged {
             // The lost batches may have had any key, so this lists all keys as damaged.
-            table_set.shared.damages.note_log();
+            table_set.shared.damages.note_log_damage();
         }
 
         let published = recovered.end.last;
@@ -477,7 +477,7 @@ impl Engine for DiskEngine {
         drop(self.erasure.lock());
 
         self.core.log.remove_unused_files();
-        if let Err(error) = self.core.table_set.note_given_up() {
+        if let Err(error) = self.core.table_set.persist_given_up_log_damage() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
         }
 

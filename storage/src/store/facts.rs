@@ -71,7 +71,7 @@ impl LazyFacts for KeyKnowledge<'_> {
 
     /// The time from which a TTL counts. It is later than `now_us` while the members disagree on the time.
     fn ttl_begins_us(&self, now_us: u64) -> u64 {
-        self.store.clock.latest_us(now_us)
+        self.store.clock.ttl_start_us(now_us)
     }
 
     /// The time on the fastest clock of any member, and at least `now_us`.
@@ -107,10 +107,10 @@ impl LazyFacts for KeyKnowledge<'_> {
         let widened_us = self.store.buckets.gate(self.key.bucket()).rule.widened_us;
 
         // A node that has the whole partition knows what it has reaped, and can use the earlier of the two bounds. A
-        // node that is copying it, or has lost rows of it (`covers` is false), cannot: the other replicas may have
+        // node that is copying it, or has lost rows of it (`trusts_token` is false), cannot: the other replicas may have
         // reaped a row that it does not know of.
         let is_copying = self.contexts.expected.is_some();
-        let has_whole_partition = !is_copying && self.store.recovery.eligibility.covers(self.key.token());
+        let has_whole_partition = !is_copying && self.store.recovery.eligibility.trusts_token(self.key.token());
         let reaped_us = if has_whole_partition { reaped_here_us.min(reapable_us) } else { reapable_us };
 
         generation_ended_us.max(widened_us).max(reaped_us)

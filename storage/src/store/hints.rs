@@ -215,7 +215,7 @@ impl Hints<'_> {
     /// when the removal is on disk.
     pub fn remove(&self, target: NodeId, key: &Key, digest: u64, done: WriteCallback) -> Result<bool, StoreError> {
         let core = self.core;
-        let row = row::row_of(target, key.row());
+        let row = row::hint_key(target, key.row());
         let access = core.access(key, Epoch::ANY, IoMode::Blocking)?;
 
         let hint = match core.stored_hint(&access, &row, IoMode::Blocking)? {
@@ -336,7 +336,7 @@ impl StoreCore {
         let mut stored = StoredHints::new();
         for &target in targets {
             let hint = if self.hints.may_have(target) {
-                self.stored_hint(access, &row::row_of(target, key.row()), mode)?
+                self.stored_hint(access, &row::hint_key(target, key.row()), mode)?
             } else {
                 None
             };
@@ -372,7 +372,7 @@ impl StoreCore {
         object: Option<&Object>,
         old_hint: Option<StoredHint>,
     ) -> Result<HintRow, StoreError> {
-        let row = row::row_of(target, key.row());
+        let row = row::hint_key(target, key.row());
         let now_us = self.clock.now_us();
 
         let (since_us, value) = match &old_hint {

@@ -114,7 +114,7 @@ impl LocalIndexes {
 
     /// Whether the engine may drop the damaged rows. Each index must first be back in `Clearing` on disk, because
     /// afterwards nothing would show that it lacks entries.
-    pub(super) fn can_lose(&self, damage: &Damage) -> bool {
+    pub(super) fn is_ready_to_give_up(&self, damage: &Damage) -> bool {
         !concerns_indexes(damage) || self.table.lock().held.values().all(|progress| progress.phase == Phase::Clearing)
     }
 

@@ -7,7 +7,7 @@
 //! 3. merges the two objects;
 //! 4. queues the result like any other write ([`write`](super::write)). Often the replica already has everything in the
 //!    envelope. It then writes nothing, but acknowledges only once the stored object is as durable as the sender has
-//!    asked for ([`StoreCore::wait_for`]).
+//!    asked for ([`StoreCore::acknowledge_stored`]).
 //!
 //! A merge normally drops an incoming version that the row lacks, if the stable context says that this replica has seen
 //! it: the version must have been replaced, or deleted and reaped (S7). The `MergeSender` decides which rules apply:
@@ -264,7 +264,7 @@ impl StoreCore {
         }
 
         // Only the leader can tell whether a new version of a register is valid (S8).
-        if is_register && sender == MergeSender::Any && merged.is_new() {
+        if is_register && sender == MergeSender::Any && merged.changes_row() {
             return Err(StoreError::Undecided);
         }
 
@@ -276,7 +276,7 @@ impl StoreCore {
             let may_be_a_copy = sender != MergeSender::Source && self.writes.sync_progress.has_unsynced_copies();
             let required = if may_be_a_copy { Durability::Fsync } else { durability };
 
-            match self.wait_for(&access, queued_write, required, done) {
+            match self.acknowledge_stored(&access, queued_write, required, done) {
                 Ok(outcome) => {
                     add_one(&self.counters.unchanged);
                     return Ok(outcome);
@@ -357,9 +357,9 @@ impl StoreCore {
         }
 
         // `index` has the small rows by which the store finds the object, such as its name for listings, before and
-        // after the merge. In a partition that has lost writes (`covers` is false), the stored ones may belong to a
+        // after the merge. In a partition that has lost writes (`trusts_token` is false), the stored ones may belong to a
         // newer row than the one that was read, so the "before" is treated as unknown.
-        index.forget_unless(self.recovery.eligibility.covers(key.token()));
+        index.forget_unless(self.recovery.eligibility.trusts_token(key.token()));
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
         self.commit(access, key, row, done)
     }
@@ -408,7 +408,7 @@ impl StoreCore {
     ///
     /// Returns `done` uncalled if the object may be less durable than `durability`, or if its write may have failed.
     /// The caller must then write the object again.
-    pub(super) fn wait_for(
+    pub(super) fn acknowledge_stored(
         &self,
         access: &KeyAccess<'_>,
         queued_write: Option<PendingWrite>,

@@ -80,8 +80,8 @@ impl Recovery<'_> {
             self.store.change_feed().note_gap_of_unknown_buckets();
         }
 
-        // `add` lets the reads of these partitions count again. Its closure stores the ones that remain untrusted.
-        self.core.recovery.eligibility.add(&refilled, |untrusted| self.core.save_untrusted(untrusted))?;
+        // `trust_refilled` lets the reads of these partitions count again. Its closure stores the ones that remain untrusted.
+        self.core.recovery.eligibility.trust_refilled(&refilled, |untrusted| self.core.save_untrusted(untrusted))?;
         // A partition's stable context says which writes every replica has seen. It was suspended here while rows were
         // missing, and now comes into force again.
         Stability { core: self.core }.accept_copies(&refilled);
@@ -104,7 +104,7 @@ impl Recovery<'_> {
     /// been merged here durably. Such buckets have fewer replicas, so they need not wait for the whole refill. This has
     /// no effect on a partition that has lost more data meanwhile.
     pub fn trust_partly(&self, partitions: &[PartitionId], n: ReplicationFactor) {
-        self.core.recovery.eligibility.add_partly(partitions, n.get());
+        self.core.recovery.eligibility.trust_up_to_n(partitions, n.get());
     }
 
     /// The untrusted partitions whose reads count for buckets with a low N, each with the greatest such N.

@@ -111,7 +111,7 @@ impl LeaderRequest {
     /// `Everything` means that the disk must still accept all kinds of writes, including new values. `Nothing` means
     /// that the request runs even on a full disk. In a transaction, `Prepare` stores an intent, and `Resolve` applies
     /// or removes one.
-    fn room(&self) -> AllowedWrites {
+    fn required_space(&self) -> AllowedWrites {
         match self.operation {
             // Even the intent of a check or a delete makes the replicas store the present value again.
             Operation::Prepare(_) => AllowedWrites::Everything,
@@ -299,8 +299,8 @@ impl StoreCore {
     ) -> Result<Bytes, StoreError> {
         let Some(envelope) = local.envelope.clone() else { return Err(StoreError::NotLeader(Round(0))) };
 
-        // `wait_for` hands `done` back if the copy may be less durable than required, or if its write may have failed.
-        if let Err(done) = self.wait_for(&access, local.queued_write, durability, done) {
+        // `acknowledge_stored` hands `done` back if the copy may be less durable than required, or if its write may have failed.
+        if let Err(done) = self.acknowledge_stored(&access, local.queued_write, durability, done) {
             let entries = IndexEntries::of(&local.object);
             let row = QueuedRow {
                 replaced: local.replaced(),

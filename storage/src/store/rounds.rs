@@ -9,7 +9,7 @@
 //!    are refused as `Outvoted`.
 //! 2. The caller waits for the writes *in flight*: those that the store has admitted, but not finished. Otherwise one
 //!    of A's versions could reach the disk after B has read the key.
-//! 3. `note_promise` records that the wait is over. Only now does the replica's copy of a key count as a vote for B.
+//! 3. `complete_promise` records that the wait is over. Only now does the replica's copy of a key count as a vote for B.
 //!
 //! B then calls `lead` on its own store. Only the promises are stored on disk, in one row for each partition.
 //!
@@ -17,7 +17,7 @@
 //! a candidate until the lease ends.
 //!
 //! `planned` is the epoch of the topology from which a request took its replicas; `Moved` means that they have changed.
-//! `generation` is the engine's, and rises whenever a write to the disk fails. `eligibility.covers_bucket` is false
+//! `generation` is the engine's, and rises whenever a write to the disk fails. `eligibility.trusts_token_for_n` is false
 //! while this node may have lost writes or promises in the partition, which is reported as `Distrusted`.
 
 mod latest;
@@ -241,7 +241,7 @@ impl LeaderRounds {
         n: ReplicationFactor,
         round: Round,
     ) -> Result<(), StoreError> {
-        if !eligibility.covers_bucket(key.token(), || n.get()) {
+        if !eligibility.trusts_token_for_n(key.token(), || n.get()) {
             return Err(StoreError::Distrusted);
         }
 
@@ -304,7 +304,7 @@ impl Registers<'_> {
 
     /// Promises a round: from now on, no version of a lower round is written here. The promise is made once `done` was
     /// called with success, and all returned writes [are done](crate::store::Store::are_done). Then call
-    /// [`note_promise`](Self::note_promise). Never waits.
+    /// [`complete_promise`](Self::complete_promise). Never waits.
     ///
     /// A node that may have forgotten its promises makes none to a [new](Candidacy::New) candidate. It could otherwise
     /// promise the same round to a second leader.
@@ -327,7 +327,7 @@ impl Registers<'_> {
         // waits for the writes in flight, so the new replica gets this promise when it copies the others.
         let passes_fence = || self.core.accepts_write(token, planned);
         let entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
-        if candidacy == Candidacy::New && !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
+        if candidacy == Candidacy::New && !self.core.recovery.eligibility.trusts_token_for_n(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }
 
@@ -426,7 +426,7 @@ impl Registers<'_> {
     }
 
     /// Notes that a promise has been made: everything from lower rounds is on disk.
-    pub fn note_promise(&self, group: LeaderGroup, round: Round) {
+    pub fn complete_promise(&self, group: LeaderGroup, round: Round) {
         if let Some(serving) = self.core.serving.get() {
             let settled = &mut serving.rounds.lock(group.partition)[index_of(group)].settled;
             *settled = round.max(*settled);
@@ -435,7 +435,7 @@ impl Registers<'_> {
 
     /// Succeeds if this node has completed its promise of exactly this round, so that its copy of a key is a vote for
     /// the round's leader. Call it after the copy was read.
-    pub fn has_promised(&self, group: LeaderGroup, round: Round) -> Result<(), StoreError> {
+    pub fn check_completed_promise(&self, group: LeaderGroup, round: Round) -> Result<(), StoreError> {
         self.core.serving()?.rounds.get(group).check_follows(round)
     }
 

@@ -246,7 +246,7 @@ impl StoreCore {
             Some(serving) => serving.stable.n_of(bucket),
             None => u8::MAX,
         };
-        self.recovery.eligibility.covers_bucket(token, replication_factor)
+        self.recovery.eligibility.trusts_token_for_n(token, replication_factor)
     }
 }
 

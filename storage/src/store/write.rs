@@ -365,7 +365,7 @@ impl StoreCore {
         cause: Cause,
     ) -> FieldIndexChanges {
         let Some(indexing) = indexing else { return FieldIndexChanges::default() };
-        let (entries, departures) = indexing.changes(key, envelope, index.has_field_entries());
+        let (entries, departures) = indexing.changes(key, envelope, index.old_row_is_indexed());
 
         // Only the replica that a copied row came from knows which index positions it has left lately. So the time of
         // the copy is noted, to show that the departures here are incomplete in this partition.

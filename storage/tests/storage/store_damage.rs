@@ -224,7 +224,7 @@ fn what_is_remembered_of_other_nodes_outlives_damage() {
     let start = NodeStart { counter: 3, instance: ActorId(9) };
     store.peer_disks().on_report(
         PEER,
-        &DiskReport { sender: Some(DiskProgress { start, durable: 7, turn: 1, over: 0 }), receiver: None },
+        &DiskReport { sender: Some(DiskProgress { start, durable: 7, turn: 1, confirmed_below: 0 }), receiver: None },
     );
     let seen = store.peer_disks().last_reported(PEER);
     assert!(seen.is_some());

@@ -28,7 +28,7 @@ fn group(store: &Store) -> LeaderGroup {
 
 fn promise(store: &Store, round: u32, candidacy: Candidacy) -> Result<(), StoreError> {
     store.registers().promise(group(store), Round(round), candidacy, ANY, WriteResults::default().done())?;
-    store.registers().note_promise(group(store), Round(round));
+    store.registers().complete_promise(group(store), Round(round));
     Ok(())
 }
 
@@ -47,7 +47,7 @@ fn write(store: &Store, key: &Key, value: &str) {
 
 /// Lets the store lead round 1 with a lease.
 fn lead(store: &Store, clock: &TestClock) {
-    store.registers().follow_leases([n()]);
+    store.registers().set_leased_factors([n()]);
     clock.pass(LEASE);
     promise(store, 1, Candidacy::New).unwrap();
     store.registers().lead(group(store), Round(1), ANY);
@@ -69,7 +69,7 @@ fn read(store: &Store) -> Option<String> {
 fn a_replica_promises_nothing_while_another_node_has_a_lease() {
     let clock = TestClock::at(NOW_US);
     let store = store_at(&Arc::<MemoryEngine>::default(), &clock, 1);
-    store.registers().follow_leases([n()]);
+    store.registers().set_leased_factors([n()]);
     assert!(
         matches!(promise(&store, 1, Candidacy::New), Err(StoreError::Leased(_))),
         "it may have granted a lease before"
@@ -201,10 +201,10 @@ fn a_lease_is_not_renewed_while_another_node_waits_to_lead() {
 fn a_replica_that_lacks_rows_grants_no_lease() {
     let clock = TestClock::at(NOW_US);
     let mut starts = StartHistory::default();
-    starts.count(ActorId(1));
+    starts.record_start(ActorId(1));
     let partition = group(&leader(&clock)).partition;
     let store = Store::over_distrusting(Arc::<MemoryEngine>::default(), clock, starts, q(8), &[partition]);
-    store.registers().follow_leases([n()]);
+    store.registers().set_leased_factors([n()]);
     promise(&store, 1, Candidacy::Elected).unwrap();
     assert!(matches!(store.registers().grant_lease(group(&store), Round(1), ANY), Err(StoreError::Distrusted)));
 }

@@ -196,7 +196,7 @@ fn a_stable_context_returns_after_a_refill_from_replicas_that_have_none() {
     write(&store, &key, delete());
     settle(&store, &key, 0, &[]);
     let (known, mut starts) = (store.stability().context(partition), StartHistory::default());
-    starts.count(ActorId(2));
+    starts.record_start(ActorId(2));
     let store = Store::over_distrusting(engine, TestClock::at(NOW_US), starts, q(8), &[partition]);
     store.stability().accept_copies(&[partition]);
     assert_eq!(*store.stability().context(partition), StableContext::default(), "rows may be missing");

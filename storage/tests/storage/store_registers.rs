@@ -36,7 +36,7 @@ fn promise(store: &Store, key: &Key, round: u32) -> Result<(), StoreError> {
     let (acks, group) = (WriteResults::default(), group(store, key));
     store.registers().promise(group, Round(round), Candidacy::New, ANY, acks.done())?;
     assert_eq!(acks.take(), [Ok(())]);
-    store.registers().note_promise(group, Round(round));
+    store.registers().complete_promise(group, Round(round));
     Ok(())
 }
 
@@ -88,7 +88,7 @@ fn a_promise_excludes_all_earlier_rounds() {
     assert!(matches!(accept(&store, &pear, 4, &version), Err(StoreError::Outvoted(Round(5)))));
     assert!(matches!(promise(&store, &pear, 5), Err(StoreError::Outvoted(Round(5)))), "each round has one leader");
     assert!(matches!(
-        store.registers().has_promised(group(&store, &pear), Round(4)),
+        store.registers().check_completed_promise(group(&store, &pear), Round(4)),
         Err(StoreError::Outvoted(Round(5)))
     ));
     assert_eq!(values(&store, &pear), [""; 0]);

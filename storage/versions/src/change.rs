@@ -165,7 +165,7 @@ impl Change {
     }
 
     /// Converts each of the `further_versions` to a `Change` of its own, with this write's `attempt` and `findings`.
-    pub(crate) fn writes_beside(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn further_writes(&self) -> impl Iterator<Item = Self> {
         self.further_versions.iter().flatten().map(|version| Self {
             attempt: Attempt { fingerprint: version.attempt.fingerprint, ..self.attempt.clone() },
             findings: self.findings.clone(),

@@ -370,10 +370,10 @@ impl Object {
         let mut context = life.writes_in(&self.context);
 
         // The context must also cover the heads, and the marks of objects that were removed in this life. Otherwise a
-        // PUT with this context would conclude that such an object was removed after its client's read. (`has_outlived`
+        // PUT with this context would conclude that such an object was removed after its client's read. (`is_from_ended_life`
         // is true for the writes of ended lives.)
         let removals =
-            entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.has_outlived(entry.dot));
+            entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.is_from_ended_life(entry.dot));
         let head_dots = life.heads.iter().map(|head| head.dot);
         for dot in head_dots.chain(removals.map(|mark| mark.dot)) {
             if self.context.contains(dot) {

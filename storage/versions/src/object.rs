@@ -235,7 +235,7 @@ impl Object {
     /// have replaced too, since another replica may still hold that.
     ///
     /// `None` if there are no such values, or if the written version has itself been replaced here.
-    pub fn concurrent_with(&self, other: &Self) -> ConcurrentDots {
+    pub fn unseen_by_write(&self, other: &Self) -> ConcurrentDots {
         if self.is_document() {
             // Only coordinators of release 0.2 need a report on a document. They are recognised by a write without a
             // *lineage*, the list of earlier writes that documents have from cluster version 8 on.

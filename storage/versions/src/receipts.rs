@@ -111,7 +111,7 @@ impl Receipt {
     /// it has renewed from a newer one.
     ///
     /// The version's `name` is its first dot. That differs from `dot` if a register's leader has written it again.
-    pub fn follows(&self, version: &Sibling) -> bool {
+    pub fn is_not_before(&self, version: &Sibling) -> bool {
         version.name().counter <= self.dot.counter
     }
 
@@ -230,7 +230,7 @@ impl Receipts {
         if let Some(series) = receipt.series {
             // Request 8 of a series shows that request 7 is answered. This drops the receipts of such earlier requests
             // if they are no later than `answered_us`, as a merge with another replica would.
-            self.drop_passed(series);
+            self.drop_earlier_in_series(series);
         }
     }
 

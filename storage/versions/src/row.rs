@@ -112,7 +112,7 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
     if change.metadata.is_of_conversion()
         && let Some(version) = row.siblings.first()
     {
-        return Ok(WriteOutcome::replayed(answer::of_version(row, change, version, now_us)));
+        return Ok(WriteOutcome::replayed(answer::for_version(row, change, version, now_us)));
     }
 
     // `history` has the row's decoded receipts. If one of them is this request's, repeat the first response.
@@ -126,7 +126,7 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
     if let Some(condition) = &change.condition {
         let outcome = evaluate_condition(condition, row, change, facts)?;
         if let ConditionOutcome::AlreadyWritten(version) = outcome {
-            return Ok(WriteOutcome::replayed(answer::of_version(row, change, version, now_us)));
+            return Ok(WriteOutcome::replayed(answer::for_version(row, change, version, now_us)));
         }
     } else {
         // An edit of a document may need writes that only other replicas have. This refusal makes the coordinator read

@@ -39,7 +39,7 @@ pub fn membership(bytes: &[u8]) {
         }
         Message::Report(report) => {
             let (mut reports, topology) = (Reports::default(), view().topology());
-            reports.take(FROM, *report, NOW);
+            reports.receive_report(FROM, *report, NOW);
             let facts = [NOW, 4 * NOW].map(|now| reports.facts(topology, [].into(), now));
             drop(facts.map(|facts| topology.advance(&facts)));
         }

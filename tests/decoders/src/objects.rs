@@ -39,7 +39,7 @@ fn check_merges(object: &Object) {
         merged.merge(added.clone());
         assert_eq!(merged, once);
         assert_eq!(Object::decode(&merged.encode()).as_ref(), Ok(&merged));
-        drop(merged.concurrent_with(added));
+        drop(merged.unseen_by_write(added));
     }
 }
 

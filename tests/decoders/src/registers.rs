@@ -23,7 +23,12 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
         RegisterMessage::Promise { group, round, .. } => promise(store, group, round, candidacy),
         RegisterMessage::Lease { group, round } => drop(store.registers().grant_lease(group, round, Epoch::ANY)),
         RegisterMessage::Consult { key, n, round, .. } => {
-            drop(store.registers().group(key.token(), n).map(|group| store.registers().has_promised(group, round)));
+            drop(
+                store
+                    .registers()
+                    .group(key.token(), n)
+                    .map(|group| store.registers().check_completed_promise(group, round)),
+            );
         }
         RegisterMessage::Accept { key, n, round, object, durability } => {
             if let Some(group) = store.registers().group(key.token(), n) {
@@ -55,7 +60,7 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
 
 fn promise(store: &Store, group: LeaderGroup, round: Round, candidacy: Candidacy) {
     if store.registers().promise(group, round, candidacy, Epoch::ANY, callback()).is_ok() {
-        store.registers().note_promise(group, round);
+        store.registers().complete_promise(group, round);
     }
 }
 

@@ -111,7 +111,7 @@ impl World {
     pub(crate) fn restore(&mut self, at: usize, engine: Arc<MemoryEngine>) {
         self.instances += 1;
         let mut starts = StartHistory::default();
-        starts.count(ActorId(self.instances));
+        starts.record_start(ActorId(self.instances));
         let all: Vec<_> = (0..self.partitions.get()).map(PartitionId).collect();
         self.nodes[at].store = Store::over_distrusting(engine.clone(), Arc::new(Clock), starts, self.partitions, &all);
         self.nodes[at].engine = engine;

@@ -231,8 +231,8 @@ impl Forwarding {
 
                 match failure {
                     // After a brief attempt, the node may only have lacked the time for the second round.
-                    // `repeat_brief` tests for such an attempt, and if so makes the same node the next candidate.
-                    Failure::Unavailable { .. } if self.nodes.repeat_brief(from) => {}
+                    // `requeue_if_brief` tests for such an attempt, and if so makes the same node the next candidate.
+                    Failure::Unavailable { .. } if self.nodes.requeue_if_brief(from) => {}
                     // It has W votes, but a slow replica has left it no time for the second round (C22). Ask it again.
                     Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
                         self.nodes.candidates.push(from);
@@ -282,9 +282,9 @@ impl Forwarding {
 
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
 
-        // `setback` is set if more time might have helped. `ask_again` then makes the node the next candidate if its
+        // `lack_of_time` is set if more time might have helped. `ask_again` then makes the node the next candidate if its
         // attempt was brief, or if it is the key's evaluator and another replica would do no better.
-        if let Some(setback) = reason.setback() {
+        if let Some(setback) = reason.lack_of_time() {
             let is_asked_again = self.nodes.ask_again(from, setback, context.now);
             if is_asked_again {
                 return;

@@ -49,7 +49,7 @@ impl DeclineReason {
     ///
     /// `Expired` means that the request arrived too late. `Unfinished` means that the node did not get its votes, or
     /// that its store was not ready in time.
-    pub(super) fn setback(&self) -> Option<ForwardingFailure> {
+    pub(super) fn lack_of_time(&self) -> Option<ForwardingFailure> {
         match self {
             Self::Expired => Some(ForwardingFailure::Expired),
             // Asking again would add to its load.

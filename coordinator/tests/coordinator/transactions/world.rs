@@ -118,7 +118,7 @@ impl Task {
     fn on_reply(&mut self, reply: Reply, sequence: u32) {
         let (met, may_pass, resolution, progress) = match self.resolving.take() {
             None => {
-                let obstacle = self.obstacles.find(&reply, || 0).filter(|_| !self.call.is_held);
+                let obstacle = self.obstacles.find(&reply, || 0).filter(|_| !self.call.ignores_intent);
                 let Some(BlockingIntent { lock, may_pass }) = obstacle else {
                     self.reply = Some(reply);
                     return;

@@ -147,7 +147,7 @@ impl Edition {
     ///
     /// Positions cannot show this, because voters that were restored from old disks can decide the same position a
     /// second time (G25). The random id of the proposal differs in that case.
-    pub fn follows(&self, earlier: &Self) -> bool {
+    pub fn descends_from(&self, earlier: &Self) -> bool {
         match earlier.proposals.first() {
             Some(its_proposal) => self.proposals.contains(its_proposal),
             // Only the first edition has no proposal.
@@ -161,7 +161,7 @@ impl Edition {
     }
 
     /// Whether the proposer of this edition knew this topology, or a later one.
-    pub fn has_followed(&self, topology: &Topology) -> bool {
+    pub fn knows_topology(&self, topology: &Topology) -> bool {
         self.topology >= topology.epoch()
     }
 
@@ -170,7 +170,7 @@ impl Edition {
     pub fn changed_since(&self, earlier: &Self) -> Option<Vec<&str>> {
         let reaches_back =
             earlier.recovery_id() == self.recovery_id() && (self.base.epoch..=self.epoch).contains(&earlier.epoch);
-        if !reaches_back || !self.follows(earlier) {
+        if !reaches_back || !self.descends_from(earlier) {
             return None;
         }
 

@@ -58,8 +58,8 @@ impl Catalogue {
 
         // Voters that were restored from old disks can decide a position a second time, so two different bases can both
         // be called 10. Positions can therefore be compared only if the edition is known to descend from this node's
-        // (`follows`). Otherwise the base is fetched.
-        if !edition.follows(self.known()) {
+        // (`descends_from`). Otherwise the base is fetched.
+        if !edition.descends_from(self.known()) {
             return true;
         }
 

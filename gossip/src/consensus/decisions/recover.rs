@@ -75,7 +75,7 @@ impl Decisions<Topology> {
         let survivors = survivors(self.known(), lost, |node| down.contains(&node))?;
         // This only computes the `Recovery`, which holds the topology without the lost members. Its count is above that
         // of the last recovery that this node has agreed to.
-        let recovery = self.known().recover_again(self.agreed_recovery_count(), &survivors, random, by)?;
+        let recovery = self.known().recover_after_agreed(self.agreed_recovery_count(), &survivors, random, by)?;
 
         // Fail at once if a survivor is down. While this node waited for its agreement, it could propose nothing else,
         // not even the removal of that survivor.
@@ -97,7 +97,7 @@ impl Decisions<Topology> {
         }
 
         let random = self.random.bits();
-        if let Some(topology) = self.known().recovered_as_it_is(self.agreed_recovery_count(), random) {
+        if let Some(topology) = self.known().recover_keeping_members(self.agreed_recovery_count(), random) {
             self.recover(topology, members, now);
         }
     }

@@ -14,7 +14,7 @@
 //!
 //! - Every member collects requests with [`Reports::request`], and builds its report with [`Reports::report`]. A
 //!   request stays in the report until the topology reflects it, or until it expires.
-//! - The driver receives reports with [`Reports::take`], and summarises them with [`Reports::facts`].
+//! - The driver receives reports with [`Reports::receive_report`], and summarises them with [`Reports::facts`].
 //!
 //! The reports serve a second purpose. A node that may have been restored from an old disk *abstains*: it does not
 //! vote, because it may have forgotten votes. The driver holds back membership changes while a live member abstains. It
@@ -239,8 +239,8 @@ impl Reports {
             self.requested.retain(|open| !open.is_join());
         }
 
-        // Forget the requests that the topology already reflects (`shows`), and then those that have expired.
-        self.requested.retain(|open| open.is_recent_stay(now) || !topology.shows(&open.requested.change));
+        // Forget the requests that the topology already reflects (`is_carried_out`), and then those that have expired.
+        self.requested.retain(|open| open.is_recent_stay(now) || !topology.is_carried_out(&open.requested.change));
         let expired = self.requested.extract_if(.., |open| open.is_expired(now)).map(|open| open.requested).collect();
 
         let reportable = self.requested.iter().filter(|open| open.is_reportable());
@@ -251,7 +251,7 @@ impl Reports {
 
     /// Returns whether the report must be sent to this driver now, and if so, notes it as sent. A report is due if it
     /// is new to the driver, or was last sent a second ago.
-    pub fn is_due(&mut self, driver: NodeId, report: &Report, now: Duration) -> bool {
+    pub fn mark_sent_if_due(&mut self, driver: NodeId, report: &Report, now: Duration) -> bool {
         if let Some(sent) = &self.sent {
             let is_unchanged = sent.driver == driver && sent.report == *report;
             if is_unchanged && now < sent.repeat_at {
@@ -264,7 +264,7 @@ impl Reports {
     }
 
     /// Takes the report of a member.
-    pub fn take(&mut self, from: NodeId, report: Report, now: Duration) {
+    pub fn receive_report(&mut self, from: NodeId, report: Report, now: Duration) {
         let begins_to_abstain = report.abstains && self.abstention(from, report.installed, now).is_none();
         if begins_to_abstain {
             self.abstains_since.insert(from, now);
@@ -346,7 +346,7 @@ impl Reports {
             }
 
             for requested in &last.report.requested {
-                if !topology.shows(&requested.change) && topology.check(&requested.change).is_ok() {
+                if !topology.is_carried_out(&requested.change) && topology.check(&requested.change).is_ok() {
                     open.push(requested.clone());
                 }
             }

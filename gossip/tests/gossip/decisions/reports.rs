@@ -39,7 +39,7 @@ fn facts(reports: &mut Reports, topology: &Topology, seconds: f64) -> TopologyFa
 #[test]
 fn changes_wait_for_others_but_not_for_ever() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
-    reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
+    reports.receive_report(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
     assert!(facts(&mut reports, &topology, 1.0).changes.is_empty());
     assert!(facts(&mut reports, &topology, 2.9).changes.is_empty());
     let due = facts(&mut reports, &topology, 3.1);
@@ -49,7 +49,7 @@ fn changes_wait_for_others_but_not_for_ever() {
     let mut changes = Vec::new();
     for second in 0..10 {
         changes.push(weight(2, 2 + second));
-        reports.take(NodeId(2), report(&topology, changes.clone()), at(second.into()));
+        reports.receive_report(NodeId(2), report(&topology, changes.clone()), at(second.into()));
         assert!(facts(&mut reports, &topology, second.into()).changes.is_empty(), "after {second} s");
     }
     assert_eq!(facts(&mut reports, &topology, 10.0).changes.len(), 10);
@@ -59,16 +59,16 @@ fn changes_wait_for_others_but_not_for_ever() {
 #[test]
 fn two_contradicting_changes_do_not_take_turns() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
-    reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
-    reports.take(NodeId(3), report(&topology, vec![weight(1, 3)]), at(0.0));
+    reports.receive_report(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
+    reports.receive_report(NodeId(3), report(&topology, vec![weight(1, 3)]), at(0.0));
     facts(&mut reports, &topology, 0.0);
     let changed = topology.advance(&facts(&mut reports, &topology, 4.0)).unwrap();
     assert_eq!(changed.member(NodeId(1)).unwrap().weight, 3);
     for seconds in [6.0, 20.0] {
-        reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(seconds));
+        reports.receive_report(NodeId(2), report(&topology, vec![weight(1, 2)]), at(seconds));
         assert!(facts(&mut reports, &changed, seconds).changes.is_empty());
     }
-    reports.take(NodeId(2), report(&changed, vec![weight(1, 2)]), at(21.0));
+    reports.receive_report(NodeId(2), report(&changed, vec![weight(1, 2)]), at(21.0));
     facts(&mut reports, &changed, 21.0);
     assert_eq!(facts(&mut reports, &changed, 24.0).changes.len(), 1, "this one was requested again");
 }
@@ -77,12 +77,12 @@ fn two_contradicting_changes_do_not_take_turns() {
 #[test]
 fn the_members_change_only_while_every_one_that_is_up_votes() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
-    reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
-    reports.take(NodeId(4), Report { abstains: true, ..report(&topology, vec![]) }, at(0.0));
+    reports.receive_report(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
+    reports.receive_report(NodeId(4), Report { abstains: true, ..report(&topology, vec![]) }, at(0.0));
     facts(&mut reports, &topology, 0.0);
     assert!(facts(&mut reports, &topology, 4.0).changes.is_empty());
     assert_eq!(reports.facts(&topology, [NodeId(4)].into(), at(4.0)).changes.len(), 1, "it is down");
-    reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(5.0));
+    reports.receive_report(NodeId(2), report(&topology, vec![weight(1, 2)]), at(5.0));
     assert_eq!(facts(&mut reports, &topology, 5.0).changes.len(), 1, "a member that votes has nothing to report");
 }
 
@@ -90,7 +90,7 @@ fn the_members_change_only_while_every_one_that_is_up_votes() {
 #[test]
 fn an_old_request_is_none() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
-    reports.take(NodeId(2), report(&topology, vec![requested(Change::Remove(NodeId(4)))]), at(0.0));
+    reports.receive_report(NodeId(2), report(&topology, vec![requested(Change::Remove(NodeId(4)))]), at(0.0));
     facts(&mut reports, &topology, 0.0);
     assert_eq!(reports.facts(&topology, [NodeId(4)].into(), at(4.0)).changes.len(), 1);
     assert!(reports.facts(&topology, [NodeId(4)].into(), at(5.0)).changes.is_empty());
@@ -156,7 +156,7 @@ fn a_driver_that_has_missed_topologies_waits_for_new_reports() {
     let later = topology.advance(&changing(2)).unwrap().advance(&changing(1)).unwrap();
     assert_eq!(later.members(), topology.members());
     for (seconds, installed, due) in [(20.0, &topology, 0), (24.0, &later, 1)] {
-        reports.take(NodeId(2), report(installed, vec![weight(1, 2)]), at(seconds));
+        reports.receive_report(NodeId(2), report(installed, vec![weight(1, 2)]), at(seconds));
         facts(&mut reports, &later, seconds);
         assert_eq!(facts(&mut reports, &later, seconds + 3.0).changes.len(), due);
     }
@@ -178,7 +178,7 @@ fn a_leave_can_be_taken_back_before_it_begins() {
 fn a_report_is_sent_once_to_each_driver_and_repeated_after_a_second() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
     let (old, new) = (report(&topology, vec![]), report(&topology, vec![weight(1, 2)]));
-    let mut is_due = |driver, report, seconds| reports.is_due(NodeId(driver), report, at(seconds));
+    let mut is_due = |driver, report, seconds| reports.mark_sent_if_due(NodeId(driver), report, at(seconds));
     assert!(is_due(1, &old, 0.0) && !is_due(1, &old, 0.9) && is_due(1, &old, 1.0));
     assert!(is_due(1, &new, 1.1) && is_due(2, &new, 1.2) && !is_due(2, &new, 1.3));
 }
@@ -188,7 +188,7 @@ fn a_long_list_of_those_who_requested_changes_is_cut() {
     let (topology, mut reports) = (bootstrapped(), Reports::default());
     let long =
         |node| RequestedChange { change: Change::Weight(NodeId(node), 2), by: "ä".repeat(600) + &node.to_string() };
-    reports.take(NodeId(2), report(&topology, vec![long(1), long(2)]), at(0.0));
+    reports.receive_report(NodeId(2), report(&topology, vec![long(1), long(2)]), at(0.0));
     facts(&mut reports, &topology, 0.0);
     assert_eq!(facts(&mut reports, &topology, 3.0).requested_by.chars().count(), 1_000);
 }

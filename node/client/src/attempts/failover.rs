@@ -89,7 +89,7 @@ impl Attempts {
 
     /// Chooses what to report of a request that has failed. `Ok` is no success: it is the error response that says
     /// most. `Err` means that there is no such response.
-    pub(crate) fn explain_failure(&self, last_error: Error) -> Result<Answer> {
+    pub(crate) fn error_response_for(&self, last_error: Error) -> Result<Answer> {
         // An attempt in doubt says more than a later rejection, which may be the effect of that very attempt.
         let error = self.in_doubt.clone().unwrap_or(last_error);
         if error.maybe_applied() || !error.may_pass() {
@@ -132,7 +132,7 @@ impl Attempts {
 
         // Retry on a new connection. Behind a load balancer, other pooled connections may lead to the same silent node.
         if was_silent {
-            let connection = self.client.shared.transport.for_new_connection();
+            let connection = self.client.shared.transport.pinned_to_one_connection();
             self.nodes[self.current].connection = Some(Arc::new(connection));
         }
 

@@ -93,7 +93,7 @@ impl Attempts {
 
         // The late endpoint gets a new connection. It may be a load balancer, and all pooled connections may lead to
         // the node that is late.
-        let connection = (node == self.current).then(|| Arc::new(pool.for_new_connection()));
+        let connection = (node == self.current).then(|| Arc::new(pool.pinned_to_one_connection()));
 
         let transport = connection.as_ref().unwrap_or(pool);
         let answer = transport.probe(self.endpoint(node), &Request::get("/readyz"), PROBE_TIMEOUT).await.ok()?;

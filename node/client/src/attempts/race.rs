@@ -151,7 +151,9 @@ impl Attempts {
         let mut running_first = pin!(self.run(request, first));
 
         // 1. Wait until the attempt is late. Most attempts end here.
-        if let Either::Left((result, _)) = select(&mut running_first, pin!(self.until_admitted(&late, first))).await {
+        if let Either::Left((result, _)) =
+            select(&mut running_first, pin!(self.wait_until_hedge_allowed(&late, first))).await
+        {
             return FinishedRace { first: result, hedge: None };
         }
 
@@ -211,13 +213,13 @@ impl Attempts {
     }
 
     /// Waits until the attempt is late and the client's budget allows a hedge.
-    async fn until_admitted(&self, late: &LateAttempt<'_>, first: &Attempt) {
+    async fn wait_until_hedge_allowed(&self, late: &LateAttempt<'_>, first: &Attempt) {
         sleep(late.delay).await;
 
         loop {
             // A response that is still arriving is not late.
             let is_silent = first.received_at.lock().elapsed() >= late.delay;
-            if is_silent && self.client.shared.hedging.lock().admit(late, Instant::now()) {
+            if is_silent && self.client.shared.hedging.lock().try_pay_for_hedge(late, Instant::now()) {
                 return;
             }
 

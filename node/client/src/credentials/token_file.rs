@@ -96,7 +96,7 @@ impl TokenFile {
                 return Some(Replacement::Previous(previous));
             }
 
-            if !self.is_worth_waiting() || began.elapsed() + POLL_INTERVAL >= wait_max.min(WRITTEN_WITHIN) {
+            if !self.note_rejection_is_recent() || began.elapsed() + POLL_INTERVAL >= wait_max.min(WRITTEN_WITHIN) {
                 return None;
             }
             sleep(POLL_INTERVAL).await;
@@ -105,7 +105,7 @@ impl TokenFile {
 
     /// Records that all known tokens are rejected, and returns whether that is recent. A token that was wrong from the
     /// start, or has been wrong for a while, must fail at once.
-    fn is_worth_waiting(&self) -> bool {
+    fn note_rejection_is_recent(&self) -> bool {
         let mut status = self.0.status.lock();
 
         match *status {

@@ -99,7 +99,7 @@ impl Transport {
     ///
     /// Behind a load balancer, a connection stands for a node. A caller can thus test a connection with a cheap
     /// request, and then send its real request to the node that has responded.
-    pub(crate) fn for_new_connection(&self) -> Self {
+    pub(crate) fn pinned_to_one_connection(&self) -> Self {
         let has_connected = AtomicBool::new(false);
 
         // After a response, a connection needs a moment to return to the pool. If the next request comes first, the

@@ -1,7 +1,7 @@
 //! Makes a write conditional on fields of the stored JSON, as in `?if_field=/status&eq=open`.
 //!
 //! Each pair of a JSON Pointer and an expected value is a [`FieldTest`]. A line of a batch has them in `if_fields`.
-//! [`of_query`] parses the tests, [`set`] attaches them to the request, and [`or`] makes them the write's condition.
+//! [`of_query`] parses the tests, [`set`] attaches them to the request, and [`combined_condition`] makes them the write's condition.
 
 use rondo_ring::ClusterVersion;
 use rondo_server::Scope;
@@ -99,7 +99,10 @@ pub(crate) fn set(
 }
 
 /// The condition of a write: its field tests, or else its condition on versions. A write that has both is refused.
-pub(crate) fn or(request: &ObjectRequest, on_versions: Option<Condition>) -> Result<Option<Condition>, Problem> {
+pub(crate) fn combined_condition(
+    request: &ObjectRequest,
+    on_versions: Option<Condition>,
+) -> Result<Option<Condition>, Problem> {
     let tests = &request.document.if_fields[..];
     let Some(first) = tests.first() else { return Ok(on_versions) };
 

@@ -48,7 +48,7 @@ pub(crate) struct RequestOptions {
     /// The TTL of the value that the request stores.
     pub(crate) ttl: Option<Expiration>,
     /// Whether a read waits for its read repairs. See [`Self::for_follower`].
-    pub(crate) is_settled: bool,
+    pub(crate) waits_for_repairs: bool,
 }
 
 impl RequestOptions {
@@ -86,7 +86,7 @@ impl RequestOptions {
         if bucket.keep_changes.is_none() {
             return self;
         }
-        Self { quorum: QuorumKind::Strict, is_settled: true, ..self.with_a_majority(bucket) }
+        Self { quorum: QuorumKind::Strict, waits_for_repairs: true, ..self.with_a_majority(bucket) }
     }
 }
 
@@ -186,7 +186,7 @@ impl<'a> RondoHeaders<'a> {
             quorum,
             timeout,
             ttl: ttl.map(Expiration::from),
-            is_settled: false,
+            waits_for_repairs: false,
         })
     }
 
@@ -368,7 +368,7 @@ mod tests {
                 quorum: QuorumKind::Strict,
                 timeout,
                 ttl: None,
-                is_settled: false
+                waits_for_repairs: false
             }
         );
         let bucket = Bucket { ttl: Ttl::new(60).ok(), ..Bucket::default() };

@@ -193,7 +193,7 @@ impl HttpCounters {
 
     /// The latency histogram of the requests and batch lines on single objects: the upper bounds of its buckets, and
     /// their counts. The last bucket has no bound.
-    pub(crate) fn foreground(&self) -> (Vec<Duration>, Vec<u64>) {
+    pub(crate) fn single_object_latencies(&self) -> (Vec<Duration>, Vec<u64>) {
         let mut counts = vec![0; BOUNDS_US.len() + 1];
         for shard in self.shards.lock().iter() {
             for (_, counters) in shard.of_single_objects() {

@@ -150,7 +150,7 @@ impl IdempotencyKey {
     }
 
     /// Records the position of the key's line in its batch.
-    pub(crate) fn at(self, place: Option<LinePosition>) -> Self {
+    pub(crate) fn with_position(self, place: Option<LinePosition>) -> Self {
         Self { place, ..self }
     }
 
@@ -171,10 +171,10 @@ impl IdempotencyKey {
 
     /// The name of a TTL renewal with this key. It leaves out the content, because a renewal has none of its own, and
     /// each attempt may find another stored value.
-    pub(crate) fn of_renewal(self) -> WriteName {
+    pub(crate) fn renewal_write_name(self) -> WriteName {
         // Inverting the hash keeps the renewal from being mistaken for another write with the same key.
         let inverted = Self { hash: !self.hash, ..Self::default() };
-        inverted.of(None, &Metadata::default())
+        inverted.write_name_for(None, &Metadata::default())
     }
 
     /// The series of the write. All lines of a batch have the same number in it, because they share one response.
@@ -192,7 +192,7 @@ impl IdempotencyKey {
     ///
     /// Versions with the same id count as one, so a client that retries a write after a lost response leaves one
     /// version. A part of the id comes from the content, so that reusing the key for another value is detected.
-    pub(crate) fn of(self, value: Option<&Bytes>, metadata: &Metadata) -> WriteName {
+    pub(crate) fn write_name_for(self, value: Option<&Bytes>, metadata: &Metadata) -> WriteName {
         let content = hash_content(value, metadata);
 
         // `CONTENT_BITS` is 16, so the mask selects the bits 0 to 15 of the id.
@@ -321,13 +321,17 @@ mod tests {
         let [one, other] = [7 << 16, 8 << 16].map(|hash| IdempotencyKey { hash, ..IdempotencyKey::default() });
         let text = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
         let (red, green) = (Bytes::from_static(b"red"), Bytes::from_static(b"green"));
-        let id = one.of(Some(&red), &text).id;
-        assert_eq!(id, one.of(Some(&red), &text.clone()).id);
-        let others = [one.of(Some(&green), &text), one.of(Some(&red), &Metadata::default()), one.of(None, &text)];
+        let id = one.write_name_for(Some(&red), &text).id;
+        assert_eq!(id, one.write_name_for(Some(&red), &text.clone()).id);
+        let others = [
+            one.write_name_for(Some(&green), &text),
+            one.write_name_for(Some(&red), &Metadata::default()),
+            one.write_name_for(None, &text),
+        ];
         for same_name in others.map(|name| name.id) {
             assert!(same_name != id && Metadata::is_same_request(same_name.get(), id.get()));
         }
-        assert!(!Metadata::is_same_request(other.of(Some(&red), &text).id.get(), id.get()));
+        assert!(!Metadata::is_same_request(other.write_name_for(Some(&red), &text).id.get(), id.get()));
     }
 
     #[test]

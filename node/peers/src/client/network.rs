@@ -194,7 +194,7 @@ impl Network {
         // These are closures because both look at all peers, and are needed only if a batch is already late. `farthest`
         // is the round trip to the farthest peer.
         let farthest = || self.health.farthest();
-        let excused = |class| self.excused(node, class);
+        let excused = |class| self.tolerated_delay(node, class);
         peer.evidence(&self.options, farthest, excused)
     }
 
@@ -202,7 +202,7 @@ impl Network {
     ///
     /// The limit for reads ignores the time of syncs. So slow disks in the cluster do not delay the detection of a peer
     /// that hangs.
-    pub(crate) fn excused(&self, node: NodeId, class: TrafficClass) -> Duration {
+    pub(crate) fn tolerated_delay(&self, node: NodeId, class: TrafficClass) -> Duration {
         let pace = |works| self.pace(works, |other| other != node);
         // The limit is a multiple of the pace: a small one for a single response or sync (`Step`), and a larger one for
         // a request that the peer has to coordinate (`Request`).
@@ -218,7 +218,7 @@ impl Network {
     /// Whether this peer is merely as slow as the others: their pace excuses more than the normal limit, and the peer
     /// has shown a sign of life within the excused time.
     pub fn is_as_slow_as_others(&self, node: NodeId) -> bool {
-        let excused = self.excused(node, TrafficClass::Read);
+        let excused = self.tolerated_delay(node, TrafficClass::Read);
         // `suspect_after` is the fixed time after which an unanswered batch normally makes a peer suspect.
         let are_all_slow = excused > self.options.read.suspect_after;
 

@@ -104,7 +104,7 @@ impl ControlCall {
 
         // A peer that wakes up has to complete every late handshake, so only the oldest few to an address continue. Any
         // other is abandoned.
-        if self.pool.is_surplus(&self.address, steps) {
+        if self.pool.is_beyond_late_limit(&self.address, steps) {
             return Err(PeerError::HandshakeTimedOut);
         }
 

@@ -156,7 +156,7 @@ impl Pool {
     }
 
     /// Whether so many older attempts are in progress that this one is not worth continuing once it is late.
-    pub(super) fn is_surplus(&self, address: &str, steps: &Arc<ConnectSteps>) -> bool {
+    pub(super) fn is_beyond_late_limit(&self, address: &str, steps: &Arc<ConnectSteps>) -> bool {
         let addresses = self.addresses.lock();
         let older_dials = addresses.get(address).and_then(|connections| connections.position(steps));
         older_dials.is_some_and(|older| older >= LATE_DIALS_MAX)

@@ -236,7 +236,7 @@ impl AntiEntropy {
     }
 
     /// A number that changes whenever the N of any bucket does.
-    pub(crate) fn replication(&self) -> u64 {
+    pub(crate) fn replication_hash(&self) -> u64 {
         self.buckets.factors_hash()
     }
 

@@ -463,7 +463,7 @@ impl Backups {
             // `merge_last` keeps the later of the two nodes' records, and returns it.
             BackupRequest::Last(noted) => {
                 let latest = self.merge_last(noted.map(LastBackupRecord::from)).await;
-                encode(&latest.map(LastBackupRecord::into_noted))
+                encode(&latest.map(LastBackupRecord::into_legacy))
             }
             BackupRequest::LastWithConsistency(last) => encode(&self.merge_last(last).await),
         }

@@ -41,12 +41,12 @@ pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: 
 
         if !gaps.is_empty() {
             let _job = worker.job();
-            // Parsing a bucket's entry needs the default bucket properties, which `chosen` and `of` look up. `edit`
+            // Parsing a bucket's entry needs the default bucket properties, which `current_defaults` and `with_entries` look up. `edit`
             // proposes the closure's writes to the voters.
-            let defaults = buckets.chosen();
+            let defaults = buckets.current_defaults();
 
             let edit = membership.edit(move |entries, writes| {
-                move_feed_starts(&gaps, &defaults.of(entries), entries, writes);
+                move_feed_starts(&gaps, &defaults.with_entries(entries), entries, writes);
                 Ok(())
             });
             match edit.await {

@@ -295,7 +295,7 @@ impl HintDelivery {
 
             // If the bucket's mode has changed since the write, the store accepts the hint only with `Epoch::ANY`, and
             // keeps it as a late write (`late_writes.rs`). A remote replica treats a hint in the same way.
-            let mut epoch = if store.buckets().is_open_for(&key, &object) { planned } else { Epoch::ANY };
+            let mut epoch = if store.buckets().can_merge_hint_as_request(&key, &object) { planned } else { Epoch::ANY };
             if mutant("keeps its own hints of ended generations") {
                 epoch = planned;
             }

@@ -105,10 +105,10 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
         {
             store_checked_at = clock.now();
             // The store withdraws its partial trust in a partition that loses further rows, and the rounds so far are
-            // then void. `follow_store` drops such partitions from the refill. `take_up` adds every untrusted partition
+            // then void. `confirm_partial_trust` drops such partitions from the refill. `add_untrusted_partitions` adds every untrusted partition
             // that the refill lacks, so they begin again. `n_max` is the largest N of any bucket.
-            refill.follow_store(&store.recovery().partly_trusted());
-            refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
+            refill.confirm_partial_trust(&store.recovery().partly_trusted());
+            refill.add_untrusted_partitions(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
         // Tell the refill about moved partitions and lost members, if the epoch has changed.
         anti_entropy.follow_topology(&mut refill, &mut followed_epoch);
@@ -126,7 +126,7 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
             NextStep::TrustPartly(partitions, n) => {
                 note_feed_gaps(store, anti_entropy, &partitions, n.get(), &incomplete).await;
                 trust_partly(store, anti_entropy, &partitions, n).await;
-                refill.follow_store(&store.recovery().partly_trusted());
+                refill.confirm_partial_trust(&store.recovery().partly_trusted());
                 reached("partitions trusted in part");
             }
             NextStep::Wait(until) => tokio::select! {

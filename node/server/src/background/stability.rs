@@ -155,8 +155,8 @@ impl StabilityDriver {
             return None;
         }
 
-        // `n_max` is the largest N of any bucket, and `replication` is a hash that changes with the N of any bucket.
-        let mut attempt = Stability::new(&view, self.anti_entropy.n_max(), self.anti_entropy.replication())?;
+        // `n_max` is the largest N of any bucket, and `replication_hash` is a hash that changes with the N of any bucket.
+        let mut attempt = Stability::new(&view, self.anti_entropy.n_max(), self.anti_entropy.replication_hash())?;
         let mut step = attempt.begin();
 
         loop {

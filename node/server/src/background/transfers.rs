@@ -91,7 +91,7 @@ impl TransferDriver {
                 // `None` removes the rows of all buckets.
                 TransferAction::Remove(partition) => self.spawn(driver.remove(partition, None)),
                 TransferAction::Shed(partition, buckets) => self.spawn(driver.remove(partition, Some(buckets))),
-                TransferAction::Distrust(copies) => self.spawn(driver.distrust(copies)),
+                TransferAction::Distrust(copies) => self.spawn(driver.mark_for_refill(copies)),
                 TransferAction::Run(exchange) => self.spawn(driver.run_exchange(exchange)),
             }
         }
@@ -106,7 +106,7 @@ impl TransferDriver {
     ///
     /// A copy does not wait for sources in another region that do not respond, so it may lack their writes. The record
     /// limits the reads for which this node counts, until a refill has fetched the rest (A8).
-    async fn distrust(self, copies: Vec<(PartitionId, Epoch)>) {
+    async fn mark_for_refill(self, copies: Vec<(PartitionId, Epoch)>) {
         loop {
             if mutant("trusts half a copy") {
                 break;

@@ -31,7 +31,7 @@ pub(crate) const PROPOSED_MAX: usize = revocations::ENDED_MAX + 2;
 /// entries that this node had, and `after` is those that replace them. There are no writes if `after` descends from
 /// `before`.
 pub(crate) fn between(before: &dyn Entries, after: &dyn Entries) -> Writes {
-    let mut writes = revocations::lost(before, after);
+    let mut writes = revocations::repeat_lost_revocations(before, after);
 
     // The entry of the defaults is never removed, so if it is missing, it was forgotten.
     if let Some(entry) = before.value(defaults::ENTRY)

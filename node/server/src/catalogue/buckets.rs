@@ -1,8 +1,8 @@
 //! The bucket properties that are in force on this node, in the form that requests need.
 //!
-//! Whenever the catalogue changes, the membership task passes its entries to [`Buckets::take`] or [`Buckets::change`].
+//! Whenever the catalogue changes, the membership task passes its entries to [`Buckets::adopt_entries`] or [`Buckets::adopt_changed_entries`].
 //! They parse the entries once, tell the store and the background workers what has changed, and replace the tables that
-//! requests read. Only that one task writes, and a lookup takes no lock. A method named `follow` passes new settings to
+//! requests read. Only that one task writes, and a lookup takes no lock. A method named `adopt_bootstrap_n` passes new settings to
 //! the component on which it is called.
 //!
 //! Besides its properties, a bucket has a *state*, which records changes that are under way or past:
@@ -91,7 +91,7 @@ impl Buckets {
     }
 
     /// Like `defaults`, but with the rules for applying them to buckets, and the history of their changes.
-    pub fn chosen(&self) -> Arc<Defaults> {
+    pub fn current_defaults(&self) -> Arc<Defaults> {
         self.defaults.load_full()
     }
 
@@ -176,7 +176,7 @@ impl Buckets {
     }
 
     /// Adopts the N with which the cluster was bootstrapped, even if this node's setting differs.
-    pub(crate) fn follow(&self, n: ReplicationFactor) {
+    pub(crate) fn adopt_bootstrap_n(&self, n: ReplicationFactor) {
         let own = self.defaults().n;
         if own == n {
             return;
@@ -215,20 +215,20 @@ impl Buckets {
 
     /// Replaces all properties by those in these entries. A bucket whose entry this release cannot read gets the
     /// defaults. Only the membership task may call this: of two concurrent calls, the older could win.
-    pub(crate) fn take(&self, entries: &dyn Entries, store: &Store) {
+    pub(crate) fn adopt_entries(&self, entries: &dyn Entries, store: &Store) {
         let mut buckets = BucketMap::with_capacity(entries.count());
-        let defaults = self.chosen().of(entries);
+        let defaults = self.current_defaults().with_entries(entries);
         parse_into(&mut buckets, entries.values(), &defaults);
 
         self.defaults.store(Arc::new(defaults));
         self.put_in_force(buckets, entries.are_decided(), store);
     }
 
-    /// Like [`take`](Self::take), but faster. Only the entries with these names may differ from those in force.
-    pub(crate) fn change(&self, entries: &dyn Entries, names: &[&str], store: &Store) {
+    /// Like [`adopt_entries`](Self::adopt_entries), but faster. Only the entries with these names may differ from those in force.
+    pub(crate) fn adopt_changed_entries(&self, entries: &dyn Entries, names: &[&str], store: &Store) {
         // New defaults can affect every bucket.
         if names.contains(&defaults::ENTRY) {
-            return self.take(entries, store);
+            return self.adopt_entries(entries, store);
         }
 
         let mut buckets = BucketMap::clone(&self.by_name.load());
@@ -237,7 +237,7 @@ impl Buckets {
         }
 
         let changed = names.iter().filter_map(|&name| Some((name, entries.value(name)?)));
-        parse_into(&mut buckets, changed, &self.chosen());
+        parse_into(&mut buckets, changed, &self.current_defaults());
         self.put_in_force(buckets, entries.are_decided(), store);
     }
 
@@ -262,7 +262,7 @@ impl Buckets {
         // The store needs the N of each bucket whose leaders serve reads from their own copy, under a lease. Such a
         // bucket is linearizable, and so is among the unusual ones.
         let leased = unusual.values().filter(|bucket| bucket.lease_reads);
-        store.registers().follow_leases(leased.map(|bucket| bucket.n));
+        store.registers().set_leased_factors(leased.map(|bucket| bucket.n));
         self.follow_limits(&buckets);
 
         // A new N must be in force before the store lifts the bucket's fence. Otherwise a write that was planned for

@@ -79,7 +79,7 @@ impl Defaults {
 
     /// The defaults according to these entries. `self` only supplies the values from the cluster's bootstrap, which are
     /// in no entry.
-    pub(crate) fn of(&self, entries: &dyn Entries) -> Self {
+    pub(crate) fn with_entries(&self, entries: &dyn Entries) -> Self {
         let entry = entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok());
         let Some(DefaultsEntry { n, r, w, strict, compatibility, history }) = entry else {
             return Self::bootstrapped(self.at_bootstrap());

@@ -56,7 +56,7 @@ impl Buckets {
         if mutant("serves lost registers") {
             return false;
         }
-        self.get(bucket).is_lost(topology)
+        self.get(bucket).is_blocked_by_loss(topology)
     }
 
     /// The name that stands for all buckets without an entry in the catalogue. No bucket has it.

@@ -141,7 +141,7 @@ impl CatalogueChain {
 
     /// Whether the edition in force has its voters from this topology, or from a later one.
     pub(super) fn has_followed(&self, topology: &Topology) -> bool {
-        self.in_force().is_some_and(|edition| edition.has_followed(topology))
+        self.in_force().is_some_and(|edition| edition.knows_topology(topology))
     }
 
     /// Computes the amendments to the latest edition: the entries in force that it lacks and must not undo (G25).
@@ -156,7 +156,7 @@ impl CatalogueChain {
         }
 
         // An edition that descends from the one in force has lost nothing, unless something was missing already.
-        if durable.amendments.is_empty() && self.machine.state().known.follows(&durable.votes.known) {
+        if durable.amendments.is_empty() && self.machine.state().known.descends_from(&durable.votes.known) {
             return Amendments::new();
         }
         // `entries()` is what is in force, with its amendments. `table()` has the entries of the latest edition.
@@ -388,10 +388,10 @@ impl Member {
 
         let entries = durable.entries();
         let changed_names = before.and_then(|before| durable.votes.known.changed_since(&before));
-        // `change` updates only the named buckets, whereas `take` replaces all entries in use.
+        // `adopt_changed_entries` updates only the named buckets, whereas `adopt_entries` replaces all entries in use.
         match changed_names {
-            Some(names) => self.task.buckets.change(&entries, &names, &self.task.store),
-            None => self.task.buckets.take(&entries, &self.task.store),
+            Some(names) => self.task.buckets.adopt_changed_entries(&entries, &names, &self.task.store),
+            None => self.task.buckets.adopt_entries(&entries, &self.task.store),
         }
         self.task.access.take(&entries);
         self.gossip.set_catalogue(durable.votes.known.epoch());

@@ -186,7 +186,7 @@ impl Member {
         report.abstains = !self.chain.decisions.votes();
         // After a change of N, members *shed* (remove) the rows of which they are no longer replicas. This is the epoch
         // of the last change for which this node has done so.
-        report.shed = self.task.transfers.shed();
+        report.shed = self.task.transfers.shed_epoch();
         // A leaving member must not be released while it has hints, or may still get some.
         if self.stays_for_hints() {
             report.wait_for_hints(self.task.this.id);
@@ -204,7 +204,7 @@ impl Member {
         }
 
         let driver_needs_report = topology.is_changing() || !report.requested.is_empty() || report.abstains;
-        if driver_needs_report && self.chain.reports.is_due(driver, &report, now) {
+        if driver_needs_report && self.chain.reports.mark_sent_if_due(driver, &report, now) {
             self.call_member(driver, Message::Report(Box::new(report)));
         }
     }
@@ -219,7 +219,7 @@ impl Member {
     ) -> TopologyFacts {
         if self.chain.reports_to_driver {
             // The driver's own report is stored like those of the other members.
-            self.chain.reports.take(self.task.this.id, own_report, now);
+            self.chain.reports.receive_report(self.task.this.id, own_report, now);
         }
 
         let mut facts = self.chain.reports.facts(self.chain.decisions.known(), down, now);

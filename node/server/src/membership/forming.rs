@@ -84,10 +84,10 @@ impl FormingNode {
         task.network.addresses(&records);
 
         // The default N is that of the cluster, even if this node's own setting differs.
-        task.buckets.follow(bootstrap_record.layout.n());
+        task.buckets.adopt_bootstrap_n(bootstrap_record.layout.n());
         // Load the bucket properties and the access tokens from the registry, where an older cluster without a
         // catalogue keeps them. If there is a catalogue, `begin_catalogue` below replaces them.
-        task.buckets.take(&registry, &task.store);
+        task.buckets.adopt_entries(&registry, &task.store);
         task.access.take(&registry);
         // The topology has the present N of each bucket whose N was changed.
         task.buckets.follow_topology(&chain.in_force, &task.store);

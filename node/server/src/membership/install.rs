@@ -82,7 +82,7 @@ impl Member {
 
     /// Whether this starting node has learnt the cluster's topology, catalogue and time, or has waited long enough.
     fn may_begin_to_serve(&mut self, now: Duration) -> bool {
-        let has_topology = self.chain.is_informed(self.task.this.id, now);
+        let has_topology = self.chain.has_waited_for_topology(self.task.this.id, now);
         let has_catalogue =
             self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for_catalogue(catalogue, now));
         // A starting node may want to compare its clock with those of the other members first.

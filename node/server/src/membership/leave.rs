@@ -150,7 +150,7 @@ impl Member {
 
         // Just after a start, the role may come from an outdated topology. Wait until the other members have been
         // asked.
-        if !self.chain.is_informed(this, now) {
+        if !self.chain.has_waited_for_topology(this, now) {
             return;
         }
 

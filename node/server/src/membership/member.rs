@@ -134,7 +134,7 @@ impl Member {
             Message::Join(info, highest) => self.answer_join(from, *info, highest),
             // The sender's progress, from which this node, as a voter, computes the next topology.
             Message::Report(report) => {
-                self.chain.reports.take(from, *report, now);
+                self.chain.reports.receive_report(from, *report, now);
                 Message::Ok
             }
             // The sender has all its data again. This only goes into the event history.

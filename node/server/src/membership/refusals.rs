@@ -59,7 +59,7 @@ pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeE
         // A new division of the replicas among regions is refused while members on which it depends are down.
         Change::Regions(slots) => {
             let down = topology.members().iter().map(|member| member.id).filter(is_down).collect();
-            topology.check_reach(slots, &down)?;
+            topology.check_needed_members_up(slots, &down)?;
         }
         _ => {}
     }

@@ -161,8 +161,8 @@ impl DurableState<Member> for RegistrySnapshot {
             return;
         }
 
-        // Each `take` replaces the bucket properties or the tokens that requests use.
-        member.task.buckets.take(&registry, &member.task.store);
+        // Each `adopt_entries` replaces the bucket properties or the tokens that requests use.
+        member.task.buckets.adopt_entries(&registry, &member.task.store);
         member.task.access.take(&registry);
 
         // Changes from peers travel with the next exchanges. Those from this node's clients go to some members at once.

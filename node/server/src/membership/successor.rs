@@ -71,10 +71,10 @@ mod tests {
         for verdict in [StartVerdict::Confirmed, StartVerdict::Unconfirmed, StartVerdict::Stale { highest_seen: 2 }] {
             for noted in [3, 7] {
                 let mut starts = StartHistory::default();
-                (0..3).for_each(|_| starts.count(ActorId(1)));
+                (0..3).for_each(|_| starts.record_start(ActorId(1)));
                 starts.serve(corrected(noted, starts.counter(), verdict), ActorId(2));
                 assert_eq!(starts.counter(), noted + 1, "{verdict:?}");
-                starts.count(ActorId(2));
+                starts.record_start(ActorId(2));
                 assert_eq!(corrected(noted, starts.counter(), StartVerdict::Confirmed), StartVerdict::Confirmed);
             }
         }

@@ -108,8 +108,8 @@ impl TransferTable {
 
     /// Reports how far shedding has come; it removes nothing. When a bucket's N falls, a node removes its rows of that
     /// bucket where it has stopped being a replica. This is the epoch of the last change of N for which that is done.
-    pub(crate) fn shed(&self) -> Option<Epoch> {
-        self.machine.lock().shed()
+    pub(crate) fn shed_epoch(&self) -> Option<Epoch> {
+        self.machine.lock().shed_resize()
     }
 
     /// Whether this node has installed the topology `epoch`, and has no leftovers. A leaving node waits for this.

@@ -240,7 +240,7 @@ impl Driver {
     ///
     /// It is free if the late replica is not responding at all. The additional request then only replaces the lost one,
     /// and adds no load.
-    fn may_hedge(&self, late: NodeId) -> bool {
+    fn try_hedge(&self, late: NodeId) -> bool {
         reached("hedges");
 
         let has_stalled = (self.newest_view)().is_some_and(|view| view.is_stalled(late));
@@ -254,7 +254,7 @@ impl Driver {
     /// Calls `compare` with the means to measure replicas. A request uses them to find out whether other replicas would
     /// be quicker than a late one. `probe` checks whether the awaited replica still responds, and measures the others.
     /// `pace_of` returns the measured pace of one peer.
-    pub(super) fn with_measure(&self, view: &View, compare: impl FnOnce(ReplicaTimings<'_>)) {
+    pub(super) fn with_timings(&self, view: &View, compare: impl FnOnce(ReplicaTimings<'_>)) {
         compare(ReplicaTimings {
             view,
             probe: &|key, awaited, others| self.replicas.probe_replicas(key, awaited, others),

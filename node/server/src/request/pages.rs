@@ -28,10 +28,10 @@ const PERMITS_PER_LARGE_PAGE: u32 = 8;
 /// A page takes one permit for each 128 rows, up to `PERMITS_PER_LARGE_PAGE`.
 const ROWS_PER_PERMIT: u32 = 128;
 /// If pages are queued and none has begun to be read for this long, the disk may be hung.
-const PAGE_MAX: Duration = Duration::from_millis(300);
+const HUNG_DISK_AFTER: Duration = Duration::from_millis(300);
 /// If a page was queued for longer than this, the disk is slow. Load alone cannot cause such a wait, because nodes
 /// admit only a second's worth of listings.
-const QUEUE_MAX: Duration = Duration::from_millis(1_500);
+const QUEUE_WAIT_MAX: Duration = Duration::from_millis(1_500);
 
 /// The reader of pages. All workers share it.
 pub(crate) struct Pages {
@@ -91,8 +91,8 @@ impl Pages {
         let reading = self.reading.clone().acquire_many_owned(permits).await.map_err(|_| Refusal::Busy)?;
 
         let now = Instant::now();
-        let is_disk_keeping_up = now - queued_at < QUEUE_MAX;
-        *self.quick_until.lock() = if is_disk_keeping_up { now + PAGE_MAX } else { now };
+        let is_disk_keeping_up = now - queued_at < QUEUE_WAIT_MAX;
+        *self.quick_until.lock() = if is_disk_keeping_up { now + HUNG_DISK_AFTER } else { now };
 
         Ok(reading)
     }
@@ -202,7 +202,7 @@ mod tests {
     async fn a_disk_that_hangs_holds_up_listings_once() {
         let pages = Pages::new(1);
         let _hanging = pages.begin(LARGE_PAGE_ROWS).await;
-        assert_eq!([turn(&pages).await, turn(&pages).await], [PAGE_MAX, Duration::ZERO]);
+        assert_eq!([turn(&pages).await, turn(&pages).await], [HUNG_DISK_AFTER, Duration::ZERO]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -211,7 +211,7 @@ mod tests {
         let queue = |count| (0..count).map(|_| page(pages.clone())).collect::<JoinSet<_>>();
         let of_peers = queue(1_000);
         sleep_until(Instant::now() + PAGE).await;
-        assert!(turn(&pages).await <= QUEUE_MAX + PAGE_MAX);
+        assert!(turn(&pages).await <= QUEUE_WAIT_MAX + HUNG_DISK_AFTER);
         assert_eq!(turn(&pages).await, Duration::ZERO);
         of_peers.join_all().await;
         let _few = queue(5);

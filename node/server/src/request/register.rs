@@ -1,7 +1,7 @@
 //! Coordinates requests in linearizable buckets, by carrying out the actions of the [`Register`] state machine.
 //!
 //! Each key of such a bucket is a register. Its requests go through a *leader*, which is a replica that a majority has
-//! elected for a numbered *round*. The state machine does no I/O. It returns actions, `try_register` starts them, and
+//! elected for a numbered *round*. The state machine does no I/O. It returns actions, `register_returning_request` starts them, and
 //! their results come back to it as events through a channel. For example, a write on a node that becomes the leader:
 //!
 //! ```text
@@ -70,11 +70,11 @@ impl Driver {
         view: Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> Answered<RegisterAnswer> {
-        self.try_register(request, view, trace).await.0
+        self.register_returning_request(request, view, trace).await.0
     }
 
     /// Like [`register`](Self::register), but gives the request back, so that the caller can repeat it.
-    pub(crate) async fn try_register(
+    pub(crate) async fn register_returning_request(
         self: &Arc<Self>,
         mut request: RegisterRequest,
         mut view: Arc<View>,
@@ -156,17 +156,17 @@ impl Driver {
                     steps.note_of_register(took, &event);
 
                     // The leader may have failed the request for lack of time. Before the state machine turns to
-                    // another replica, `compare` looks at the response times that `with_measure` supplies. It gives the
+                    // another replica, `compare` looks at the response times that `with_timings` supplies. It gives the
                     // leader more time if the other replicas are no quicker.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
-                        self.with_measure(&view, |measure| register.compare(measure, now));
+                        self.with_timings(&view, |measure| register.compare(measure, now));
                     }
                     register.on_event(step, event, &view, now)
                 }
                 Err(_timed_out) => {
                     wake_at = deadline;
                     // The same applies if the leader is silent.
-                    self.with_measure(&view, |measure| register.compare(measure, now));
+                    self.with_timings(&view, |measure| register.compare(measure, now));
 
                     let actions = register.on_wake(&view, now);
                     let only_waits_again = matches!(actions[..], [RegisterAction::WakeAt(_)]);

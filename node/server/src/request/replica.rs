@@ -183,9 +183,9 @@ fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Byt
     // The store takes a merge with a real epoch for a client's write, and refuses it if the bucket has changed its mode
     // since the hint was made, or is being converted. The sender would then offer the hint for ever.
     //
-    // So such a hint (`is_open_for` is false) is merged with `Epoch::ANY`, which marks background work and is accepted.
+    // So such a hint (`can_merge_hint_as_request` is false) is merged with `Epoch::ANY`, which marks background work and is accepted.
     // A value from before the change of mode is then set aside for the operator instead of being stored.
-    let is_generation_open = driver.local.store().buckets().is_open_for(&key, &object);
+    let is_generation_open = driver.local.store().buckets().can_merge_hint_as_request(&key, &object);
     let planned = if is_generation_open { planned } else { Epoch::ANY };
 
     merge(driver, key, object, None, Durability::Fsync, planned, reply);

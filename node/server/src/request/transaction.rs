@@ -216,7 +216,7 @@ impl Driver {
         let mut client = Some(client);
         let mut has_timed_out = false;
 
-        let terms = self.terms(cluster_version, &sizes);
+        let terms = self.transaction_options(cluster_version, &sizes);
         let (mut transaction, mut step) = Transaction::start(request, terms, rondo_host::random(), self.moment());
         loop {
             if let Some(answer) = step.answer.take() {
@@ -253,12 +253,12 @@ impl Driver {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
 
-            // `last_key` returns the primary's key in the step that applies the other intents, after the commit. Those
+            // `key_still_locked` returns the primary's key in the step that applies the other intents, after the commit. Those
             // keys are being unlocked, so the next transactions in their queues may start.
             //
             // The turn on the primary's key is kept until that intent is removed too. Otherwise this node's
             // transactions could lock a busy key without any pause, and other requests would starve.
-            if let Some(primary) = transaction.last_key() {
+            if let Some(primary) = transaction.key_still_locked() {
                 turns.lock().keep_only(Some(primary));
             }
 
@@ -296,7 +296,7 @@ impl Driver {
 
     /// The conditions under which a transaction runs on this node: how many keys it may read at once to check them, how
     /// often it may reread its unlocked keys to validate them, and whether the wall clock can be trusted for TTLs.
-    fn terms(&self, cluster_version: ClusterVersion, sizes: &TransactionSizes) -> TransactionOptions {
+    fn transaction_options(&self, cluster_version: ClusterVersion, sizes: &TransactionSizes) -> TransactionOptions {
         TransactionOptions {
             cluster_version,
             checks_at_once: sizes.rows_at_once(),
@@ -372,8 +372,8 @@ impl Driver {
         sizes: &TransactionSizes,
         errand: &mut CallContext,
     ) {
-        // `look_at_keys` returns a read of each key that the transaction locks.
-        for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
+        // `reads_of_locked_keys` returns a read of each key that the transaction locks.
+        for chunk in sizes.chunks(transaction.reads_of_locked_keys(), |read| &read.key) {
             for reads in chunk.chunks(READS_AT_ONCE) {
                 errand.deadline = self.clock.now() + TIDYING_MAX;
                 join_all(reads.iter().map(|read| self.remove_leftover_intent(read.clone(), transaction, errand))).await;

@@ -102,7 +102,7 @@ impl Access {
             // From this cluster version on, the catalogue also keeps a list of the tokens that were revoked or
             // replaced.
             if version >= ClusterVersion::ENDED_TOKENS {
-                revocations::note(entries, writes);
+                revocations::record_ended_tokens(entries, writes);
             }
             Ok(!writes.is_empty())
         });

@@ -77,9 +77,9 @@ impl Service {
             name: name.into(),
             request,
             // The cluster's default properties.
-            defaults: self.buckets().chosen(),
+            defaults: self.buckets().current_defaults(),
             // The bucket's N in the topology, if it was ever resized.
-            resized: view.topology().resized(name),
+            resized: view.topology().own_resize_entry(name),
             now_us: self.wall_us(),
             // The number of the last recovery from lost members that gave up most replicas of some keys.
             last_loss: view.topology().losses().iter().max().copied().unwrap_or(0),
@@ -367,7 +367,7 @@ async fn lift_abandoned_fence(shared: &SharedServices, worker: &Worker, name: &s
     let change = Change {
         name: name.into(),
         request: BucketRequest::Reset,
-        defaults: shared.buckets.chosen(),
+        defaults: shared.buckets.current_defaults(),
         resized: None,
         now_us: 0,
         last_loss: 0,

@@ -122,7 +122,7 @@ impl Service {
         space: SpaceCheck,
     ) -> Result<ConversionPlan, BucketError> {
         let before = self.bucket(name);
-        let wanted = rules::wanted(name, &before, fields, &self.buckets().chosen())?;
+        let wanted = rules::validated_properties(name, &before, fields, &self.buckets().current_defaults())?;
         let view = self.view().ok_or(BucketError::NotServing)?;
 
         let mut plan = ConversionPlan {
@@ -174,8 +174,8 @@ impl Service {
         space: SpaceCheck,
     ) -> Result<(), BucketError> {
         let before = self.bucket(name);
-        let defaults = self.buckets().chosen();
-        let wanted = rules::wanted(name, &before, &fields, &defaults)?;
+        let defaults = self.buckets().current_defaults();
+        let wanted = rules::validated_properties(name, &before, &fields, &defaults)?;
         if !rules::is_needed(&before, &wanted) {
             return Ok(());
         }
@@ -213,7 +213,7 @@ impl Service {
         by: String,
     ) -> Result<(), BucketError> {
         let bucket = name.to_owned();
-        let defaults = self.buckets().chosen();
+        let defaults = self.buckets().current_defaults();
         let now_us = self.wall_us();
         let editing = self.shared.membership.edit(move |entries, writes| {
             BucketEntry::read(&bucket, &defaults, entries).cancel(cancellation, now_us, writes)

@@ -16,7 +16,7 @@ impl Service {
     /// The release whose behaviour the cluster presents to clients. `None` until this node is a member.
     pub fn compatibility(&self) -> Option<Compatibility> {
         let view = self.view()?;
-        Some(self.buckets().chosen().compatibility(view.topology()))
+        Some(self.buckets().current_defaults().compatibility(view.topology()))
     }
 
     /// Returns what [`set_defaults`](Self::set_defaults) would make of the defaults. Changes nothing.
@@ -36,9 +36,9 @@ impl Service {
             return Err(BucketError::Upgrading(needed_version));
         }
 
-        // `chosen` returns the present defaults. The new N is validated against `places`, the replica slots of the
+        // `current_defaults` returns the present defaults. The new N is validated against `places`, the replica slots of the
         // regions.
-        self.buckets().chosen().changed(fields, view.topology().places()).map_err(BucketError::Refused)
+        self.buckets().current_defaults().changed(fields, view.topology().places()).map_err(BucketError::Refused)
     }
 
     /// Changes the defaults. If N changes, the buckets that follow the default are *resized* by moving their data,
@@ -55,9 +55,9 @@ impl Service {
                 return Err(BucketError::Upgrading(ClusterVersion::CHANGING_DEFAULTS));
             }
 
-            // `planned` may rest on outdated defaults. So read the defaults again from the entries (`of`), and apply
+            // `planned` may rest on outdated defaults. So read the defaults again from the entries (`with_entries`), and apply
             // the fields to those.
-            let latest = planned.of(entries);
+            let latest = planned.with_entries(entries);
             let changed = latest.changed(&fields, view.topology().places()).map_err(BucketError::Refused)?;
             writes.push(changed.entry());
             Ok(changed)

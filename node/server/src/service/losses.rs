@@ -17,7 +17,7 @@ use crate::service::Service;
 
 impl Service {
     /// Whether a bucket refuses requests because of a loss. See
-    /// [`Bucket::is_lost`](rondo_coordinator::Bucket::is_lost).
+    /// [`Bucket::is_blocked_by_loss`](rondo_coordinator::Bucket::is_blocked_by_loss).
     pub fn is_lost(&self, bucket: &str) -> bool {
         self.shared.membership.now().view.as_ref().is_some_and(|view| self.buckets().is_lost_in(view, bucket))
     }
@@ -25,7 +25,7 @@ impl Service {
     /// Opens a lost bucket, by accepting the losses that this node knows of. Returns false if the bucket was not lost.
     pub async fn accept_loss(&self, name: &str, by: &str) -> Result<bool, BucketError> {
         let topology = self.view().ok_or(BucketError::NotServing)?.topology().clone();
-        if !self.bucket(name).is_lost(&topology) {
+        if !self.bucket(name).is_blocked_by_loss(&topology) {
             return Ok(false);
         }
 
@@ -37,12 +37,12 @@ impl Service {
         reached("accepted losses");
 
         let name = name.to_owned();
-        let defaults = self.buckets().chosen();
+        let defaults = self.buckets().current_defaults();
         // `edit` runs the closure on the latest catalogue `entries`, and has the voters decide its `writes`.
         let accepting = self.shared.membership.edit(move |entries, writes| {
             let Some(entry) = entries.value(&name) else { return Ok(false) };
-            let Some(mut bucket) = read_entry(entry, &defaults.of(entries)) else { return Ok(false) };
-            if !bucket.is_lost(&topology) {
+            let Some(mut bucket) = read_entry(entry, &defaults.with_entries(entries)) else { return Ok(false) };
+            if !bucket.is_blocked_by_loss(&topology) {
                 return Ok(false);
             }
 

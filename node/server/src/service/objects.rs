@@ -201,9 +201,9 @@ async fn retry_with_reduced_context(
     let key = request.key.clone();
     let deadline = shared.clock.instant(request.deadline);
 
-    // First leave out the writes that all replicas have seen. `unsettled` returns the rest of the context, or `None` if
+    // First leave out the writes that all replicas have seen. `without_stable_writes` returns the rest of the context, or `None` if
     // there is nothing to leave out.
-    let unsettled = timeout_at(deadline, shared.anti_entropy.unsettled(key.clone(), needed.clone())).await;
+    let unsettled = timeout_at(deadline, shared.anti_entropy.without_stable_writes(key.clone(), needed.clone())).await;
     if let Ok(Some(unsettled)) = unsettled {
         response = read_needing(&shared, &driver, request.clone(), unsettled.clone()).await;
         needed = unsettled;
@@ -214,7 +214,8 @@ async fn retry_with_reduced_context(
 
     // Then leave out the writes that are lost. Get the storage instances that members still use. This yields `None` if
     // a member does not respond, or keeps a hint in the key's partition, which could hold the missing write.
-    let Ok(Some(live_instances)) = timeout_at(deadline, shared.anti_entropy.instances_at_rest(key)).await else {
+    let Ok(Some(live_instances)) = timeout_at(deadline, shared.anti_entropy.live_instances_if_no_hints(key)).await
+    else {
         return response;
     };
     if needed.actors().all(|(actor, _)| live_instances.contains(&actor)) {
@@ -236,7 +237,7 @@ async fn retry_with_reduced_context(
 }
 
 /// Runs a read whose result has to cover only `needed`, a part of the request's context. The request carries that part
-/// as `unsettled`.
+/// as `without_stable_writes`.
 async fn read_needing(
     shared: &SharedServices,
     driver: &Arc<Driver>,

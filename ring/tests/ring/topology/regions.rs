@@ -258,7 +258,8 @@ fn three_regions_get_three_places_each_after_the_upgrade() {
     topology.set_cluster_version(ClusterVersion::REGIONS);
     assert_eq!(refusal(&topology, &places("us=3 eu=3 za=3")), RegionRefused::TooManyPlaces);
     topology.set_cluster_version(ClusterVersion::NINE_COPIES);
-    let wide = settled(begun(&topology, &[Change::Regions(topology.places_everywhere()), Change::Replicas(n(9))]));
+    let wide =
+        settled(begun(&topology, &[Change::Regions(topology.propose_slots_everywhere()), Change::Replicas(n(9))]));
     assert_eq!(row(&wide), "us us us eu eu eu za za za");
     assert_eq!(wide.places().of_bucket(n(4)).to_string(), "us=3 eu=1");
 }
@@ -268,7 +269,7 @@ fn every_region_gets_a_place_before_any_gets_three() {
     let mut topology = bootstrapped(&[4, 3], 7);
     topology.set_cluster_version(ClusterVersion::NINE_COPIES);
     let joins = Vec::from_iter((7..11).map(|id| Change::Join(member(id, if id < 10 { "ap/a" } else { "za/a" }))));
-    assert_eq!(begun(&topology, &joins).places_everywhere().to_string(), "eu=4 us=3 ap=1 za=1");
+    assert_eq!(begun(&topology, &joins).propose_slots_everywhere().to_string(), "eu=4 us=3 ap=1 za=1");
 }
 
 #[test]

@@ -87,17 +87,17 @@ fn the_next_resize_waits_until_every_member_has_shed_its_rows() {
     assert_eq!((shedding.shedding().is_some(), sheds), (true, vec![false, true, true]));
     assert_eq!(shedding.advance(&TopologyFacts { shed: Default::default(), ..wanting(3, shedding) }), None);
     let raised = shedding.advance(&wanting(3, shedding)).unwrap();
-    assert_eq!(raised.resized("b"), Some(Replication { before: n(1), after: n(3) }));
+    assert_eq!(raised.own_resize_entry("b"), Some(Replication { before: n(1), after: n(3) }));
 }
 
 #[test]
 fn a_resize_that_waits_for_a_dead_replica_can_be_taken_back() {
     let dead = |_, facts: &mut TopologyFacts| _ = facts.down.insert(node(2));
     let waiting = resize(cluster(3, 16), 1, dead).pop().unwrap();
-    assert_eq!(waiting.resized("b"), Some(Replication { before: n(3), after: n(1) }));
+    assert_eq!(waiting.own_resize_entry("b"), Some(Replication { before: n(3), after: n(1) }));
     assert!(waiting.check(&Change::Leave(node(1))).is_err(), "other buckets need three members");
     let withdrawn = resize(waiting, 3, dead).pop().unwrap();
-    assert!(withdrawn.resized("b") == Some(n(3).into()) && !withdrawn.is_changing(), "{withdrawn:?}");
+    assert!(withdrawn.own_resize_entry("b") == Some(n(3).into()) && !withdrawn.is_changing(), "{withdrawn:?}");
 }
 
 #[test]
@@ -109,7 +109,10 @@ fn a_dead_replica_can_be_removed_once_the_widest_bucket_is_to_have_fewer() {
         facts.changes.push(Change::Remove(node(2)));
     });
     let last = &all[all.len() - 1];
-    assert!(last.resized("b") == Some(n(3).into()) && last.members().len() == 4 && !last.is_changing(), "{last:?}");
+    assert!(
+        last.own_resize_entry("b") == Some(n(3).into()) && last.members().len() == 4 && !last.is_changing(),
+        "{last:?}"
+    );
 }
 
 /// The facts of a cluster whose default N is to be `after`, while the buckets `own` keep theirs.
@@ -150,5 +153,5 @@ fn a_bucket_parts_from_the_default_without_a_move() {
     let wide = resize_default(cluster(6, 16), 5, &[]).pop().unwrap();
     let all = resize_default(wide, 5, &[("late", 5)]);
     assert!(all.len() == 2 && !all[1].is_changing(), "{all:?}");
-    assert_eq!(all[1].resized("late"), Some(n(5).into()));
+    assert_eq!(all[1].own_resize_entry("late"), Some(n(5).into()));
 }

@@ -56,7 +56,7 @@ pub(super) fn flush_loop(core: &Core) {
         }
         // The manifest, the file that lists all tables, has a flag for a damaged commit log. If the store (the engine's
         // user) has accepted that loss, this clears the flag, so that the next start does not report it again.
-        if let Err(error) = core.table_set.note_given_up() {
+        if let Err(error) = core.table_set.persist_given_up_log_damage() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
         release_log(core, &mut demand);

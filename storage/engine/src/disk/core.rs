@@ -163,8 +163,8 @@ impl Core {
         }
 
         for keyspace in Keyspace::ALL {
-            // `fresh` counts the tables in level 0.
-            let level_0_tables = contents.tables[keyspace as usize].fresh();
+            // `level_0_count` counts the tables in level 0.
+            let level_0_tables = contents.tables[keyspace as usize].level_0_count();
             if level_0_tables >= LEVEL_0_TABLES_MAX {
                 return Some(BackgroundWork::Merge(keyspace));
             }
@@ -177,7 +177,7 @@ impl Core {
     /// while instead of stopping.
     pub(super) fn pause(&self) -> Duration {
         let contents = self.table_set.now();
-        let level_0_tables = contents.tables.iter().map(|levels| levels.fresh()).max().unwrap_or(0);
+        let level_0_tables = contents.tables.iter().map(|levels| levels.level_0_count()).max().unwrap_or(0);
 
         let excess = level_0_tables.saturating_sub(LEVEL_0_TABLES_SLOW);
         let excess = u32::try_from(excess).expect("invariant: level 0 is bounded");

@@ -64,7 +64,7 @@ impl Damages {
     }
 
     /// Records that the commit log lacks batches that were on disk.
-    pub(super) fn note_log(&self) {
+    pub(super) fn note_log_damage(&self) {
         let mut tables = self.0.lock();
         for keyspace in Keyspace::ALL {
             let damage = Damage { keyspace, first: Bytes::new(), last: None };
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn a_damaged_log_is_kept_until_all_keyspaces_are_given_up() {
         let damages = Damages::default();
-        damages.note_log();
+        damages.note_log_damage();
         let found = damages.list();
         assert!(found.len() == 4 && found.iter().all(|damage| damage.first.is_empty() && damage.last.is_none()));
         for damage in &found {

@@ -50,7 +50,7 @@ impl Levels {
     }
 
     /// The number of tables in level 0. A read of one key may search all of them, and one table in each deeper level.
-    pub(super) fn fresh(&self) -> usize {
+    pub(super) fn level_0_count(&self) -> usize {
         self.0[0].len()
     }
 

@@ -95,7 +95,7 @@ impl TableSet {
         let flushed = manifest.flushed;
         let log_is_damaged = manifest.log_is_damaged;
         if log_is_damaged {
-            shared.damages.note_log();
+            shared.damages.note_log_damage();
         }
 
         let values = match manifest.values.take() {
@@ -239,7 +239,7 @@ impl TableSet {
     ///
     /// # Errors
     /// The same as for [`commit_flush`](Self::commit_flush).
-    pub(super) fn note_given_up(&self) -> io::Result<()> {
+    pub(super) fn persist_given_up_log_damage(&self) -> io::Result<()> {
         let is_given_up = self.committed.lock().log_is_damaged && !self.shared.damages.has_log();
         if is_given_up { self.rewrite_manifest() } else { Ok(()) }
     }

@@ -250,7 +250,7 @@ impl Buckets<'_> {
 
     /// Whether a hint with this envelope can be merged like the write of an eventual request. If not, the caller merges
     /// it as background work, with [`Epoch::ANY`], or else the hint would be refused for ever.
-    pub fn is_open_for(&self, key: &Key, envelope: &[u8]) -> bool {
+    pub fn can_merge_hint_as_request(&self, key: &Key, envelope: &[u8]) -> bool {
         let gate = self.core.buckets.gate(key.bucket());
 
         // The bucket is fenced, so a request's write would be refused. But the conversion waits until the bucket's

@@ -56,7 +56,7 @@ impl Identity {
             Some(instance) => instance,
             None => new_instance()?,
         };
-        self.starts.count(instance);
+        self.starts.record_start(instance);
         Ok(())
     }
 

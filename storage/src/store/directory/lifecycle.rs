@@ -461,11 +461,11 @@ impl StoreCore {
         }
 
         // Reaping a row also removes its receipts, so the store refuses the retry of a request that is older than the
-        // latest removed receipt. If the disk does not have that time, and rows may have been reaped (`allow_reaping`
+        // latest removed receipt. If the disk does not have that time, and rows may have been reaped (`has_reaping_context`
         // only tests that), assume that any receipt up to now may be gone.
         let now_us = self.clock.now_us();
         let knows_removal_times = self.writes.removed_receipts.load(&*self.engine, now_us);
-        if !knows_removal_times && serving.stable.allow_reaping() {
+        if !knows_removal_times && serving.stable.has_reaping_context() {
             self.writes.removed_receipts.note_unknown(now_us);
         }
 

@@ -105,7 +105,7 @@ impl StartHistory {
     }
 
     /// Adds a start that has not served yet.
-    pub fn count(&mut self, instance: ActorId) {
+    pub fn record_start(&mut self, instance: ActorId) {
         self.push(NodeStart { counter: self.counter() + 1, instance }, false);
     }
 
@@ -297,7 +297,7 @@ mod tests {
     fn evaluated(opened: u64, durable: u64) -> StartVerdict {
         let mut ours = history(3);
         ours.push(start(3, A), true);
-        ours.count(A);
+        ours.record_start(A);
         ours.note_opened(opened);
         assess_start(&ours, [Some(ReportedDisk { start: start(3, A), durable })])
     }
@@ -315,15 +315,15 @@ mod tests {
     fn an_old_copy_that_went_on_writing_is_found_out_later() {
         let mut ours = history(3);
         ours.push(start(3, A), true);
-        ours.count(A);
+        ours.record_start(A);
         ours.note_opened(60);
         let remembered = [Some(ReportedDisk { start: start(3, A), durable: 70 })];
         ours.serve(StartVerdict::Unconfirmed, B);
-        ours.count(B);
+        ours.record_start(B);
         ours.note_opened(100);
         assert_eq!(assess_start(&ours, remembered), StartVerdict::Stale { highest_seen: 3 });
         ours.serve(StartVerdict::Stale { highest_seen: 3 }, C);
-        ours.count(C);
+        ours.record_start(C);
         ours.note_opened(110);
         assert_eq!(assess_start(&ours, remembered), StartVerdict::Unconfirmed, "the loss is known and was repaired");
     }

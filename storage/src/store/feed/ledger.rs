@@ -52,7 +52,7 @@ pub(in crate::store) struct Ledger {
     last_stamp: AtomicU64,
     /// Whether this disk has ever assigned a stamp, as far as it knows.
     has_stamps: AtomicBool,
-    /// The number of calls of [`stamp_soon_after`](Self::stamp_soon_after), which uses it to make its results differ.
+    /// The number of calls of [`estimate_stamp`](Self::estimate_stamp), which uses it to make its results differ.
     estimates: AtomicU64,
     /// `upkeep` has added an entry for each value that expired before this time, in µs since 1970.
     pub(super) expiries_noted_us: AtomicU64,
@@ -185,7 +185,7 @@ impl Ledger {
     ///
     /// The result is `stamp` plus a small number that differs with each call, but is not in the future. The stamps must
     /// differ because a page cannot end in the middle of entries with the same stamp.
-    pub(super) fn stamp_soon_after(&self, stamp: u64, now_us: u64) -> u64 {
+    pub(super) fn estimate_stamp(&self, stamp: u64, now_us: u64) -> u64 {
         let offset = self.estimates.fetch_add(1, Ordering::Relaxed);
         stamp.saturating_add(offset).min(self.next_stamp(now_us))
     }
@@ -233,7 +233,7 @@ impl LedgerState {
 
     /// Notes that this disk's stamps were far behind, and jump ahead to those of the other members. Readers that
     /// resumed from the others' stamps have skipped this disk's earlier entries, so those entries count as lost.
-    pub(super) fn skip_to(&mut self, stamp: u64) {
+    pub(super) fn note_entries_lost_upto(&mut self, stamp: u64) {
         self.stamps.damaged_upto = self.stamps.damaged_upto.max(stamp);
         self.is_unsaved = true;
     }

@@ -140,7 +140,7 @@ impl ChangeFeed<'_> {
             if *stamp < unknown_upto {
                 // Each key gets a slightly different stamp, because a page cannot end between entries with equal
                 // stamps.
-                *stamp = ledger.stamp_soon_after(unknown_upto, self.core.clock.now_us());
+                *stamp = ledger.estimate_stamp(unknown_upto, self.core.clock.now_us());
             }
         }
         Ok(stamps)

@@ -144,8 +144,8 @@ impl ChangeFeed<'_> {
         let is_far_behind = request.agreed > ledger.last_stamp().max(now_us).saturating_add(DRIFT_US_MAX);
         if is_far_behind {
             // Readers resume from the other members' stamps, which are above those of this disk's entries so far. They
-            // may have skipped those entries. So `skip_to` declares them lost, which raises `FeedPage::since`.
-            state.skip_to(request.agreed);
+            // may have skipped those entries. So `note_entries_lost_upto` declares them lost, which raises `FeedPage::since`.
+            state.note_entries_lost_upto(request.agreed);
         }
 
         let upto = ledger.next_stamp(now_us.max(floor));

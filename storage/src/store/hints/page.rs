@@ -86,8 +86,8 @@ impl Hints<'_> {
         let mut remaining = max;
         for (target, _) in self.account.counts() {
             // The name of a bucket follows the token, and never begins with 0xff. So `to` is above all keys of `last`.
-            let mut from = row::row_of(target, &first.0.to_be_bytes());
-            let to = row::row_of(target, &[&last.0.to_be_bytes()[..], &[0xff]].concat());
+            let mut from = row::hint_key(target, &first.0.to_be_bytes());
+            let to = row::hint_key(target, &[&last.0.to_be_bytes()[..], &[0xff]].concat());
 
             loop {
                 let rows = self.core.engine.scan(Keyspace::Hints, &from, Some(&to), ROWS_AT_ONCE);
@@ -120,7 +120,7 @@ impl Hints<'_> {
         let mut lacks_some = !self.account.is_certain();
 
         for (target, _) in self.account.counts() {
-            let hint = match core.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
+            let hint = match core.engine.get(Keyspace::Hints, &row::hint_key(target, key.row())) {
                 Ok(None) => continue,
                 Ok(Some(value)) => row::decode(&value).ok_or(StoreError::Damaged),
                 Err(error) => Err(core.counters.damaged_or(error)),

@@ -23,7 +23,7 @@ const HEADER_BYTES: usize = CHECKSUMMED_BYTES + size_of::<u64>();
 const TARGET_BYTES: usize = size_of::<NodeId>();
 
 /// The row key of a hint: target (16 bytes, big-endian) ‖ row key of the object.
-pub(super) fn row_of(target: NodeId, row: &[u8]) -> Bytes {
+pub(super) fn hint_key(target: NodeId, row: &[u8]) -> Bytes {
     [&target.0.to_be_bytes(), row].concat().into()
 }
 
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(value[..9], [1, 8, 7, 6, 5, 4, 3, 2, 1]);
         assert_eq!((&value[9..17], &value[17..]), (&sum[..], &b"envelope"[..]));
         let key = Key::new("b", "k").unwrap();
-        let row = row_of(NodeId(0xab), key.row());
+        let row = hint_key(NodeId(0xab), key.row());
         assert_eq!((row[15], &row[16..]), (0xab, &key.row()[..]));
         assert_eq!(target_and_key(&row), Some((NodeId(0xab), key.clone())));
         assert_eq!(token_of(&row), Some(key.token()));
@@ -144,10 +144,10 @@ mod tests {
     #[test]
     fn a_targets_rows_are_one_range() {
         let (from, to) = bounds(NodeId(7), None);
-        let row = row_of(NodeId(7), b"x");
+        let row = hint_key(NodeId(7), b"x");
         assert!(from[..] <= row[..] && row[..] < to.unwrap()[..]);
         let (behind, _) = bounds(NodeId(7), Some(b"x"));
-        assert!(row[..] < behind[..] && behind[..] < row_of(NodeId(7), b"x\0\0")[..]);
+        assert!(row[..] < behind[..] && behind[..] < hint_key(NodeId(7), b"x\0\0")[..]);
         assert_eq!(bounds(NodeId(u128::MAX), None).1, None);
     }
 }

@@ -300,7 +300,7 @@ impl<'a> RangeScan<'a> {
     fn follows_earlier_entry(&self, name: &[u8], value: &[u8]) -> bool {
         let whole_range = self.whole_range.each_ref().map(Vec::as_slice);
         // The entry's value says where the previous and the next entry of the same version are.
-        Neighbours::decode(value).precede((name, self.terms_offset), whole_range, self.order)
+        Neighbours::decode(value).has_earlier_in_range((name, self.terms_offset), whole_range, self.order)
     }
 
     /// Narrows the unscanned names to those that follow `name` in the given order.

@@ -100,7 +100,7 @@ impl MergedObject {
         Some(Self { replaced: old.replaced, object, concurrent, index, effect })
     }
 
-    pub(super) fn is_new(&self) -> bool {
+    pub(super) fn changes_row(&self) -> bool {
         matches!(self.effect, MergeEffect::Changed)
     }
 
@@ -113,7 +113,7 @@ impl MergedObject {
             ReplacedRow::Unreadable => false,
             // Only a new value counts. A delete frees room, and an unchanged row must not stop a partition transfer on
             // a disk that is short of space.
-            ReplacedRow::Digest(_) => needed == AllowedWrites::Everything && self.is_new(),
+            ReplacedRow::Digest(_) => needed == AllowedWrites::Everything && self.changes_row(),
         }
     }
 }

@@ -34,7 +34,7 @@ use smallvec::SmallVec;
 
 use super::digests::{self, SavedLeaves};
 use super::merkle::{ReplacedRow, Trees};
-use super::summary::Summary;
+use super::summary::ScanFacts;
 use crate::engine::{Durability, Engine, FlushObserver, Keyspace, Replay, ReplayedRow, ValueOrSummary, Write};
 use crate::store::DirectoryError;
 use crate::store::directory::files;
@@ -289,7 +289,7 @@ fn replay_row(trees: &Trees, ReplayedRow { key, before, after }: ReplayedRow) {
 
     let replaced = match before {
         Ok(None) => ReplacedRow::Nothing,
-        Ok(Some(scanned)) if let Some(summary) = Summary::of(&scanned) => ReplacedRow::Digest(summary.digest),
+        Ok(Some(scanned)) if let Some(summary) = ScanFacts::of(&scanned) => ReplacedRow::Digest(summary.digest),
         Ok(Some(_)) | Err(_) => return discard_tree(),
     };
 
@@ -298,7 +298,7 @@ fn replay_row(trees: &Trees, ReplayedRow { key, before, after }: ReplayedRow) {
     // `written` takes the new row's digest and its highest dot counters. A removed row has neither.
     match after.map(ValueOrSummary::Value) {
         None => trees.written(token, &key, order, replaced, None, &[]),
-        Some(scanned) if let Some(summary) = Summary::of(&scanned) => {
+        Some(scanned) if let Some(summary) = ScanFacts::of(&scanned) => {
             trees.written(token, &key, order, replaced, Some(summary.digest), &summary.counters);
         }
         Some(_) => discard_tree(),

@@ -167,7 +167,7 @@ impl PartitionRemoval {
 
         // Switch to a new storage instance if needed, before the key is unlocked. Otherwise the key's next dot could
         // cover the removed ones (S2).
-        self.core.dots.forget_instance(serving, &[self.partition]);
+        self.core.dots.replace_instance_if_used(serving, &[self.partition]);
 
         // An empty `object` removes the row. `Cause::Upkeep` keeps the removal from being reported to watches.
         let removal = QueuedRow {

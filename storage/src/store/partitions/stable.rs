@@ -245,7 +245,7 @@ impl StableContexts {
     }
 
     /// Whether any partition has a context. No row is reaped without one.
-    pub(in crate::store) fn allow_reaping(&self) -> bool {
+    pub(in crate::store) fn has_reaping_context(&self) -> bool {
         (0..self.count.get()).any(|partition| !self.get(PartitionId(partition)).seen.is_empty())
     }
 

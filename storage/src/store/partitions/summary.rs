@@ -8,9 +8,9 @@
 //! A stored summary has one of two formats, told apart by its first byte (docs/internals/formats.md):
 //!
 //! - The short format is the byte 1, the [`Content`], the digest, and pairs of a storage instance and a counter. It
-//!   decodes to a [`Summary`], which is enough for a Merkle tree.
+//!   decodes to a [`ScanFacts`], which is enough for a Merkle tree.
 //! - The head format is the byte 2, the digest, the length of the envelope, and the object without its values. It
-//!   decodes to a [`Head`], which also serves listings. A [`Summary`] can be derived from it.
+//!   decodes to a [`Head`], which also serves listings. A [`ScanFacts`] can be derived from it.
 //!
 //! A parameter called `summary` is the stored bytes, in either format.
 
@@ -70,7 +70,7 @@ impl Head {
 
 /// What the scan that builds a Merkle tree needs to know about a row.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::store) struct Summary {
+pub(in crate::store) struct ScanFacts {
     /// The digest of the whole envelope.
     pub(in crate::store) digest: u64,
     pub(in crate::store) content: Content,
@@ -88,7 +88,7 @@ pub(in crate::store) enum Content {
     Intent = 2,
 }
 
-impl Summary {
+impl ScanFacts {
     /// Takes what a scan has returned for a row: its envelope or its stored summary. `None` if that is damaged.
     pub(in crate::store) fn of(scanned: &ValueOrSummary) -> Option<Self> {
         match scanned {
@@ -135,7 +135,7 @@ impl Summary {
 
 /// Encodes the short summary of an envelope. `None` if the envelope is damaged, or the summary exceeds `bytes_max`.
 pub(in crate::store) fn summarize(envelope: &Bytes, bytes_max: usize) -> Option<Vec<u8>> {
-    let Summary { digest, content, counters } = Summary::of_envelope(envelope)?;
+    let ScanFacts { digest, content, counters } = ScanFacts::of_envelope(envelope)?;
 
     let mut summary = vec![SHORT_FORMAT, content as u8];
     summary.extend(digest.to_le_bytes());
@@ -166,9 +166,9 @@ mod tests {
         for digits in hex.lines().filter(|line| !line.starts_with('#')) {
             let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
             let envelope: Bytes = (0..digits.len()).step_by(2).map(byte).collect();
-            let whole = Summary::of(&ValueOrSummary::Value(envelope.clone())).unwrap();
+            let whole = ScanFacts::of(&ValueOrSummary::Value(envelope.clone())).unwrap();
             for summarize in [summarize, summarize_with_head] {
-                assert_eq!(Summary::decode(&summarize(&envelope, usize::MAX).unwrap().into()).as_ref(), Some(&whole));
+                assert_eq!(ScanFacts::decode(&summarize(&envelope, usize::MAX).unwrap().into()).as_ref(), Some(&whole));
                 assert_eq!(summarize(&envelope.slice(1..), usize::MAX), None);
                 assert_eq!(summarize(&envelope, 9), None);
             }

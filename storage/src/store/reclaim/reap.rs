@@ -125,7 +125,7 @@ impl StoreCore {
         // a transaction's intent. An expired document is both in use and dead, because it keeps its fields.
         let is_alive = object.is_in_use() && !object.is_dead(self.clock.now_us());
         if is_alive {
-            return self.list_again(&access, key, &object);
+            return self.rewrite_index_entries(&access, key, &object);
         }
         if !self.may_reap(&access, key, &object) {
             return Ok(());
@@ -194,7 +194,12 @@ impl StoreCore {
 
     /// Rewrites all index entries of a live object, so that listings and queries find it. With wrong clocks, the expiry
     /// pass may have taken a document for expired, and removed those entries.
-    fn list_again(self: &Arc<Self>, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Result<(), StoreError> {
+    fn rewrite_index_entries(
+        self: &Arc<Self>,
+        access: &KeyAccess<'_>,
+        key: &Key,
+        object: &Object,
+    ) -> Result<(), StoreError> {
         // `between` returns the writes to secondary indexes for a change from no object to this one. `false` says that
         // no entry is sure to be stored already.
         let mut writes = match &access.indexing {

@@ -36,9 +36,9 @@ impl StoreCore {
 
         for damage in &damaged_ranges {
             // `name_index.rs` gives up damaged names, once it has written them again. Other ranges go here, as soon as
-            // any secondary index that they concern is marked for a new build (`can_lose`). Until then, each tick
+            // any secondary index that they concern is marked for a new build (`is_ready_to_give_up`). Until then, each tick
             // retries.
-            if damage.keyspace != Keyspace::Names && self.indexes.can_lose(damage) {
+            if damage.keyspace != Keyspace::Names && self.indexes.is_ready_to_give_up(damage) {
                 self.give_up_range(serving, damage);
             }
         }
@@ -60,7 +60,7 @@ impl StoreCore {
 
         // Wait for the writes in progress, by taking and releasing every key lock. They may build on a lost row, or
         // still use the storage instance that `record_loss` may have replaced.
-        self.writes.stripes.pass();
+        self.writes.stripes.wait_for_held_locks();
 
         for &partition in lost {
             serving.trees.forget(partition);
@@ -86,7 +86,7 @@ impl StoreCore {
                 //
                 // So note that the hints may lack any write up to the present counter. New writes then do not cover
                 // those.
-                self.writes.stripes.forget_hints(self.dots.last_counter());
+                self.writes.stripes.note_hints_lost_upto(self.dots.last_counter());
                 // The totals of the hints are now uncertain, until they are counted again.
                 self.hints.lose();
             }
@@ -114,9 +114,11 @@ impl StoreCore {
         partitions: &[PartitionId],
     ) -> Result<(), DirectoryError> {
         let partition_count = serving.trees.partitions();
-        // `eligibility` has the partitions whose reads count. `remove` first saves the new list of distrusted ones.
-        self.recovery.eligibility.remove(partition_count, partitions, |untrusted| self.save_untrusted(untrusted))?;
-        self.dots.forget_instance(serving, partitions);
+        // `eligibility` has the partitions whose reads count. `distrust_lost` first saves the new list of distrusted ones.
+        self.recovery
+            .eligibility
+            .distrust_lost(partition_count, partitions, |untrusted| self.save_untrusted(untrusted))?;
+        self.dots.replace_instance_if_used(serving, partitions);
 
         // If the stable context covers an incoming version that the row lacks, a merge drops the version as replaced.
         // That would keep the lost rows from coming back, so the context is not used until the partition is refilled.

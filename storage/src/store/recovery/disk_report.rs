@@ -10,7 +10,7 @@
 //! later:
 //!
 //! 1. n1 sends a write to n2, with a report whose `turn` is 7. n2 notes that the write is unconfirmed.
-//! 2. n1 syncs its disk, and a later report has `over` = 8. n2 drops the note.
+//! 2. n1 syncs its disk, and a later report has `confirmed_below` = 8. n2 drops the note.
 //! 3. If n1 had crashed before the sync, the note would tell it which write to fetch back from n2.
 
 use crate::store::directory::starts::{NodeStart, ReportedDisk};
@@ -26,7 +26,7 @@ pub struct DiskProgress {
     /// The number of this report. It increases with each report.
     pub turn: u64,
     /// All writes that were sent with a `turn` below this number are on the node's disk, and `durable` covers them.
-    pub over: u64,
+    pub confirmed_below: u64,
 }
 
 /// A disk report.
@@ -46,7 +46,9 @@ impl DiskReport {
     /// Encodes the report as eight little-endian numbers. A start counter of 0 means that the part is missing.
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let sender = match self.sender {
-            Some(DiskProgress { start, durable, turn, over }) => [start.counter, start.instance.0, durable, turn, over],
+            Some(DiskProgress { start, durable, turn, confirmed_below: over }) => {
+                [start.counter, start.instance.0, durable, turn, over]
+            }
             None => [0; 5],
         };
         let receiver = match self.receiver {
@@ -68,7 +70,7 @@ impl DiskReport {
         let field = |at: usize| u64::from_le_bytes(fields[at]);
         let start = |at| NodeStart { counter: field(at), instance: ActorId(field(at + 1)) };
 
-        let sender = DiskProgress { start: start(0), durable: field(2), turn: field(3), over: field(4) };
+        let sender = DiskProgress { start: start(0), durable: field(2), turn: field(3), confirmed_below: field(4) };
         let receiver = ReportedDisk { start: start(5), durable: field(7) };
 
         Self {
@@ -85,7 +87,7 @@ mod tests {
     #[test]
     fn words_come_back_as_they_were() {
         let start = NodeStart { counter: 7, instance: ActorId(u64::MAX) };
-        let sender = Some(DiskProgress { start, durable: 1 << 40, turn: 3, over: 2 });
+        let sender = Some(DiskProgress { start, durable: 1 << 40, turn: 3, confirmed_below: 2 });
         let receiver = Some(ReportedDisk { start, durable: 9 });
         for report in [
             DiskReport::default(),

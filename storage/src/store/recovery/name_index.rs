@@ -28,10 +28,10 @@ impl Job for NameIndexRepair {
     const PAUSE_SECONDS_MAX: u64 = backoff::SECONDS_MAX;
 
     fn take_due(&mut self, store: &StoreCore) -> Option<Damage> {
-        // The entries of secondary indexes share this keyspace. For a range with such entries, `can_lose` is false
+        // The entries of secondary indexes share this keyspace. For a range with such entries, `is_ready_to_give_up` is false
         // until the indexes are marked for a new build.
         let mut damaged_ranges = store.engine.damage().into_iter();
-        damaged_ranges.find(|damage| damage.keyspace == Keyspace::Names && store.indexes.can_lose(damage))
+        damaged_ranges.find(|damage| damage.keyspace == Keyspace::Names && store.indexes.is_ready_to_give_up(damage))
     }
 
     fn page(&mut self, store: &Arc<StoreCore>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {

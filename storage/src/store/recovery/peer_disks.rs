@@ -98,8 +98,8 @@ impl PeerDisk {
             }
         }
 
-        // The peer has synced all writes that it sent with a report whose number is below `over`.
-        while self.unconfirmed.front().is_some_and(|write| write.turn < progress.over) {
+        // The peer has synced all writes that it sent with a report whose number is below `confirmed_below`.
+        while self.unconfirmed.front().is_some_and(|write| write.turn < progress.confirmed_below) {
             self.unconfirmed.pop_front();
         }
     }
@@ -217,7 +217,7 @@ impl DiskRecords<'_> {
         // This node's progress would replace what the peer remembers, so it is held back until this node has fetched
         // that.
         let sender = match state.own_starts.last() {
-            Some(start) if peer.has_reported_all => Some(self.core.writes.sync_progress.progress(start)),
+            Some(start) if peer.has_reported_all => Some(self.core.writes.sync_progress.next_disk_report(start)),
             _ => None,
         };
         DiskReport { sender, receiver: peer.reported }
@@ -354,7 +354,7 @@ mod tests {
     fn a_peer_that_never_calls_its_writes_durable_has_to_be_refilled() {
         let start = NodeStart { counter: 1, instance: ActorId(1) };
         let mut peer = PeerDisk::default();
-        peer.on_progress(DiskProgress { start, durable: 5, turn: 0, over: 0 });
+        peer.on_progress(DiskProgress { start, durable: 5, turn: 0, confirmed_below: 0 });
         (0..UNCONFIRMED_MAX as u64).for_each(|token| peer.note_write(Token(token)));
         assert_eq!(peer.reported, Some(ReportedDisk { start, durable: 5 }));
         peer.note_write(Token(0));
@@ -363,7 +363,7 @@ mod tests {
             (Some(ReportedDisk { start, durable: u64::MAX }), UNCONFIRMED_MAX)
         );
         let next = NodeStart { counter: 2, ..start };
-        peer.on_progress(DiskProgress { start: next, durable: 6, turn: 3, over: 4 });
+        peer.on_progress(DiskProgress { start: next, durable: 6, turn: 3, confirmed_below: 4 });
         assert_eq!((peer.reported, peer.unconfirmed.len()), (Some(ReportedDisk { start: next, durable: 6 }), 0));
     }
 }

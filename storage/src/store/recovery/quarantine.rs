@@ -82,7 +82,7 @@ impl Recovery<'_> {
 
         let (first_token, _) = serving.trees.partitions().tokens(partition);
         // The partition is trusted: no loss is known in it, or it has been refilled since.
-        if self.core.recovery.eligibility.covers(first_token) {
+        if self.core.recovery.eligibility.trusts_token(first_token) {
             return PartitionSyncStatus::Complete;
         }
 
@@ -117,7 +117,7 @@ impl QuarantineReader {
 
                 // If all partitions are trusted again, the other replicas had all writes, and the engine is not needed.
                 // If it cannot be forgotten now, that is tried again after the next pause.
-                if store.core.recovery.eligibility.is_whole() {
+                if store.core.recovery.eligibility.trusts_all() {
                     let _ = lifecycle.directory.forget_quarantined(&path);
                 }
                 Rebuild::Advanced

@@ -3,8 +3,8 @@
 //! After a loss of data a partition is *untrusted*: this node might answer with an old value or with none, although it
 //! has acknowledged a newer write. The partition is trusted again once it has been refilled from the other replicas.
 //!
-//! [`ReadEligibility`] is the set of *trusted* partitions: `remove` distrusts, `add` trusts again, and every read asks
-//! `covers` with its key's ring token. It is stored as its complement, [`UntrustedPartitions`], which is usually empty.
+//! [`ReadEligibility`] is the set of *trusted* partitions: `distrust_lost` distrusts, `trust_refilled` trusts again, and every read asks
+//! `trusts_token` with its key's ring token. It is stored as its complement, [`UntrustedPartitions`], which is usually empty.
 //!
 //! A partition can also be *partly trusted*. Suppose that its replicas are n1 to n5, that n1 has a new disk, and that
 //! n4 and n5 are unreachable. Once n1 has copied from n2 and n3, its reads count in buckets with an N of up to 3,
@@ -132,19 +132,19 @@ impl ReadEligibility {
     }
 
     /// Returns true if all reads count.
-    pub(in crate::store) fn is_whole(&self) -> bool {
+    pub(in crate::store) fn trusts_all(&self) -> bool {
         !self.any_untrusted.load(Ordering::Acquire)
     }
 
     /// Whether the reads of this token count, in all buckets.
-    pub(in crate::store) fn covers(&self, token: Token) -> bool {
-        self.is_whole() || !self.untrusted.read().contains(token)
+    pub(in crate::store) fn trusts_token(&self, token: Token) -> bool {
+        self.trusts_all() || !self.untrusted.read().contains(token)
     }
 
     /// Whether the reads of this token count in a bucket with the replication factor `n`. The closure is called only if
     /// the partition is partly trusted.
-    pub(in crate::store) fn covers_bucket(&self, token: Token, n: impl FnOnce() -> u8) -> bool {
-        self.covers(token) || self.highest_trusted_n(token).is_some_and(|highest| n() <= highest)
+    pub(in crate::store) fn trusts_token_for_n(&self, token: Token, n: impl FnOnce() -> u8) -> bool {
+        self.trusts_token(token) || self.highest_trusted_n(token).is_some_and(|highest| n() <= highest)
     }
 
     /// The highest N for which the untrusted partition of this token has been refilled.
@@ -155,7 +155,7 @@ impl ReadEligibility {
 
     /// Trusts refilled partitions for the buckets with up to this N. A partition that has lost more data meanwhile is
     /// left out, and its refill must begin again.
-    pub(in crate::store) fn add_partly(&self, refilled: &[PartitionId], n: u8) {
+    pub(in crate::store) fn trust_up_to_n(&self, refilled: &[PartitionId], n: u8) {
         let mut lost_again = self.lost_again.lock();
         let mut partly_trusted = self.partly_trusted.write();
 
@@ -174,7 +174,7 @@ impl ReadEligibility {
 
     /// Trusts refilled partitions again, after `persist` has made that durable. A partition that has lost more data
     /// stays untrusted until the next refill.
-    pub(in crate::store) fn add<E>(
+    pub(in crate::store) fn trust_refilled<E>(
         &self,
         refilled: &[PartitionId],
         persist: impl FnOnce(&UntrustedPartitions) -> Result<(), E>,
@@ -195,7 +195,7 @@ impl ReadEligibility {
     }
 
     /// Distrusts the `lost` partitions, after `persist` has made that durable. `of` is the number of partitions.
-    pub(in crate::store) fn remove<E>(
+    pub(in crate::store) fn distrust_lost<E>(
         &self,
         of: PartitionCount,
         lost: &[PartitionId],
@@ -204,9 +204,9 @@ impl ReadEligibility {
         let mut lost_again = self.lost_again.lock();
 
         for &partition in lost {
-            // `covers` takes a token, and any token of the partition will do.
+            // `trusts_token` takes a token, and any token of the partition will do.
             let (first_token, _) = of.tokens(partition);
-            let is_already_untrusted = !self.covers(first_token);
+            let is_already_untrusted = !self.trusts_token(first_token);
             if is_already_untrusted {
                 lost_again.insert(partition);
             }
@@ -256,16 +256,16 @@ mod tests {
     fn a_partial_refill_holds_for_small_buckets_until_the_next_loss() {
         let (of, first, saved) = (PartitionCount::new(2).unwrap(), [PartitionId(0)], |_: &_| Ok::<_, ()>(()));
         let trust = ReadEligibility::new(UntrustedPartitions::Everything.in_partitions(of));
-        let counts = |token, n| trust.covers_bucket(Token(token), || n);
-        trust.add_partly(&first, 3);
+        let counts = |token, n| trust.trusts_token_for_n(Token(token), || n);
+        trust.trust_up_to_n(&first, 3);
         assert_eq!(
-            [counts(0, 3), counts(0, 4), counts(u64::MAX, 3), trust.covers(Token(0))],
+            [counts(0, 3), counts(0, 4), counts(u64::MAX, 3), trust.trusts_token(Token(0))],
             [true, false, false, false]
         );
-        trust.remove(of, &first, saved).unwrap();
-        trust.add_partly(&first, 3);
+        trust.distrust_lost(of, &first, saved).unwrap();
+        trust.trust_up_to_n(&first, 3);
         assert!(!counts(0, 3), "that refill may have begun before the loss");
-        trust.add_partly(&first, 3);
+        trust.trust_up_to_n(&first, 3);
         assert!(counts(0, 3));
         trust.distrust_all(of);
         assert!(!counts(0, 3));
@@ -278,36 +278,41 @@ mod tests {
     #[test]
     fn partitions_are_trusted_one_by_one_and_only_when_that_is_durable() {
         let trust = ReadEligibility::new(UntrustedPartitions::Everything);
-        assert!(!trust.covers(Token(0)) && !trust.covers(Token(u64::MAX)));
+        assert!(!trust.trusts_token(Token(0)) && !trust.trusts_token(Token(u64::MAX)));
         trust.set(UntrustedPartitions::Everything.in_partitions(count(2)));
         assert_eq!(trust.untrusted(), [PartitionId(0), PartitionId(1)]);
 
-        assert_eq!(trust.add(&[PartitionId(0)], |_| Err("full")), Err("full"));
-        assert!(!trust.covers(Token(0)));
-        trust.add(&[PartitionId(0)], |_| Ok::<_, ()>(())).unwrap();
-        assert!(trust.covers(Token(0)) && !trust.covers(Token(u64::MAX)));
+        assert_eq!(trust.trust_refilled(&[PartitionId(0)], |_| Err("full")), Err("full"));
+        assert!(!trust.trusts_token(Token(0)));
+        trust.trust_refilled(&[PartitionId(0)], |_| Ok::<_, ()>(())).unwrap();
+        assert!(trust.trusts_token(Token(0)) && !trust.trusts_token(Token(u64::MAX)));
         trust
-            .add(&[PartitionId(1)], |left| if *left == UntrustedPartitions::Nothing { Ok(()) } else { Err(()) })
+            .trust_refilled(
+                &[PartitionId(1)],
+                |left| if *left == UntrustedPartitions::Nothing { Ok(()) } else { Err(()) },
+            )
             .unwrap();
-        assert!(trust.covers(Token(u64::MAX)) && trust.untrusted().is_empty());
+        assert!(trust.trusts_token(Token(u64::MAX)) && trust.untrusted().is_empty());
     }
 
     #[test]
     fn a_partition_is_distrusted_again_without_the_others() {
         let trust = ReadEligibility::new(UntrustedPartitions::Nothing);
-        trust.remove(count(2), &[PartitionId(1)], |_| Ok::<_, ()>(())).unwrap();
-        assert!(trust.covers(Token(0)) && !trust.covers(Token(u64::MAX)));
-        assert_eq!(trust.remove(count(2), &[PartitionId(0)], |_| Err("full")), Err("full"));
+        trust.distrust_lost(count(2), &[PartitionId(1)], |_| Ok::<_, ()>(())).unwrap();
+        assert!(trust.trusts_token(Token(0)) && !trust.trusts_token(Token(u64::MAX)));
+        assert_eq!(trust.distrust_lost(count(2), &[PartitionId(0)], |_| Err("full")), Err("full"));
         assert_eq!(trust.untrusted(), [PartitionId(1)]);
     }
 
     #[test]
     fn a_partition_that_loses_something_again_takes_another_refill() {
         let trust = ReadEligibility::new(UntrustedPartitions::Nothing);
-        trust.remove(count(2), &[PartitionId(1)], |_| Ok::<_, ()>(())).unwrap();
-        trust.remove(count(2), &[PartitionId(1)], |_| Err(())).expect("nothing changes, so `persist` is not called");
+        trust.distrust_lost(count(2), &[PartitionId(1)], |_| Ok::<_, ()>(())).unwrap();
+        trust
+            .distrust_lost(count(2), &[PartitionId(1)], |_| Err(()))
+            .expect("nothing changes, so `persist` is not called");
         for left in [1, 0] {
-            trust.add(&[PartitionId(1)], |_| Ok::<_, ()>(())).unwrap();
+            trust.trust_refilled(&[PartitionId(1)], |_| Ok::<_, ()>(())).unwrap();
             assert_eq!(trust.untrusted().len(), left);
         }
     }

@@ -15,7 +15,7 @@ use super::name_index::NameIndexRepair;
 use super::quarantine::QuarantineReader;
 use crate::store::feed::{NoteExpiries, Tidy};
 use crate::store::partitions::merkle::ScannedPage;
-use crate::store::partitions::summary::{Content, Summary};
+use crate::store::partitions::summary::{Content, ScanFacts};
 use crate::store::reclaim::{expiry::Expiry, reap::Reaping, sweep::Sweep};
 use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::intent_row;
@@ -168,7 +168,7 @@ impl Recovery<'_> {
         for (row, scanned) in rows {
             // A damaged envelope is left out. The tree then differs from those of the other replicas, so anti-entropy
             // repairs the row.
-            let Some(summary) = Summary::of(&scanned) else {
+            let Some(summary) = ScanFacts::of(&scanned) else {
                 self.core.counters.note_damage();
                 continue;
             };

@@ -33,7 +33,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, Keyspace, Write};
 use crate::store::partitions::merkle::ReplacedRow;
 use crate::store::partitions::summary::Head;
-use crate::store::partitions::summary::Summary;
+use crate::store::partitions::summary::ScanFacts;
 use crate::store::rows::index::IndexChange;
 use crate::store::rows::sibling_sizes::SiblingLimits;
 use crate::store::write::{Cause, QueuedRow, StoredState};
@@ -308,5 +308,5 @@ fn stored_digest(engine: &dyn Engine, key: &Key) -> Result<Option<u64>, StoreErr
     let rows = engine.scan_summaries(row, Some(&next_row), 1)?;
 
     let Some((_, scanned)) = rows.first() else { return Ok(None) };
-    Ok(Summary::of(scanned).map(|summary| summary.digest))
+    Ok(ScanFacts::of(scanned).map(|summary| summary.digest))
 }

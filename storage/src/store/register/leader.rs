@@ -68,7 +68,7 @@ impl Registers<'_> {
     ) -> Result<LeaderResponse, StoreError> {
         let core = self.core;
         let key = &proposal.key;
-        core.check_space(proposal.room())?;
+        core.check_space(proposal.required_space())?;
         let serving = core.serving()?;
 
         // `admit` locks the key and reads its stored state. `access` holds the lock, and `access.gate` has the bucket's
@@ -78,14 +78,14 @@ impl Registers<'_> {
             // A client may not write while the bucket is being converted, and a conversion may write only then.
             access.gate.check_author(&change.metadata)?;
         }
-        // `room` is the free disk space that this kind of write needs.
-        access.room.set(proposal.room());
+        // `required_space` is the free disk space that this kind of write needs.
+        access.room.set(proposal.required_space());
         // A write that would parse much JSON is refused here if `mode` forbids waiting, and is repeated on a disk
         // thread.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(proposal.change()), mode)?;
 
         // A node that may have lost writes in this partition cannot lead until it is refilled.
-        if !core.recovery.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
+        if !core.recovery.eligibility.trusts_token_for_n(key.token(), || proposal.n.get()) {
             return Err(StoreError::Distrusted);
         }
         let group = serving.rounds.group(key.token(), proposal.n);
@@ -236,7 +236,7 @@ impl StoreCore {
         let key = &proposal.key;
         let mut index = IndexChange { before: Some(IndexEntries::of(&local.object)), after: IndexEntries::of(object) };
         // In a partition that has lost writes, the stored entries may not match the old copy, so they count as unknown.
-        index.forget_unless(self.recovery.eligibility.covers(key.token()));
+        index.forget_unless(self.recovery.eligibility.trusts_token(key.token()));
 
         let envelope = object.encode();
         let row = QueuedRow {

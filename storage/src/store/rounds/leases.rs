@@ -104,7 +104,7 @@ fn bit(n: ReplicationFactor) -> u16 {
 
 impl Registers<'_> {
     /// Sets the values of N for which a bucket has leases.
-    pub fn follow_leases(&self, factors: impl IntoIterator<Item = ReplicationFactor>) {
+    pub fn set_leased_factors(&self, factors: impl IntoIterator<Item = ReplicationFactor>) {
         let factors = factors.into_iter().map(bit).fold(0, |all, one| all | one);
         self.leases.0.get_or_init(AtomicU16::default).store(factors, Ordering::Release);
     }
@@ -128,7 +128,7 @@ impl Registers<'_> {
         let _entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
 
         // A replica that may have lost data in this partition may also have lost its promise to a later leader.
-        if !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
+        if !self.core.recovery.eligibility.trusts_token_for_n(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }
 

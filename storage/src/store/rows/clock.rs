@@ -11,7 +11,7 @@
 //! | reading | meaning | used for example to |
 //! |---|---|---|
 //! | `now_us` | this node's best estimate | decide whether a value has expired |
-//! | `latest_us` | `now_us`, or later while no majority agrees on the time | begin a TTL |
+//! | `ttl_start_us` | `now_us`, or later while no majority agrees on the time | begin a TTL |
 //! | `slowest_us` | a time that every member has reached | be sure that a value has expired everywhere |
 //! | `fastest_us` | a time that no member has passed | date a receipt after those of all earlier writes |
 //! | `agreed_us` | a past time on which the members have agreed | drop expired values from disk |
@@ -142,7 +142,7 @@ impl ClusterClock {
     }
 
     /// The time from which the TTL of a write at `now_us` counts. It is later while the members disagree on the time.
-    pub(in crate::store) fn latest_us(&self, now_us: u64) -> u64 {
+    pub(in crate::store) fn ttl_start_us(&self, now_us: u64) -> u64 {
         let latest_origin_us = self.latest_origin_us.load(Ordering::Acquire);
         if latest_origin_us == 0 {
             return now_us;

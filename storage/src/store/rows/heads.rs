@@ -18,7 +18,7 @@ use rondo_simulation::reached;
 
 use crate::Key;
 use crate::engine::{EngineError, ValueOrSummary};
-use crate::store::partitions::summary::{Head, Summary};
+use crate::store::partitions::summary::{Head, ScanFacts};
 use crate::store::write::KeyAccess;
 use crate::store::{IoMode, Store, StoreCore, StoreError, StoredKey};
 use crate::versions::{Generation, Object};
@@ -115,7 +115,7 @@ impl StoreCore {
 
         // A short summary does not name the row's generation, so it counts only if the bucket is still in its first
         // generation.
-        let summary = Summary::decode(summary)?;
+        let summary = ScanFacts::decode(summary)?;
         if !self.can_vote(key, Generation::FIRST) {
             return None;
         }

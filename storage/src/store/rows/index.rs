@@ -165,7 +165,7 @@ impl IndexChange {
 
     /// Whether the old row is sure to have its entries in the secondary indexes, so that the caller need only write the
     /// difference. Those entries come and go together with the name, so this is true if the name stays as it is.
-    pub(in crate::store) fn has_field_entries(&self) -> bool {
+    pub(in crate::store) fn old_row_is_indexed(&self) -> bool {
         !self.changes_name()
     }
 

@@ -136,7 +136,7 @@ impl DotSource {
 
     /// Replaces the instance if it may have written to one of these partitions, whose rows are lost or removed. Other
     /// replicas may still have those writes, and a later dot of the same instance would mark them as replaced.
-    pub(in crate::store) fn forget_instance(&self, serving: &ServingState, lost: &[PartitionId]) {
+    pub(in crate::store) fn replace_instance_if_used(&self, serving: &ServingState, lost: &[PartitionId]) {
         let mut session = self.session.lock();
         if serving.used_partitions.any_of(lost) {
             // Clear first. In the other order, a write under the new instance could note its partition, and have that

@@ -109,7 +109,7 @@ impl Stripes {
     }
 
     /// Waits until every lock that is held now has been released.
-    pub(in crate::store) fn pass(&self) {
+    pub(in crate::store) fn wait_for_held_locks(&self) {
         for stripe in &self.stripes {
             drop(stripe.exclusive.lock());
         }
@@ -151,7 +151,7 @@ impl Stripes {
     }
 
     /// Like [`StripeGuard::forget_hint`], for all stripes.
-    pub(in crate::store) fn forget_hints(&self, counter: u64) {
+    pub(in crate::store) fn note_hints_lost_upto(&self, counter: u64) {
         for stripe in &self.stripes {
             stripe.forget_hint(counter);
         }

@@ -130,15 +130,15 @@ impl SyncProgress {
     /// must already be queued.
     ///
     /// `start` identifies this run of the node. In the result, `turn` is the number of this report, and the writes that
-    /// were sent with a report numbered below `over` are on disk.
-    pub(in crate::store) fn progress(&self, start: NodeStart) -> DiskProgress {
+    /// were sent with a report numbered below `confirmed_below` are on disk.
+    pub(in crate::store) fn next_disk_report(&self, start: NodeStart) -> DiskProgress {
         // `on_synced` raises `durable` first, and `reports_synced` second. Reading them in the opposite order ensures
         // that `durable` includes the writes of all reports that count as synced.
         let reports_synced = self.reports_synced.load(Ordering::SeqCst);
         let durable = self.durable.load(Ordering::SeqCst);
 
         let report_number = self.reports_sent.fetch_add(1, Ordering::SeqCst);
-        DiskProgress { start, durable, turn: report_number, over: reports_synced }
+        DiskProgress { start, durable, turn: report_number, confirmed_below: reports_synced }
     }
 
     /// Returns true if everything published is on disk. To learn about a row, read the row first: a write that arrives
@@ -174,12 +174,12 @@ mod tests {
         let (sync_progress, start) =
             (SyncProgress::new(), NodeStart { counter: 1, instance: crate::versions::ActorId(1) });
         let before = sync_progress.sync_point();
-        let earlier = sync_progress.progress(start);
+        let earlier = sync_progress.next_disk_report(start);
         sync_progress.on_synced(before, 7);
-        let now = sync_progress.progress(start);
-        assert!(now.over <= earlier.turn, "another write may have been queued between the two");
+        let now = sync_progress.next_disk_report(start);
+        assert!(now.confirmed_below <= earlier.turn, "another write may have been queued between the two");
         assert_eq!(now.durable, 7);
         sync_progress.on_synced(sync_progress.sync_point(), 8);
-        assert!(sync_progress.progress(start).over > earlier.turn);
+        assert!(sync_progress.next_disk_report(start).confirmed_below > earlier.turn);
     }
 }

@@ -229,7 +229,7 @@ impl Machine {
     pub(crate) fn start(&self, verdict: StartVerdict) -> Store {
         let store = self.open();
         store.begin(verdict, self.partitions).unwrap();
-        store.registers().follow_leases([]);
+        store.registers().set_leased_factors([]);
         store
     }
 

@@ -38,7 +38,7 @@ pub struct Author<'a> {
     pub gone: &'a [ActorId],
     /// Whether a replica is known to miss writes. A counter then keeps more receipts of its increments, because that
     /// replica may hold another attempt of one.
-    pub is_apart: bool,
+    pub has_lagging_replica: bool,
 }
 
 impl<'a> Author<'a> {
@@ -54,7 +54,7 @@ impl<'a> Author<'a> {
             metadata,
             stable,
             gone: &[],
-            is_apart: false,
+            has_lagging_replica: false,
         }
     }
 

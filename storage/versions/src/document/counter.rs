@@ -196,14 +196,14 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// The amounts to subtract for the void increments of a run. `has` leaves out those that a write has taken, which
+    /// The amounts to subtract for the void increments of a run. `is_in_tally` leaves out those that a write has taken, which
     /// are already subtracted as a part of its note.
     fn void_amounts(&self, run: RunId) -> impl Iterator<Item = i64> {
-        self.voids.iter().filter(move |void| void.run == run && self.has(void)).map(|void| void.amount)
+        self.voids.iter().filter(move |void| void.run == run && self.is_in_tally(void)).map(|void| void.amount)
     }
 
     /// What a tally contributes to the counter.
-    fn left_of(&self, tally: &Tally<'_>) -> i128 {
+    fn contribution_of(&self, tally: &Tally<'_>) -> i128 {
         let taken = self.taken_of(tally.run);
         // A write has taken even the latest increment of this tally.
         if taken.upto >= tally.entry.dot.counter {
@@ -218,7 +218,7 @@ impl<'a> Counter<'a> {
 
     /// The sum of what is left of the tallies. `counts` selects them by their entries.
     pub(super) fn sum(&self, counts: impl Fn(&Entry<'_>) -> bool) -> i128 {
-        self.tallies.iter().filter(|tally| counts(&tally.entry)).map(|tally| self.left_of(tally)).sum()
+        self.tallies.iter().filter(|tally| counts(&tally.entry)).map(|tally| self.contribution_of(tally)).sum()
     }
 
     /// Whether a note of what was taken can go, because no tally that needs it is here or can still arrive. `author` is
@@ -244,7 +244,7 @@ impl<'a> Counter<'a> {
             Kind::Void => {
                 let void = Increment::of_void(*entry);
                 // The increment is still in a tally, so it must still be subtracted.
-                if self.has(&void) {
+                if self.is_in_tally(&void) {
                     return false;
                 }
 

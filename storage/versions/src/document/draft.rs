@@ -113,7 +113,7 @@ impl<'a> Draft<'a> {
         let is_behind = !object.context.covers(&unsettled);
 
         let receipts = object.receipts();
-        let duplicates = author.seen.map(|seen| duplicates::of_seen(seen, &receipts)).unwrap_or_default();
+        let duplicates = author.seen.map(|seen| duplicates::dots_of_seen_requests(seen, &receipts)).unwrap_or_default();
 
         Self {
             held,
@@ -403,7 +403,7 @@ impl<'a> Draft<'a> {
         self.spared_expired.iter().any(is_part_of) && !self.life.has(entry)
     }
 
-    /// Removes `held[index]`. For a tally, it also records how much was removed (`take`). Otherwise a concurrent
+    /// Removes `held[index]`. For a tally, it also records how much was removed (`note_reset`). Otherwise a concurrent
     /// increment, which turns a tally of 10 into 11, would bring the 10 back.
     fn remove(&mut self, index: usize) {
         let entry = self.held[index];
@@ -411,7 +411,7 @@ impl<'a> Draft<'a> {
 
         if entry.kind == Kind::Tally {
             let tally = Tally::of(entry);
-            self.take(&tally, entry.dot.counter, tally.total);
+            self.note_reset(&tally, entry.dot.counter, tally.total);
         }
     }
 

@@ -11,7 +11,7 @@
 //!
 //! The two entries for `price` are *counterparts*: attempts of one request have written them at the same path. The rule
 //! is that an entry goes if its counterpart was replaced. [`drop_replaced`] applies it in a merge, and a write applies
-//! it with the help of [`of_seen`]. Separately, [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
+//! it with the help of [`dots_of_seen_requests`]. Separately, [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
 //!
 //! Each attempt takes two consecutive dots, say n1:7 and n1:8. Its *head*, the one entry that stands for the whole
 //! write, has n1:8, and so has its receipt. All its other entries have n1:7, which `fields_dot` computes from n1:8.
@@ -192,7 +192,7 @@ impl UnseenAttempt<'_> {
 
             let is_empty = match entry.kind {
                 Kind::Object => self.is_emptied(entry, merged, other),
-                Kind::Tally => self.leaves_nothing_of(entry, entries::at(merged, entry.path), receipts),
+                Kind::Tally => self.is_emptied_tally(entry, entries::at(merged, entry.path), receipts),
                 _ => false,
             };
             if is_empty {
@@ -227,7 +227,7 @@ impl UnseenAttempt<'_> {
     ///
     /// That is so if a write has removed a duplicate of the increment, and the counter has the same sum with and
     /// without the tally. The sums differ if the tally includes other increments that still count.
-    fn leaves_nothing_of(&self, tally: Entry<'_>, at_path: &[Entry<'_>], receipts: &Receipts) -> bool {
+    fn is_emptied_tally(&self, tally: Entry<'_>, at_path: &[Entry<'_>], receipts: &Receipts) -> bool {
         let counter = Counter::of(at_path);
         if !self.duplicates.iter().any(|duplicate| counter.has_removed(duplicate)) {
             return false;
@@ -251,7 +251,7 @@ fn sum_without_duplicates(at_path: &[Entry<'_>], receipts: &Receipts, dot: Dot) 
 
 /// For each request with duplicates of which a client has seen one attempt, the dots of the entries of all its
 /// attempts. The client's write treats these as seen too, and so replaces the counterparts of what it has read.
-pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContext {
+pub(super) fn dots_of_seen_requests(seen: &CausalContext, receipts: &Receipts) -> CausalContext {
     let is_seen = |attempt: &Receipt| seen.contains(fields_dot(attempt.dot));
     let seen_requests = receipts.duplicates().filter(|attempts| attempts.iter().any(is_seen));
     seen_requests.flatten().map(|attempt| fields_dot(attempt.dot)).collect()

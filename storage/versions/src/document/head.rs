@@ -141,7 +141,7 @@ impl Head {
 
     /// Turns this head into an orphan, because its TTL mark is gone. Its life then begins with its own write. `set_at`
     /// becomes 0, so any TTL that a write has really set wins against it.
-    pub(super) fn orphan(&mut self) {
+    pub(super) fn make_orphan(&mut self) {
         let born_us = self.written_us();
         let since = fields_dot(self.dot).counter;
         let expires_us = self.lineage.as_ref().map_or(0, |lineage| lineage.own_expires_us);

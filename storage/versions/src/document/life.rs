@@ -168,7 +168,7 @@ impl Life {
 
     /// Whether the write with this dot is in the lineage of an earlier life, and not in this life. Heads without a
     /// lineage are ignored. They only say where their writes begin, so they would match the writes of later lives too.
-    pub(super) fn has_outlived(&self, dot: Dot) -> bool {
+    pub(super) fn is_from_ended_life(&self, dot: Dot) -> bool {
         if self.writes.contains(dot) {
             return false;
         }
@@ -212,7 +212,7 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
         if !heads_and_marks.clone().any(is_its_mark) {
             // This also replaces the head's span. The new one begins at the head's own write, and has the TTL that the
             // write would have given a new document.
-            head.orphan();
+            head.make_orphan();
         }
     }
     heads

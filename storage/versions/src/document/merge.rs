@@ -31,7 +31,7 @@
 //! 3. The collected entries within a torn object are fragments.
 //!
 //! A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and readers get
-//! only the last one. `shown_fragments` takes steps 2 and 3 for that life, and `hidden_fragments` for the earlier,
+//! only the last one. `fragments_in_last_life` takes steps 2 and 3 for that life, and `fragments_in_ended_lives` for the earlier,
 //! *ended* ones.
 //!
 //! In this file, the type `Object` is a key's whole row. A variable named `object` is the path of a JSON object, and
@@ -176,8 +176,8 @@ impl<'a> MergeSide<'a> {
             return Vec::new();
         }
 
-        let mut lost = self.shown_fragments(other, &partial, merged);
-        lost.extend(self.hidden_fragments(other, &partial, merged));
+        let mut lost = self.fragments_in_last_life(other, &partial, merged);
+        lost.extend(self.fragments_in_ended_lives(other, &partial, merged));
         lost.sort_unstable();
         lost
     }
@@ -200,7 +200,12 @@ impl<'a> MergeSide<'a> {
     ///
     /// Readers do not get those entries now. But a renewal from another replica may yet make an ended life current
     /// again, and no later merge could tell that it is torn.
-    fn hidden_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+    fn fragments_in_ended_lives(
+        self,
+        other: MergeSide<'_>,
+        partial: &[Entry<'a>],
+        merged: &[Entry<'_>],
+    ) -> Vec<Entry<'a>> {
         let life = Life::of(self.entries.iter().copied());
         let mut fragments = Vec::new();
 
@@ -225,7 +230,12 @@ impl<'a> MergeSide<'a> {
     }
 
     /// The fragments in the last life, which readers get. `partial` has the entries of the unseen partial PUTs.
-    fn shown_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+    fn fragments_in_last_life(
+        self,
+        other: MergeSide<'_>,
+        partial: &[Entry<'a>],
+        merged: &[Entry<'_>],
+    ) -> Vec<Entry<'a>> {
         let is_current = in_last_life(self.entries, merged);
         // An object counts as removed if the other side has removed it explicitly, or has no current field in it.
         let is_removed = |path: &[u8]| {

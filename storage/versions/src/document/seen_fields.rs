@@ -63,7 +63,7 @@ const FURTHER_RUNS: u64 = VALUES + 2;
 /// The id of the note with the expiry time of the document, if the client was told that it has expired.
 const EXPIRED: u64 = VALUES + 3;
 /// The id of a flag like `FURTHER_RUNS`, for the runs of an expired predecessor. It is separate because it stops
-/// applying when `leave_ended_lives` takes the predecessor out of the context.
+/// applying when `take_last_life` takes the predecessor out of the context.
 const HIDDEN_RUNS: u64 = VALUES + 4;
 /// Ends the notes. A context follows instead of a number: the writes of the document that the client got, without those
 /// of its expired predecessors.
@@ -248,7 +248,7 @@ impl SeenFields {
     /// Takes out the last life, which a PUT uses in place of its client's context, so that it does not remove fields of
     /// a predecessor that the client has never read. Also drops `HIDDEN_RUNS`. `None` if the context covers no
     /// predecessor.
-    pub(super) fn leave_ended_lives(&mut self) -> Option<CausalContext> {
+    pub(super) fn take_last_life(&mut self) -> Option<CausalContext> {
         let last_life = self.last_life.take()?;
         if mutant("saves over ended lives") {
             return None;
@@ -259,7 +259,7 @@ impl SeenFields {
     }
 
     /// Whether there are no hashes. There may still be notes.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(super) fn has_no_hashes(&self) -> bool {
         self.hashes.len() == 0
     }
 

@@ -70,7 +70,7 @@ impl Object {
         // torn object.
         let mut seen_fields = SeenFields::read(&edit.seen_fields);
         let is_put = matches!(edit.action, Action::Replace(_));
-        let last_life = if is_put { seen_fields.leave_ended_lives() } else { None };
+        let last_life = if is_put { seen_fields.take_last_life() } else { None };
         let seen = author.seen.map(|seen| last_life.as_ref().unwrap_or(seen));
         let author = &Author { seen, ..*author };
 
@@ -174,7 +174,7 @@ impl Object {
         let entries = &self.as_document().entries;
         let life = Life::of(entries.iter());
         // A client that has seen one attempt of a request counts as having seen the others.
-        let duplicates = duplicates::of_seen(&seen, &self.receipts());
+        let duplicates = duplicates::dots_of_seen_requests(&seen, &self.receipts());
 
         let is_change =
             |entry: &Entry<'_>| life.has(entry) && (entry.kind.is_field() || entry.kind == Kind::FieldRemoved);

@@ -94,7 +94,7 @@ impl Neighbours {
     ///
     /// `name` is the entry's key in the storage engine. Its first `terms_at` bytes are the same for all entries of the
     /// index, and are not counted in `shared`. The search covers the engine keys in `from..to`, which include `name`.
-    pub fn precede(self, (name, terms_at): (&[u8], usize), [from, to]: [&[u8]; 2], order: Order) -> bool {
+    pub fn has_earlier_in_range(self, (name, terms_at): (&[u8], usize), [from, to]: [&[u8]; 2], order: Order) -> bool {
         if self == Self::NONE {
             return false;
         }
@@ -147,7 +147,8 @@ mod tests {
                 for entry in all.iter().filter(is_inside) {
                     let own = versions.iter().filter_map(|it| Some(Neighbours::at(it, it.binary_search(entry).ok()?)));
                     let Some(stored) = own.reduce(Neighbours::farthest).map(Neighbours::encode) else { continue };
-                    let is_ruled_out = Neighbours::decode(&stored).precede((entry.as_bytes(), 0), range, order);
+                    let is_ruled_out =
+                        Neighbours::decode(&stored).has_earlier_in_range((entry.as_bytes(), 0), range, order);
                     let is_position = versions.iter().any(|it| first(it).as_ref() == Some(entry));
                     let is_prefix = range[1].strip_suffix(&[ABOVE_ALL]) == Some(range[0]);
                     assert!(!(is_position && is_ruled_out), "{versions:?} {entry:?} {range:?} {order:?}");

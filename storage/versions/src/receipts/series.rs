@@ -77,7 +77,7 @@ impl Receipts {
     pub const ANSWERED_KEPT: usize = 4;
 
     /// Whether the row has a receipt of a later request of this series.
-    pub(crate) fn has_passed(&self, series: Series) -> bool {
+    pub(crate) fn has_later_in_series(&self, series: Series) -> bool {
         self.iter().filter_map(|receipt| receipt.series).any(|stored| stored.follows(series))
     }
 
@@ -86,7 +86,7 @@ impl Receipts {
     /// The new request makes the earlier ones of its series answered, and one of them can already be no later than
     /// `answered_us`. The other replicas drop that receipt when they merge the row. If the coordinator kept it, its
     /// digest would differ from theirs.
-    pub(super) fn drop_passed(&mut self, series: Series) {
+    pub(super) fn drop_earlier_in_series(&mut self, series: Series) {
         self.kept.retain(|receipt| {
             if receipt.at_us > self.answered_us || receipt.is_retried {
                 return true;

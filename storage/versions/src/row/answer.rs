@@ -15,7 +15,7 @@
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
 
 /// The response to a retry. `earlier` is the receipt that the attempt which was applied has left in the row.
-pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_us: u64) -> Updated {
+pub(super) fn for_retry(row: &Object, change: &Change, earlier: &Receipt, now_us: u64) -> Updated {
     // The response needs the dot and the times of that attempt's version, which a later write may have replaced. This
     // stand-in has them, rebuilt from the receipt.
     let expires_us = change.expiration().map_or(0, |expiration| expiration.after(earlier.at_us));
@@ -26,7 +26,7 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
     // own write id. The context must cover them all.
     if change.further_versions.is_some() {
         let context = context_of_all(row, change, earlier);
-        return Updated { context, ..of_version(row, change, &stand_in, now_us) };
+        return Updated { context, ..for_version(row, change, &stand_in, now_us) };
     }
 
     if row.is_document() {
@@ -34,17 +34,17 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
         // comes from the receipts, and the expiry is the document's present one.
         let context = row.context_of_retry(change.context.as_ref(), earlier);
         let expires_us = row.expiries_us().next().unwrap_or(0);
-        return Updated { context, expires_us, ..of_version(row, change, &stand_in, now_us) };
+        return Updated { context, expires_us, ..for_version(row, change, &stand_in, now_us) };
     }
 
     // A renewal has no version of its own. It has changed the TTL of a version that readers get (`shown`), and that
-    // was written no later than the renewal (`follows`). Any other write finds its version by its write id.
+    // was written no later than the renewal (`is_not_before`). Any other write finds its version by its write id.
     let version = if change.renews() {
-        row.shown(now_us, change.conflict).find(|version| earlier.follows(version))
+        row.shown(now_us, change.conflict).find(|version| earlier.is_not_before(version))
     } else {
         row.siblings.iter().find(|version| version.metadata.write_id == earlier.id)
     };
-    of_version(row, change, version.unwrap_or(&stand_in), now_us)
+    for_version(row, change, version.unwrap_or(&stand_in), now_us)
 }
 
 /// The context for the retry of a write that stores several versions.
@@ -71,7 +71,7 @@ fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalCon
 }
 
 /// The response to a retry or a renewal, which reports the dot and the times of `version`.
-pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_us: u64) -> Updated {
+pub(super) fn for_version(row: &Object, change: &Change, version: &Sibling, now_us: u64) -> Updated {
     // The versions that the first attempt replaced are gone. Of the concurrent versions the client has seen only
     // those in its context.
     let seen = change.context.clone().unwrap_or_default();

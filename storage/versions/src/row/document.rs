@@ -91,7 +91,7 @@ pub(super) fn write(
         gone: &stable.gone,
         // Whether a retry could be applied by a replica that this node cannot reach. That takes an `Idempotency-Key`,
         // and a replica that is missing writes, as a hint on this node shows.
-        is_apart: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
+        has_lagging_replica: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
     };
     let footing = ReplicaAssumptions {
         // From cluster version 8 on, an edit whose context is too vague for a correct merge is refused.
@@ -106,7 +106,7 @@ pub(super) fn write(
 
     if let Some(mut history) = history {
         // In spite of its name, `is_retried` here marks a receipt whose request may yet be retried elsewhere.
-        let is_retried = author.is_apart && may_have_duplicate(&receipt, change, &history.receipts);
+        let is_retried = author.has_lagging_replica && may_have_duplicate(&receipt, change, &history.receipts);
         history.record(change, Receipt { is_retried, ..receipt });
         row.set_receipts(&history.receipts);
     }
@@ -136,8 +136,8 @@ pub(super) fn write_all(row: &mut Object, change: &Change, facts: &WriteFacts<'_
     let own_version = Change { further_versions: None, ..change.clone() };
 
     let mut written: Option<Updated> = None;
-    // `writes_beside` yields each further version as a `Change` of its own.
-    for version in change.writes_beside().chain([own_version]) {
+    // `further_writes` yields each further version as a `Change` of its own.
+    for version in change.further_writes().chain([own_version]) {
         // The first version is a blind write, which replaces everything. The others have an empty context, so they
         // replace nothing.
         let context = if written.is_none() { None } else { Some(CausalContext::default()) };

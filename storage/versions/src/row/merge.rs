@@ -72,7 +72,7 @@ pub enum MergedRow {
     /// The row already had all of it.
     Unchanged {
         /// The values in the row that the incoming write has not seen, for its coordinator
-        /// ([`Object::concurrent_with`]).
+        /// ([`Object::unseen_by_write`]).
         concurrent: ConcurrentDots,
     },
     /// The incoming object takes the place of the row.
@@ -119,7 +119,7 @@ pub fn merge(
 
     // A row that was trimmed has changed, even if the incoming object brings nothing new.
     if !trimmed.row && held.dominates(&incoming) {
-        return Ok(MergedRow::Unchanged { concurrent: held.concurrent_with(&incoming) });
+        return Ok(MergedRow::Unchanged { concurrent: held.unseen_by_write(&incoming) });
     }
     if replaces(&incoming, &held, base) {
         return Ok(MergedRow::Replaced { row: incoming, is_as_sent });
@@ -127,7 +127,7 @@ pub fn merge(
 
     held.merge(incoming.clone());
     debug_assert!(held.generation > incoming.generation || held.context.covers(&incoming.context));
-    let concurrent = held.concurrent_with(&incoming);
+    let concurrent = held.unseen_by_write(&incoming);
     Ok(MergedRow::Joined { row: held, concurrent })
 }
 

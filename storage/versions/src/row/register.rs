@@ -209,7 +209,7 @@ pub fn evaluate<'a>(
     };
 
     if let Some(earlier) = earlier {
-        if has_only_id_of(current, operation, &earlier) {
+        if is_id_collision(current, operation, &earlier) {
             return Err(Refusal::IdempotencyKeyReused);
         }
         return Ok(replay(current, change, earlier, attempted_after, history, facts));
@@ -243,7 +243,7 @@ fn replay(
     // A renewal responds with the name of the version that it renewed. That is the present version, unless the present
     // version is newer than the receipt.
     let dot = match current.register() {
-        Some(version) if change.renews() && earlier.follows(version) => version.name(),
+        Some(version) if change.renews() && earlier.is_not_before(version) => version.name(),
         _ => earlier.dot,
     };
     let outcome = if is_of_earlier_request(&earlier, change, attempted_after) {
@@ -357,7 +357,7 @@ fn find_earlier_attempt(
     }
 
     // The same danger for a client's retry: its first attempt may be so old that the receipt is gone.
-    if history.may_lack_retry(change, facts) {
+    if history.may_have_forgotten_retry(change, facts) {
         return Err(Refusal::OutcomeForgotten);
     }
     Ok(None)
@@ -374,11 +374,11 @@ fn is_of_earlier_request(earlier: &Receipt, change: &Change, attempted_after: Op
 
 /// Whether this write is a different request that merely has the id of the receipt `earlier`. An id holds only a short
 /// hash of the content, so the content is compared if the register still has the receipt's version.
-fn has_only_id_of(current: &Object, operation: &Operation, earlier: &Receipt) -> bool {
+fn is_id_collision(current: &Object, operation: &Operation, earlier: &Receipt) -> bool {
     // An addition stores its sum, which does not tell what was sent.
     let Operation::Write(change) = operation else { return false };
     let written = current.register().filter(|version| version.name() == earlier.dot);
-    written.is_some_and(|version| retry::has_only_id_of(change, version))
+    written.is_some_and(|version| retry::differs_in_content(change, version))
 }
 
 /// Whether the write's condition holds, and its client has seen the present version if it has sent a context.

@@ -41,7 +41,7 @@ mod progress;
 
 use rondo_simulation::{mutant, reached};
 
-pub(super) use content::{has_only_id_of, under_stored_id, would_write};
+pub(super) use content::{differs_in_content, under_stored_id, would_write};
 pub(super) use progress::renews_again;
 use progress::{RequestProgress, progress};
 
@@ -145,7 +145,7 @@ impl RequestHistory {
         // 1. Bob's request 7 waits in a frozen node, and his retry succeeds elsewhere.
         // 2. Bob goes on to request 20, and the receipt of request 7 is dropped.
         // 3. The frozen node wakes, and request 7 would undo the later ones.
-        if series.is_some_and(|series| self.receipts.has_passed(series)) {
+        if series.is_some_and(|series| self.receipts.has_later_in_series(series)) {
             reached("refused late attempts");
             return Err(Refusal::OutcomeForgotten);
         }
@@ -262,7 +262,7 @@ impl RequestHistory {
     /// 2. She gives up, and retries through another node. The retry is applied.
     /// 3. The row forgets the receipt of the retry.
     /// 4. The first attempt gets its turn. It is not marked as a retry, and would be applied too.
-    pub(super) fn may_lack_retry(&self, change: &Change, facts: &WriteFacts<'_>) -> bool {
+    pub(super) fn may_have_forgotten_retry(&self, change: &Change, facts: &WriteFacts<'_>) -> bool {
         let id = change.metadata.write_id;
         let asked_us = change.attempt.asked_us;
         if asked_us == 0 || !Metadata::is_chosen_by_client(id) {
@@ -287,7 +287,7 @@ impl RequestHistory {
         if is_repeated && self.may_have_forgotten(change.metadata.write_id, since_us, facts) {
             return false;
         }
-        !self.may_lack_retry(change, facts)
+        !self.may_have_forgotten_retry(change, facts)
     }
 
     /// Records that the write was applied under this dot. `sum` is the result of an addition.
@@ -387,7 +387,7 @@ impl RequestHistory {
         };
 
         // The version with this id has another content, so it belongs to another request.
-        if row.written_as(earlier.id).is_some_and(|version| has_only_id_of(change, version)) {
+        if row.written_as(earlier.id).is_some_and(|version| differs_in_content(change, version)) {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
@@ -409,7 +409,7 @@ impl RequestHistory {
         }
 
         row.set_receipts(&self.receipts);
-        Ok(Some(answer::of_receipt(row, change, &earlier, self.now_us)))
+        Ok(Some(answer::for_retry(row, change, &earlier, self.now_us)))
     }
 
     /// Whether the client has sent a different increment under the same `Idempotency-Key`. Other writes detect such

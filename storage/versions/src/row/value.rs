@@ -68,7 +68,7 @@ pub(super) fn write(
     if change.renews() {
         let renewed = renew(row, change, dot, expires_us, facts);
         leave_receipt(row, change, dot, &mut history);
-        return Ok(answer::of_version(row, change, &renewed, now_us));
+        return Ok(answer::for_version(row, change, &renewed, now_us));
     }
 
     let size_before = SizeBeforeWrite::measure(row, change, facts);
@@ -127,7 +127,7 @@ fn write_beside(
     let lowest_counter = last.counter - count_beside(change) as u64;
 
     let mut versions = Vec::new();
-    for (write, counter) in change.writes_beside().zip(lowest_counter..) {
+    for (write, counter) in change.further_writes().zip(lowest_counter..) {
         let dot = Dot { counter, ..last };
         let expires_us = facts.expires_us(write.expiration());
         if let Some(history) = history {

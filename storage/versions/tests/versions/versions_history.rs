@@ -269,7 +269,7 @@ fn what_a_concurrent_value_had_replaced_stays_gone() {
     let mut deleted = Object::default();
     deleted.update(&CausalContext::default(), Sibling { dot: dot(2, 20), value: None, metadata: Metadata::default() });
     object.merge(deleted.clone());
-    deleted.cover(&object.concurrent_with(&deleted).unwrap().dots);
+    deleted.cover(&object.unseen_by_write(&deleted).unwrap().dots);
     deleted.merge(late);
     assert_eq!(deleted.dots().collect::<Vec<_>>(), [dot(2, 20)]);
 }

@@ -208,7 +208,7 @@ impl World {
             Change::Remove(id) => self.nodes[self.index_of(*id)].process.is_some(),
             _ => false,
         };
-        if self.topology().shows(&change) || has_returned || attempts == ATTEMPTS_MAX {
+        if self.topology().is_carried_out(&change) || has_returned || attempts == ATTEMPTS_MAX {
             return;
         }
         if let (Change::Remove(lost), Err(ChangeRefused::TooFewMembers { .. })) =

@@ -69,7 +69,7 @@ impl World {
     fn recover(&mut self, lost: BTreeSet<NodeId>, have_namesakes: bool) {
         self.requested_until = self.now + 2 * RETRY_AFTER;
         let left: BTreeSet<_> =
-            lost.iter().copied().filter(|&id| !self.topology().shows(&Change::Remove(id))).collect();
+            lost.iter().copied().filter(|&id| !self.topology().is_carried_out(&Change::Remove(id))).collect();
         if left.is_empty() {
             self.accept_losses();
             let waiting = lost.into_iter().filter(|_| !have_namesakes);

@@ -74,7 +74,7 @@ impl World {
         let have_joined = |world: &Self| world.topology().members().len() == usize::from(2 * PLACES);
         assert!(self.run_until(PATIENCE, have_joined).await, "the nodes of the new region do not join");
         let is_done = |world: &Self| {
-            let n = world.topology().resized(Topology::DEFAULTS).map(|n| n.after);
+            let n = world.topology().own_resize_entry(Topology::DEFAULTS).map(|n| n.after);
             n == Some(factor(2 * PLACES)) && world.topology().places().total() == usize::from(2 * PLACES)
         };
         self.insist("POST", "/v1/admin/spread", json!({}), is_done).await;

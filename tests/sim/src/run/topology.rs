@@ -21,7 +21,8 @@ impl World {
     pub(crate) fn note_topology(&mut self, node: usize, topology: &Topology) {
         if let Some(before) = self.decided.values().next_back().filter(|last| topology.epoch() > last.epoch()).cloned()
         {
-            for (_, n) in topology.resized_buckets().filter(|(name, n)| n.changes() && before.resized(name) != Some(*n))
+            for (_, n) in
+                topology.resized_buckets().filter(|(name, n)| n.changes() && before.own_resize_entry(name) != Some(*n))
             {
                 self.history.count(if n.after < n.before { "resizes down" } else { "resizes up" });
             }

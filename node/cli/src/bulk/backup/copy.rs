@@ -49,7 +49,7 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         cluster: cluster.cluster_id,
         partitions: u16::try_from(cluster.partitions.total).unwrap_or(u16::MAX),
         // With *surveys*, the cluster can tell which partitions are unchanged, so a backup can leave them out.
-        has_surveys: cluster.upgrade.is_some_and(|upgrade| upgrade.cluster_version >= SURVEYS_SINCE),
+        supports_surveys: cluster.upgrade.is_some_and(|upgrade| upgrade.cluster_version >= SURVEYS_SINCE),
         // `live` counts the keys and bytes that are neither deleted nor expired.
         size: if buckets.incomplete { None } else { Some(buckets.live()) },
         takes_over: args.take_over,
@@ -164,7 +164,7 @@ async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manife
     };
 
     // The results of the checks are saved even if pruning has failed.
-    if let Err(error) = verifier.remember().await {
+    if let Err(error) = verifier.save_ledger().await {
         say(&format!("the next backup will have to repeat the checks that this backup made: {error}"));
     }
 
@@ -178,7 +178,7 @@ async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manife
 /// Prints what the stored backup lacks and whether it is *consistent*, that is, has no half of a transaction. Also
 /// chooses the exit code.
 fn check_gaps_and_consistency(args: &BackupArgs, manifest: &Manifest) -> Result<(), Failure> {
-    if let Some(sentence) = manifest.of_transactions() {
+    if let Some(sentence) = manifest.transactions_sentence() {
         say(&sentence);
     }
 

@@ -50,7 +50,7 @@ impl LastBackup {
 
 /// Reports a complete backup to the cluster.
 pub(super) async fn report_backup(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
-    let request = admin_request("backup", &json!(manifest.note(target)));
+    let request = admin_request("backup", &json!(manifest.to_finished_backup(target)));
     call(endpoints, request, ATTEMPT_TIMEOUT).await?.successful()?;
 
     if manifest.may_split_transactions() {

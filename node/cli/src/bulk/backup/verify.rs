@@ -113,7 +113,7 @@ fn print_warnings(manifest: &Manifest) {
     }
 
     if manifest.may_split_transactions()
-        && let Some(sentence) = manifest.of_transactions()
+        && let Some(sentence) = manifest.transactions_sentence()
     {
         say(&sentence);
     }

@@ -37,7 +37,7 @@ pub(super) fn advise(sample: &Sample, given: &ReadOptions) -> Option<String> {
     let mut search = Search { sample, given, bytes_read: 0 };
 
     // The given flags work on the sample, so the cause is something that the sample does not show.
-    if search.attempt(given).is_some() {
+    if search.try_flags(given).is_some() {
         return None;
     }
 
@@ -47,7 +47,7 @@ pub(super) fn advise(sample: &Sample, given: &ReadOptions) -> Option<String> {
     }
 
     for options in search.candidates() {
-        if let Some(advice) = search.attempt(&options)
+        if let Some(advice) = search.try_flags(&options)
             && !search.hides_empty_key(&options)
         {
             return Some(advice);
@@ -77,7 +77,7 @@ struct FirstRecord {
 
 impl Search<'_> {
     /// Reads the sample with these options. Returns the advice to use them, if there are records and all are valid.
-    fn attempt(&mut self, options: &ReadOptions) -> Option<String> {
+    fn try_flags(&mut self, options: &ReadOptions) -> Option<String> {
         if self.bytes_read > SEARCH_BYTES_MAX {
             return None;
         }

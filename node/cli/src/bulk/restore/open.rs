@@ -29,8 +29,8 @@ pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(Bac
         Err(error) if readable_chain.is_empty() => return Err(error.into()),
         Err(error) if !args.skip_damaged => return Err(damage_failure(&[error.to_string()])),
         checked => {
-            // The chain is intact, or `--skip-damaged` is set. `note` records damage, and passes other errors on.
-            damage.note(checked)?;
+            // The chain is intact, or `--skip-damaged` is set. `record_if_damage` records damage, and passes other errors on.
+            damage.record_if_damage(checked)?;
         }
     }
 
@@ -113,7 +113,7 @@ fn warn_about_recovery(catalogue: &StoredBackups, name: &BackupName) {
 
 /// Says whether the backup contains each transaction in full, if the cluster had seen any.
 fn report_consistency(catalogue: &StoredBackups, name: &BackupName, manifest: &Manifest) {
-    let Some(sentence) = manifest.of_transactions() else { return };
+    let Some(sentence) = manifest.transactions_sentence() else { return };
 
     let mut advice = String::new();
     if manifest.may_split_transactions()

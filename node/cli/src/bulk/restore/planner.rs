@@ -151,7 +151,7 @@ impl<'a> BucketPlanner<'a> {
         } else if has_clients {
             // Such a restore keeps what was written after the backup, so it keeps later changes of the properties too.
             // Unlike `keep_unchanged`, this puts back any limits that an interrupted restore has left lifted.
-            bucket.properties.keep_own();
+            bucket.properties.keep_with_limits_restored();
         }
 
         // Limits are lifted only in a bucket without clients. In one with clients, they may be holding a faulty client

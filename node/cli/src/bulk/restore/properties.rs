@@ -79,7 +79,7 @@ impl Properties {
     }
 
     /// Leaves the bucket's properties as they are, but puts back limits that an interrupted restore has lifted.
-    pub(super) fn keep_own(&mut self) {
+    pub(super) fn keep_with_limits_restored(&mut self) {
         self.during = self.before.clone();
         self.after = without_lifted_limits(&self.before, &self.saved);
     }
@@ -265,7 +265,7 @@ mod tests {
                 let [left, expected] = [&left, &saved].map(|it| it.changed(meanwhile.as_object().unwrap()).unwrap());
                 let mut next = Properties::choose(saved.clone(), left.clone(), &defaults);
                 assert_eq!((&next.during, next.at_the_end(&left)), (&left, expected.clone()));
-                next.keep_own();
+                next.keep_with_limits_restored();
                 assert_eq!(left.changed(&difference(&next.during, &next.after)).unwrap(), expected);
             }
         }

@@ -141,7 +141,7 @@ pub(super) fn result(args: &RestoreArgs, plan: &Plan, result: RestoreResult) -> 
     let lacks_keys = !written.is_complete() || plan.has_failed_bucket();
     // Whether the restored keys contain each transaction in full. If the plan expected that but keys are lacking, this
     // call also prints a warning.
-    let consistency = transactions::final_consistency(plan.transactions, lacks_keys);
+    let consistency = transactions::recheck_consistency_and_warn(plan.transactions, lacks_keys);
     let printed = match args.target.output {
         Output::Table => print(&result_text(args, plan, &result)),
         Output::Json => print_json(&result_json(plan, &result, consistency)),

@@ -36,8 +36,8 @@ impl TokenPlan {
         endpoints: &[Endpoint],
         damage: &mut Damage,
     ) -> Result<Self, Failure> {
-        // `note` returns `None` if the file is damaged. The inner `Option` is `None` if the backup has no such file.
-        let Some(saved) = damage.note(backup.tokens().await)? else {
+        // `record_if_damage` returns `None` if the file is damaged. The inner `Option` is `None` if the backup has no such file.
+        let Some(saved) = damage.record_if_damage(backup.tokens().await)? else {
             return Ok(Self { is_damaged: true, ..Self::default() });
         };
         let saved = saved.ok_or_else(|| release_too_old("the backup"))?;

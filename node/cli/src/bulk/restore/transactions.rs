@@ -5,7 +5,7 @@
 //! is `Transactions::Whole` only if the saved data is consistent and all of it is restored. Otherwise it is
 //! `MaybeSplit`, or `None` if transactions play no part.
 //!
-//! `predict_consistency` runs before any key is written, and `final_consistency` at the end. Only linearizable buckets,
+//! `predict_consistency` runs before any key is written, and `recheck_consistency_and_warn` at the end. Only linearizable buckets,
 //! whose keys are called *registers*, take part in transactions. The saved keys come from a backup or from the disks of
 //! removed members (`Origin`), and the `Selection` is the part of them that the flags ask for.
 
@@ -91,7 +91,7 @@ fn cause_of_split(selection: &Selection, plan: &Plan) -> Option<String> {
 
 /// Returns the consistency at the end of a restore. If `Whole` was predicted but some keys could not be written, this
 /// prints a warning and returns `MaybeSplit`.
-pub(super) fn final_consistency(predicted: Option<Transactions>, lacks_keys: bool) -> Option<Transactions> {
+pub(super) fn recheck_consistency_and_warn(predicted: Option<Transactions>, lacks_keys: bool) -> Option<Transactions> {
     if predicted == Some(Transactions::Whole) && lacks_keys {
         warn("not all keys were written");
         return Some(Transactions::MaybeSplit);

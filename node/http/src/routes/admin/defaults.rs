@@ -55,7 +55,7 @@ pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> Handle
 pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let (Command { body: NoFields {}, is_plan, by }, space) = Command::read_move(state, parts, incoming, "{}").await?;
 
-    let places = state.view()?.topology().places_everywhere();
+    let places = state.view()?.topology().propose_slots_everywhere();
     if places.iter().len() < 2 {
         let detail = "the cluster has no second region: start that region's nodes with `--region NAME` first";
         return Err(Problem::new(Kind::ChangeRefused, detail));
@@ -133,7 +133,7 @@ async fn describe_change(
     let service = state.service();
     let usage = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
     // The current defaults, as an operator has chosen them.
-    let before = service.buckets().chosen();
+    let before = service.buckets().current_defaults();
 
     let buckets = usage.buckets.iter().map(|(name, usage)| (name.as_str(), service.bucket(name), usage.bytes));
     let effects = Effects { topology: view.topology(), before: &before, after, places };
@@ -159,7 +159,7 @@ fn check_places(view: &View, places: &ReplicaSlots) -> Result<(), Problem> {
     }
 
     let down = down_members(view).map(|member| member.id).collect();
-    topology.check_reach(places, &down).map_err(|error| change_problem(&error.into(), topology))
+    topology.check_needed_members_up(places, &down).map_err(|error| change_problem(&error.into(), topology))
 }
 
 /// Waits until the topology shows the resize to `n`, or shows other moves, after which the resize begins at once.

@@ -130,7 +130,7 @@ fn losses(
                 without_survivor: partitions.without_survivor,
                 linearizable: bucket.is_linearizable(),
                 // Whether the bucket will refuse requests until it is restored, or an operator accepts the loss.
-                closes: bucket.is_lost(after),
+                closes: bucket.is_blocked_by_loss(after),
             });
         }
     }

@@ -265,7 +265,7 @@ async fn delete(
 ) -> Result<bool, Problem> {
     retried(|| async {
         // At a rate limit of the bucket or the access token, this waits instead of failing.
-        let request = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
+        let request = ObjectRequest::for_bulk_request(&state, &client, key.clone(), options).await?;
         let _admitted = state.admit(Class::Request, &client)?;
 
         let removal = Write::new(&state, &request, Operation::Delete, None)?;

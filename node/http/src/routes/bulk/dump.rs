@@ -120,9 +120,9 @@ pub(crate) async fn send(
         let has_large_siblings = ExpectedSiblings::of_versions(item.siblings, item.bytes as usize).is_some();
         let memory = sender.make_room(state, listing, bytes).await?;
 
-        // `is_settled` is set for a client that follows the change feed. It needs values that cannot be lost with one
+        // `waits_for_repairs` is set for a client that follows the change feed. It needs values that cannot be lost with one
         // replica, so ignore the page's copy, and do a read that waits for its read repairs.
-        let envelope = if listing.options.is_settled { None } else { page.envelopes.get(&item.key).cloned() };
+        let envelope = if listing.options.waits_for_repairs { None } else { page.envelopes.get(&item.key).cloned() };
         let key = Key::new(&listing.bucket, &item.key).map_err(|error| StopReason::Failed(path::refused(error)))?;
 
         let reading = line_of(
@@ -274,7 +274,7 @@ async fn admit_listed(
     options: RequestOptions,
     object: Object,
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
-    let request = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+    let request = ObjectRequest::for_bulk_request(state, client, key.clone(), options).await?;
     let now_us = state.service().wall_us();
 
     // The page does not tell how many replicas have reported the object. `acks: 0` makes `withhold_expired` assume that
@@ -350,7 +350,7 @@ async fn fetch_once(
     reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
-    let mut request = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+    let mut request = ObjectRequest::for_bulk_request(state, client, key.clone(), options).await?;
     let _admitted = state.admit(Class::Request, client)?;
     let mut timing = RequestTiming::of(trace);
 

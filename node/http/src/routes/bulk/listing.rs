@@ -167,7 +167,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
         response
     } else {
         // A query in a linearizable bucket can lose keys that turn out not to match. Later keys take their place.
-        let page = listing.refilled(state, first).await;
+        let page = listing.topped_up(state, first).await;
         listing.page_response(&page, skipped)
     };
 
@@ -185,7 +185,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
 /// responded, and only the listing of a group has it.
 pub(crate) fn add_votes(headers: &mut HeaderMap, votes: Option<ListVotes>) {
     let is_sloppy = votes.is_some_and(|votes| votes.sloppy);
-    headers.insert(objects::QUORUM, objects::kind(is_sloppy));
+    headers.insert(objects::QUORUM, objects::quorum_kind_header(is_sloppy));
 
     if let Some(votes) = votes {
         headers.insert(objects::ACKS, objects::acks(votes.acks, votes.n));

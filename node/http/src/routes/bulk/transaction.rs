@@ -188,7 +188,7 @@ fn protocol_request(
     // each line's key and content. So a retry gets the same id, but the same header with other lines does not.
     let write_name = first.and_then(|first| first.idempotency_key).map(|key| {
         let content = Bytes::from_iter(lines.iter().flat_map(CheckedLine::digest));
-        key.of(Some(&content), &Metadata::default()).of_kind(KIND_OF_WRITE)
+        key.write_name_for(Some(&content), &Metadata::default()).of_kind(KIND_OF_WRITE)
     });
 
     // `attempt` tells the replicas whether this is a retry, and when the first attempt was sent.
@@ -246,7 +246,7 @@ async fn carry_out(
 async fn render_writes(lines: &[CheckedLine], writes: Vec<Option<WriteAnswer>>, mut results: Results) -> Vec<u8> {
     for (line, written) in lines.iter().zip(writes) {
         let reply = match (line.kind.write_kind(), written) {
-            (Some(kind), Some(written)) => write::of_line(&line.request, kind, written),
+            (Some(kind), Some(written)) => write::reply_to_transaction_write(&line.request, kind, written),
             // A `check` line has nothing to report.
             _ => Reply::default(),
         };
@@ -267,7 +267,7 @@ async fn render_reads(
 ) -> Vec<u8> {
     for (line, read) in lines.iter().zip(reads) {
         let name = line.name();
-        let text = match get::of_line(state, &line.request, read, now_us).await {
+        let text = match get::reply_to_transaction_read(state, &line.request, read, now_us).await {
             Ok(reply) => result::succeeded(Some(&name), reply).await,
             Err(problem) => {
                 let (_status, text) = result::failed(Some(&name), absent_etag.add_to(problem), request_id);

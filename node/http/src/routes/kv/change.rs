@@ -236,8 +236,8 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
 
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
-        let noted = Box::pin(note_retry(state, &mut request, context, timing)).await;
-        // `note_retry` reads a majority, whatever W is. If it fails for lack of one, the error blames `repeats`.
+        let noted = Box::pin(check_repeated_increment(state, &mut request, context, timing)).await;
+        // `check_repeated_increment` reads a majority, whatever W is. If it fails for lack of one, the error blames `repeats`.
         noted.map_err(|problem| MajorityReason::Retry.explain(state, &request, problem))?;
     }
 
@@ -356,7 +356,7 @@ async fn refuse_body(state: &HttpState, request: &ObjectRequest, incoming: &mut 
 ///
 /// The context tells from when on receipts matter. If the key may have discarded any since then, the retry is refused.
 /// This function checks that for a document. For a register, it leaves the context in the request for the leader.
-async fn note_retry(
+async fn check_repeated_increment(
     state: &HttpState,
     request: &mut ObjectRequest,
     context: &str,

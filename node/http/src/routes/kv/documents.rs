@@ -17,7 +17,7 @@ use rondo_storage::versions::{ETag, Object, Sibling, document};
 
 use crate::problem::{Kind, Problem};
 use crate::routes::kv::get;
-use crate::routes::kv::objects::{CONTEXT, DocumentOptions, JSON, ObjectRequest, header_text, quoted};
+use crate::routes::kv::objects::{CONTEXT, DocumentOptions, JSON, ObjectRequest, etag_header, header_text};
 use crate::routes::kv::siblings::push;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -62,7 +62,7 @@ fn no_such_field(token: String, etag: Option<ETag>) -> Problem {
     let problem = problem.header(CONTEXT, header_text(token));
 
     let Some(etag) = etag else { return problem };
-    let (name, value) = quoted(etag.as_str());
+    let (name, value) = etag_header(etag.as_str());
     problem.header(name, value)
 }
 

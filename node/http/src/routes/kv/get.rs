@@ -256,7 +256,7 @@ fn with_last_write(reply: Result<Reply, Problem>, request: &ObjectRequest, objec
 }
 
 /// The reply to a transaction's line that has read a register at the time `now_us`.
-pub(crate) async fn of_line(
+pub(crate) async fn reply_to_transaction_read(
     state: &HttpState,
     request: &ObjectRequest,
     mut read: ReadAnswer,
@@ -324,7 +324,7 @@ async fn fetch_within(
     let mut read = if request.bucket.is_linearizable() {
         // Boxed, so that the future of every other read stays small.
         Box::pin(registers::read(state, request, timing)).await
-    } else if request.options.is_settled {
+    } else if request.options.waits_for_repairs {
         // A read for a client of the change feed returns only once R replicas have stored its result.
         Box::pin(state.service().read_settled(read_request(state, request))).await
     } else {

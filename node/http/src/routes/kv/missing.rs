@@ -10,7 +10,7 @@ use rondo_api::ABSENT_ETAG;
 use rondo_ring::Compatibility;
 
 use crate::problem::{Kind, Problem};
-use crate::routes::kv::objects::quoted;
+use crate::routes::kv::objects::etag_header;
 use crate::state::HttpState;
 
 /// How the `User-Agent` of the Rust library and the command line begins in the releases up to 0.4.
@@ -37,7 +37,7 @@ impl AbsentETag {
             return problem;
         }
 
-        let (name, value) = quoted(ABSENT_ETAG);
+        let (name, value) = etag_header(ABSENT_ETAG);
         problem.header(name, value)
     }
 }

@@ -54,7 +54,7 @@ fn push_headers(out: &mut Vec<u8>, sibling: &Sibling) {
     let mut headers = HeaderMap::with_capacity(8);
     describe(&mut headers, sibling);
     if let Some(etag) = ETag::of([sibling.name()]) {
-        headers.extend([objects::quoted(etag.as_str())]);
+        headers.extend([objects::etag_header(etag.as_str())]);
     }
 
     for (name, value) in &headers {

@@ -92,7 +92,7 @@ impl ObjectRequest {
     ///
     /// If the access token or the bucket is at its rate limit, this waits instead of refusing. The operation's timeout
     /// begins after the wait.
-    pub(crate) async fn of_many(
+    pub(crate) async fn for_bulk_request(
         state: &HttpState,
         client: &Client,
         key: Key,
@@ -225,12 +225,12 @@ pub(crate) fn acks(acks: u8, n: u8) -> HeaderValue {
 }
 
 /// The value of `Rondo-Quorum`.
-pub(crate) fn kind(sloppy: bool) -> HeaderValue {
+pub(crate) fn quorum_kind_header(sloppy: bool) -> HeaderValue {
     if sloppy { const { HeaderValue::from_static("sloppy") } } else { const { HeaderValue::from_static("strict") } }
 }
 
 /// The `ETag` header, with quotes around the value.
-pub(crate) fn quoted(etag: &str) -> (HeaderName, HeaderValue) {
+pub(crate) fn etag_header(etag: &str) -> (HeaderName, HeaderValue) {
     let mut text = String::with_capacity(etag.len() + 2);
     text.push('"');
     text.push_str(etag);
@@ -251,6 +251,6 @@ mod tests {
 
     #[test]
     fn an_etag_is_quoted() {
-        assert_eq!(quoted("a-1"), (ETAG, HeaderValue::from_static("\"a-1\"")));
+        assert_eq!(etag_header("a-1"), (ETAG, HeaderValue::from_static("\"a-1\"")));
     }
 }

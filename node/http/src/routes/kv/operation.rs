@@ -148,7 +148,7 @@ impl<'a> Write<'a> {
     ) -> Result<Self, Problem> {
         // `condition` is on the ETag. If the request has conditions on JSON fields instead, those are used. It cannot
         // have both kinds.
-        let condition = field_conditions::or(request, condition)?;
+        let condition = field_conditions::combined_condition(request, condition)?;
         let Effect { kind, content, edit } = effect_of(state, request, operation, action)?;
 
         let edit = edit.map(|edit| {
@@ -187,23 +187,23 @@ impl<'a> Write<'a> {
 
         // These numbers must not change, because receipts on disk depend on them.
         let kind = match self.kind {
-            WriteKind::Renew => return Some(key.of_renewal()),
+            WriteKind::Renew => return Some(key.renewal_write_name()),
             WriteKind::Put => 0,
             WriteKind::Patch => 1,
             WriteKind::Add(..) => 2,
             WriteKind::Delete => 3,
         };
-        Some(key.of(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
+        Some(key.write_name_for(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
     }
 
     /// Makes this put replace all versions of the key, and store `versions` as [siblings](Change::further_versions) of
     /// its own. This is how one batch line stores several siblings at once.
-    pub(crate) fn with_beside(mut self, versions: Box<[Change]>) -> Self {
+    pub(crate) fn with_further_versions(mut self, versions: Box<[Change]>) -> Self {
         self.change.further_versions = Some(versions);
         self
     }
 
-    /// Turns this put into a sibling that another put can store through [`with_beside`](Self::with_beside).
+    /// Turns this put into a sibling that another put can store through [`with_further_versions`](Self::with_further_versions).
     ///
     /// It is not sent as a write of its own, so it gets its write id and fingerprint here: from its name, or a new id
     /// if it has no `Idempotency-Key`.

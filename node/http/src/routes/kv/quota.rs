@@ -5,7 +5,7 @@
 //!
 //! Two kinds of write to a full bucket need a read first:
 //!
-//! - A PUT that replaces a linearizable key's value with one that is no larger is allowed after all ([`excuse`]).
+//! - A PUT that replaces a linearizable key's value with one that is no larger is allowed after all ([`excuse_non_growing_put`]).
 //! - A delete is always allowed. But if its key does not exist, its tombstone would be a new row, so the delete
 //!   succeeds without storing anything ([`may_add_tombstone`] and [`read_absence`]).
 
@@ -55,7 +55,7 @@ pub(crate) fn check(state: &HttpState, write: &Write<'_>) -> Result<(), Problem>
 
 /// Allows a write that [`check`] has refused, if it replaces a known version of a register with a value that is no
 /// larger. Clients renew their locks like this. For any other write, returns the `refusal`.
-pub(super) async fn excuse(
+pub(super) async fn excuse_non_growing_put(
     state: &HttpState,
     write: &Write<'_>,
     refusal: Problem,

@@ -98,7 +98,7 @@ pub(super) fn with_client_context(mut write: WriteAnswer, kind: WriteKind) -> Wr
 }
 
 /// Completes the context of a failed condition: if the key has no ETag, the client has seen that there is no value.
-pub(crate) fn refusal(mut failure: Failure) -> Failure {
+pub(crate) fn complete_failure_context(mut failure: Failure) -> Failure {
     if let Failure::ConditionFailed { etag: None, context, .. } = &mut failure {
         context.insert(NO_VALUE);
     }
@@ -148,5 +148,5 @@ async fn carry_out(
 
     timing.add_steps(steps);
     timing.quorum = Some(request.elapsed(state).saturating_sub(before));
-    result.map_err(refusal)
+    result.map_err(complete_failure_context)
 }

@@ -16,7 +16,7 @@ use crate::request::representation_headers::{add_times, confine, describe};
 use crate::request::restoring::WRITTEN;
 use crate::routes::kv::documents::CONFLICTS;
 use crate::routes::kv::objects::{
-    self, ACKS, CONTEXT, EXPIRES, HINTED, IDEMPOTENCY_REPLAYED, QUORUM, SIBLINGS, header_text, quoted,
+    self, ACKS, CONTEXT, EXPIRES, HINTED, IDEMPOTENCY_REPLAYED, QUORUM, SIBLINGS, etag_header, header_text,
 };
 use crate::routes::kv::siblings;
 
@@ -94,7 +94,7 @@ impl Reply {
             acks.add_to(&mut headers);
         }
         if let Some(etag) = self.etag {
-            let (name, value) = quoted(etag.as_str());
+            let (name, value) = etag_header(etag.as_str());
             headers.insert(name, value);
         }
         if let Some(token) = self.context {
@@ -159,7 +159,7 @@ impl Payload {
 impl Acks {
     fn add_to(self, headers: &mut HeaderMap) {
         headers.insert(ACKS, objects::acks(self.count, self.n));
-        headers.insert(QUORUM, objects::kind(self.sloppy));
+        headers.insert(QUORUM, objects::quorum_kind_header(self.sloppy));
         if self.hinted > 0 {
             headers.insert(HINTED, u16::from(self.hinted).into());
         }

@@ -182,9 +182,9 @@ impl<'a> StateRequest<'a> {
         let lock_key = Key::new(key.bucket(), &format!("{name}{LOCK_SUFFIX}")).map_err(path::refused)?;
         let client = Client::of(&parts.extensions);
 
-        // `of_many` waits for the rate limits of both the bucket and the client. The client's limits have counted this
+        // `for_bulk_request` waits for the rate limits of both the bucket and the client. The client's limits have counted this
         // request already, so it passes an anonymous client, which has none.
-        let admitting = ObjectRequest::of_many(http, &Client::ANYONE, state_key, options);
+        let admitting = ObjectRequest::for_bulk_request(http, &Client::ANYONE, state_key, options);
         let Ok(admitted) = tokio::time::timeout(RATE_LIMIT_WAIT_MAX, admitting).await else {
             return Err(admission::over_limit(Reason::BucketRate, "the bucket", RATE_LIMIT_WAIT_MAX));
         };

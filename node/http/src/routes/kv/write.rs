@@ -168,9 +168,9 @@ pub(crate) async fn carry_out(
     }
 
     if let Err(refusal) = quota::check(state, &write) {
-        // The bucket is full. `excuse` returns the refusal, unless the write replaces a known version of a register
+        // The bucket is full. `excuse_non_growing_put` returns the refusal, unless the write replaces a known version of a register
         // with a value that is no larger, as when a lock is renewed.
-        Box::pin(quota::excuse(state, &write, refusal, timing)).await?;
+        Box::pin(quota::excuse_non_growing_put(state, &write, refusal, timing)).await?;
     }
 
     // A restore from a backup writes each key under a condition, and must not replace what an application writes
@@ -283,7 +283,7 @@ fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<Wri
         *attempt = Attempt { fingerprint, position, ..keyed };
     }
 
-    attempt.is_extra = request.has_spare_room && has_frugal_reads(state);
+    attempt.is_extra = request.has_spare_room && supports_extra_lines(state);
     // Tell the replicas that the client is restoring this bucket from a backup.
     attempt.is_restore =
         request.client.restores(request.key.bucket()) && cluster_supports(state, ClusterVersion::RESTORED_SIBLINGS);
@@ -291,7 +291,7 @@ fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<Wri
 
 /// Whether all replicas know the flag `is_extra`, with which they refuse a batch's extra line as busy rather than hold
 /// a large value in memory for it.
-pub(crate) fn has_frugal_reads(state: &HttpState) -> bool {
+pub(crate) fn supports_extra_lines(state: &HttpState) -> bool {
     cluster_supports(state, ClusterVersion::EXACT_BATCHES)
 }
 
@@ -390,7 +390,7 @@ fn deleted_nothing(request: &ObjectRequest, read: &ReadAnswer) -> Reply {
 }
 
 /// The reply to a transaction's line that has written a register.
-pub(crate) fn of_line(request: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Reply {
+pub(crate) fn reply_to_transaction_write(request: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Reply {
     let written = CompletedWrite::of(registers::with_client_context(answer, kind));
     reply(request, kind, written, &[])
 }

@@ -15,8 +15,8 @@ impl AntiEntropy {
     /// Sends the peer what it lacks in these partitions. Returns whether it now has everything that this node had
     /// there, among the keys that both store.
     pub(crate) async fn push(&self, view: &Arc<View>, peer: NodeId, partitions: Vec<PartitionId>) -> bool {
-        // `replication` is a number that changes whenever the N of any bucket does.
-        let own_configuration = (view.topology().epoch(), self.replication());
+        // `replication_hash` is a number that changes whenever the N of any bucket does.
+        let own_configuration = (view.topology().epoch(), self.replication_hash());
 
         let outcome = self.run_round(view, peer, move |pair| RepairRound::push(pair, partitions)).await;
         if !outcome.succeeded {

@@ -71,7 +71,7 @@ fn has_partition_only_in(view: &View, quorums: Quorums, regions: &[String]) -> b
 impl Backups {
     /// What a backup would lack if it began now. `None` in a cluster that has neither regions nor a lost bucket.
     ///
-    /// A [lost bucket](rondo_coordinator::Bucket::is_lost) is one that refuses requests, because a recovery of the
+    /// A [lost bucket](rondo_coordinator::Bucket::is_blocked_by_loss) is one that refuses requests, because a recovery of the
     /// cluster has given up most copies of some of its registers. It counts as missing. Otherwise backups of its
     /// remains would take the place of the older backups that have all its keys, and restoring the remains would reset
     /// its counters.
@@ -79,7 +79,7 @@ impl Backups {
         let mut gaps = self.gaps_of_regions(view);
 
         for (name, bucket) in self.parts.buckets.all() {
-            if !bucket.is_lost(view.topology()) {
+            if !bucket.is_blocked_by_loss(view.topology()) {
                 continue;
             }
 

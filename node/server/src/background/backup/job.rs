@@ -143,7 +143,7 @@ impl Backups {
         // The manifest describes the stored backup, including its `gaps`: what it lacks because regions were away.
         let manifest = copy(&source, &mut verifier, options).await?;
 
-        for sentence in manifest.of_transactions().iter() {
+        for sentence in manifest.transactions_sentence().iter() {
             tracing::info!("{sentence}");
         }
         if let Some(warning) = manifest.warning() {
@@ -157,7 +157,12 @@ impl Backups {
         // Record this backup as the last complete one. That clears the *findings*, the problems with stored backups
         // that the health check shows, so this backup's own finding is reported afterwards.
         let is_inconsistent = manifest.may_split_transactions();
-        self.store_if_newer(LastBackupRecord { backup: manifest.note(target.into()), by, is_inconsistent }).await;
+        self.store_if_newer(LastBackupRecord {
+            backup: manifest.to_finished_backup(target.into()),
+            by,
+            is_inconsistent,
+        })
+        .await;
         if let Some(finding) = source.finding.get() {
             self.report(finding).await;
         }
@@ -178,7 +183,7 @@ impl Backups {
         Ok(CopyOptions {
             cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
             partitions: self.view()?.partitions().get(),
-            has_surveys: has_surveys(&*self.view()?),
+            supports_surveys: has_surveys(&*self.view()?),
             size: self.estimate_size().await,
             encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
             ..CopyOptions::default()

@@ -125,7 +125,7 @@ impl Backups {
             return self.ask(node, &BackupRequest::LastWithConsistency(own), RESPONSE_LIMIT).await?;
         }
 
-        let request = BackupRequest::Last(own.map(LastBackupRecord::into_noted));
+        let request = BackupRequest::Last(own.map(LastBackupRecord::into_legacy));
         let response = self.ask::<Option<LegacyLastBackup>>(node, &request, RESPONSE_LIMIT).await?;
         response.map(LastBackupRecord::from)
     }
@@ -146,7 +146,7 @@ impl LastBackupRecord {
     }
 
     /// Converts to the older form, which cannot say that a backup is inconsistent.
-    pub(super) fn into_noted(self) -> LegacyLastBackup {
+    pub(super) fn into_legacy(self) -> LegacyLastBackup {
         (self.backup, self.by)
     }
 }

@@ -77,14 +77,14 @@ impl AntiEntropy {
 
     /// Merges these stable contexts into the store's. Returns whether they are on disk.
     ///
-    /// `replication` is the leader's value of [`replication`](Self::replication), a hash of the N of all buckets. The
+    /// `replication_hash` is the leader's value of [`replication_hash`](Self::replication_hash), a hash of the N of all buckets. The
     /// contexts are valid only for that value, because a bucket with a different N has different replicas.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
         // The N of a bucket could change just after the check below. The store resets a stable context when it loses or
         // gives up rows, and `moment` counts those resets. It is read before the check, so that `join` fails if a reset
         // comes after it.
         let before_check = self.store().stability().moment();
-        if self.replication() != replication {
+        if self.replication_hash() != replication {
             return false;
         }
         reached("partitions settled");

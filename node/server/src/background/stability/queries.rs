@@ -4,7 +4,7 @@
 //! `service/objects.rs` tells these cases apart with the two queries here. They are called on a worker thread, and run
 //! their requests on the control thread, which owns the connections.
 //!
-//! `unsettled` removes from the context the writes that may have been reaped. `instances_at_rest` tells whether one of
+//! `without_stable_writes` removes from the context the writes that may have been reaped. `live_instances_if_no_hints` tells whether one of
 //! the remaining writes can still arrive.
 
 use std::collections::BTreeSet;
@@ -23,7 +23,11 @@ impl AntiEntropy {
     /// removes nothing, or if no replica responds.
     ///
     /// Only the replicas' stable contexts can tell this, because the rows that had those writes may have been reaped.
-    pub(crate) async fn unsettled(self: &Arc<Self>, key: Key, context: CausalContext) -> Option<CausalContext> {
+    pub(crate) async fn without_stable_writes(
+        self: &Arc<Self>,
+        key: Key,
+        context: CausalContext,
+    ) -> Option<CausalContext> {
         let anti_entropy = self.clone();
         let query = async move { anti_entropy.remove_stable_writes(&key, &context).await };
 
@@ -43,9 +47,11 @@ impl AntiEntropy {
                 continue;
             }
 
-            // `replication` is a hash of the N of all buckets. Stable contexts are valid only for one value of it.
-            let request =
-                AntiEntropyRequest::StableContexts { partitions: vec![partition], replication: self.replication() };
+            // `replication_hash` is a hash of the N of all buckets. Stable contexts are valid only for one value of it.
+            let request = AntiEntropyRequest::StableContexts {
+                partitions: vec![partition],
+                replication: self.replication_hash(),
+            };
             let Some((AntiEntropyResponse::StableContexts(contexts), _)) = self.ask(replica, &request).await else {
                 continue;
             };
@@ -66,7 +72,7 @@ impl AntiEntropy {
     /// of this key still on its way. So a write of such an instance is lost if no replica has it.
     ///
     /// Returns `None` if that is not certain, because a member keeps a hint in the key's partition or does not respond.
-    pub(crate) async fn instances_at_rest(self: &Arc<Self>, key: Key) -> Option<BTreeSet<ActorId>> {
+    pub(crate) async fn live_instances_if_no_hints(self: &Arc<Self>, key: Key) -> Option<BTreeSet<ActorId>> {
         let view = self.view()?;
         let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
         let members: Vec<NodeId> = members.map(|member| member.id).collect();

@@ -59,7 +59,7 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
 /// default. An entry is a `Replication`, the N before and after. The two differ only while the resize is running.
 pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<Item = (EventKind, String)> {
     new.resized_buckets()
-        .filter(move |(name, n)| old.resized(name) != Some(*n))
+        .filter(move |(name, n)| old.own_resize_entry(name) != Some(*n))
         .filter(move |(name, n)| !only_stops_following_default(old, new, name, *n))
         .map(|(name, n)| resize_event(name, n))
 }
@@ -67,8 +67,8 @@ pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<I
 /// Whether the bucket got its entry in the topology only because it has stopped following the default N. Such a bucket
 /// is not being resized, and gets no event.
 fn only_stops_following_default(old: &Topology, new: &Topology, name: &str, n: Replication) -> bool {
-    let is_new_bucket_entry = !name.is_empty() && old.resized(name).is_none();
-    let default_has_entry = new.resized(Topology::DEFAULTS).is_some();
+    let is_new_bucket_entry = !name.is_empty() && old.own_resize_entry(name).is_none();
+    let default_has_entry = new.own_resize_entry(Topology::DEFAULTS).is_some();
     is_new_bucket_entry && default_has_entry && !n.changes()
 }
 

@@ -22,7 +22,7 @@ pub(super) const ENDED: &str = "tokens:ended";
 pub(crate) const ENDED_MAX: usize = 256;
 
 /// If these writes end any tokens, adds a write that puts those tokens on the list.
-pub(crate) fn note(entries: &dyn Entries, writes: &mut Writes) {
+pub(crate) fn record_ended_tokens(entries: &dyn Entries, writes: &mut Writes) {
     let mut ended = Vec::new();
     for (name, new_text) in writes.iter() {
         let Some(old_hash) = entries.value(name).and_then(short_hash) else { continue };
@@ -45,7 +45,7 @@ pub(crate) fn note(entries: &dyn Entries, writes: &mut Writes) {
 
 /// The writes that repeat the revocations which `before` has and `after` lacks. `before` is this node's own entries,
 /// and `after` is the voters' entries that replace them.
-pub(crate) fn lost(before: &dyn Entries, after: &dyn Entries) -> Writes {
+pub(crate) fn repeat_lost_revocations(before: &dyn Entries, after: &dyn Entries) -> Writes {
     let ended_before = listed(before, ENDED);
     let ended_after = listed(after, ENDED);
 
@@ -60,7 +60,7 @@ pub(crate) fn lost(before: &dyn Entries, after: &dyn Entries) -> Writes {
             writes.push((name.into(), None));
         }
     }
-    note(after, &mut writes);
+    record_ended_tokens(after, &mut writes);
 
     if let Some(hashes) = merged_revoked_list(before, after) {
         writes.push((REVOKED.into(), Some(hashes)));
@@ -127,7 +127,7 @@ mod tests {
             let set = TokenChange::set("t", &AccessToken::given(&step.to_string()), grant.clone());
             let change = if step == '-' { TokenChange::Revoke("t".into()) } else { set };
             let mut writes = change.entries(&entries, 0).unwrap();
-            note(&entries, &mut writes);
+            record_ended_tokens(&entries, &mut writes);
             for (name, value) in writes {
                 entries.set(&name, value, NodeId(1), 1).unwrap();
             }
@@ -145,8 +145,12 @@ mod tests {
             ("a-", "a-a", false),
             ("", "a-", false),
         ] {
-            assert_eq!(lost(&after(earlier), &after(later)), [], "{later} follows {earlier}");
-            assert_eq!(!lost(&after(later), &after(earlier)).is_empty(), has_ended, "from {later} to {earlier}");
+            assert_eq!(repeat_lost_revocations(&after(earlier), &after(later)), [], "{later} follows {earlier}");
+            assert_eq!(
+                !repeat_lost_revocations(&after(later), &after(earlier)).is_empty(),
+                has_ended,
+                "from {later} to {earlier}"
+            );
         }
     }
 }

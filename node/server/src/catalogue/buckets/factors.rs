@@ -60,9 +60,9 @@ impl Buckets {
         let mut factors = BTreeMap::new();
 
         for (name, first) in self.first_factors(unusual) {
-            // `filled` picks the N whose replicas have all writes: the old one until a resize has finished.
+            // `n_with_all_writes` picks the N whose replicas have all writes: the old one until a resize has finished.
             let n = match &*topology {
-                Some(topology) => topology.filled(topology.replication(name, first)),
+                Some(topology) => topology.n_with_all_writes(topology.replication(name, first)),
                 None => first.n(),
             };
             factors.insert(name.into(), n.get());
@@ -70,7 +70,7 @@ impl Buckets {
 
         if let Some(topology) = &*topology {
             for (name, replication) in topology.resized_buckets() {
-                factors.insert(name.into(), topology.filled(replication).get());
+                factors.insert(name.into(), topology.n_with_all_writes(replication).get());
             }
         }
 
@@ -149,7 +149,7 @@ impl Buckets {
     pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut TopologyFacts) {
         let by_name = self.by_name.load();
         let unusual = self.unusual.load();
-        let was_default_resized = self.chosen().was_resized();
+        let was_default_resized = self.current_defaults().was_resized();
 
         // These are the buckets that the catalogue marks for a resize (`resized_from`), and those that the topology has
         // resized before. A bucket of which this node has not heard is left as it is.

@@ -5,7 +5,7 @@
 //!
 //! | the node waits before it | until | or at most | method |
 //! |---|---|---|---|
-//! | serves, or acts on its role | half of the asked members have responded | 1 s | `is_informed` |
+//! | serves, or acts on its role | half of the asked members have responded | 1 s | `has_waited_for_topology` |
 //! | serves | it has the latest catalogue | 5 s | `has_waited_for_catalogue` |
 //! | receives partitions | all live members have connected to it | 10 s | `has_waited_to_be_reached` |
 //! | changes the N of a bucket | it has the latest bucket properties | | `knows_buckets` |
@@ -47,7 +47,7 @@ impl TopologyChain {
     }
 
     /// Whether this node has done what it can to learn the latest topology.
-    pub(in crate::membership) fn is_informed(&self, this: NodeId, now: Duration) -> bool {
+    pub(in crate::membership) fn has_waited_for_topology(&self, this: NodeId, now: Duration) -> bool {
         // If `topology.json` was damaged, the node starts from the initial topology. A node that joined later is
         // missing from that topology, and must not conclude that it was removed.
         if self.in_force.epoch() == INITIAL_EPOCH && self.in_force.member(this).is_none() {
@@ -74,7 +74,7 @@ impl TopologyChain {
 
     /// Whether this node has done what it can to learn the latest catalogue.
     pub(in crate::membership) fn has_waited_for_catalogue(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
-        // The catalogue has an `is_informed` of its own: half of the other members have named their catalogue's
+        // The catalogue has an `has_waited_for_topology` of its own: half of the other members have named their catalogue's
         // version. `is_up_to_date`: the latest version that this node has heard of is in force here.
         let has_asked = catalogue.machine.is_informed(&self.in_force) || self.has_waited_for_responses(now);
         let has_latest = has_asked && catalogue.is_up_to_date();

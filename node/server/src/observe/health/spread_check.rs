@@ -46,7 +46,7 @@ fn region_without_slots(topology: &Topology, region: &str) -> Option<Problem> {
 fn buckets_in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option<Problem> {
     let slots = topology.places();
     // The default properties of buckets, with the history of their changes.
-    let defaults = observer.buckets.chosen();
+    let defaults = observer.buckets.current_defaults();
     let first_region = slots.first()?;
 
     // `slots.iter()` yields each region that has slots once. `are_chosen_for` is true if the default N reaches a second

@@ -101,7 +101,7 @@ impl Machine for Write {
     }
 
     fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
-        Self::compare(self, measure, now);
+        Self::extend_turn_if_all_slow(self, measure, now);
     }
 
     #[allow(clippy::result_large_err, reason = "as in the trait")]

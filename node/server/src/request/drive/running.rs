@@ -165,7 +165,7 @@ impl<M: Machine> RunningMachine<M> {
     /// would be no quicker.
     fn compare_replicas(&mut self) {
         if let Some(view) = (self.driver.newest_view)() {
-            self.driver.with_measure(&view, |measure| self.machine.compare(measure, self.now));
+            self.driver.with_timings(&view, |measure| self.machine.compare(measure, self.now));
         }
     }
 
@@ -306,7 +306,7 @@ impl<M: Machine> RunningMachine<M> {
                 self.driver.replicas.send(to, request, planned, self.trace.as_deref(), deadline, reply);
             }
             // A read asks whether it may *hedge*: ask an additional replica because this one is late.
-            Action::MayHedge { late } => self.mailbox.put(step, Event::MayHedge(self.driver.may_hedge(late))),
+            Action::MayHedge { late } => self.mailbox.put(step, Event::MayHedge(self.driver.try_hedge(late))),
             Action::WakeAt(at) => {
                 self.wake_at = Some(at);
                 self.timer = None;

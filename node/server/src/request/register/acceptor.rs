@@ -271,7 +271,7 @@ impl Driver {
         let group = store.registers().group(key.token(), n).ok_or(StoreError::NotBegun)?;
 
         // The promise ensures that everything from earlier rounds is on disk before the copy is read.
-        match store.registers().has_promised(group, round) {
+        match store.registers().check_completed_promise(group, round) {
             Ok(()) => {}
             Err(StoreError::NotPromised) => {
                 // The promise has a task of its own, so it is completed even if this consultation gives up.
@@ -293,7 +293,7 @@ impl Driver {
         let stored = read.await.map_err(|_| StoreError::GivenUp)??;
 
         // The copy is of no use if a later round has been promised meanwhile.
-        store.registers().has_promised(group, round)?;
+        store.registers().check_completed_promise(group, round)?;
         Ok(stored)
     }
 }

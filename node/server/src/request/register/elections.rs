@@ -265,7 +265,7 @@ impl Driver {
         }
 
         // Only from here on does the store accept the new leader's writes.
-        store.registers().note_promise(group, round);
+        store.registers().complete_promise(group, round);
         Ok(())
     }
 }

@@ -43,7 +43,7 @@ use crate::request::drive::Driver;
 use crate::request::register::without_replicas;
 use crate::request::steps::Answered;
 
-/// On whose behalf requests are made. It matters in a bucket that [is lost](crate::Service::is_lost), which means that
+/// On whose behalf requests are made. It matters in a bucket that [is lost](crate::Service::is_blocked_by_loss), which means that
 /// a recovery has given up most copies of some of its registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
@@ -85,8 +85,8 @@ impl Driver {
         trace: Option<Arc<Trace>>,
         caller: Caller,
     ) -> Answered<RegisterAnswer> {
-        // `try_register` runs the request once, and gives it back for a retry.
-        let (answered, request) = self.try_register(request, view, trace.clone()).await;
+        // `register_returning_request` runs the request once, and gives it back for a retry.
+        let (answered, request) = self.register_returning_request(request, view, trace.clone()).await;
         if !self.has_met_intent(&answered.result) {
             return answered;
         }
@@ -99,16 +99,16 @@ impl Driver {
     /// Makes a call of a transaction, and resolves the intents that are in its way.
     pub(super) async fn call_resolving(self: &Arc<Self>, call: RegisterCall, errand: &CallContext) -> Reply {
         // `waits` says whether the call may wait for another transaction. For `precedence`, see `resolve_and_retry`.
-        let RegisterCall { waits, is_held, precedence, .. } = call;
+        let RegisterCall { waits, ignores_intent: is_held, precedence, .. } = call;
         let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
 
         let (request, view) = match self.request_for(call, errand) {
             Ok(request) => request,
             Err(reply) => return *reply,
         };
-        let (answered, request) = self.try_register(request, view, errand.trace.clone()).await;
+        let (answered, request) = self.register_returning_request(request, view, errand.trace.clone()).await;
 
-        // With `is_held`, the intent on the key is the transaction's own, or one that it wants to inspect.
+        // With `ignores_intent`, the intent on the key is the transaction's own, or one that it wants to inspect.
         if is_held || !self.has_met_intent(&answered.result) {
             return answered.result;
         }
@@ -201,10 +201,10 @@ impl Driver {
             }
 
             let Some(view) = (self.newest_view)() else { return Failure::Busy.into() };
-            if self.is_closed_by_loss(&view, &request.key, &request.operation, errand) {
+            if self.is_refused_as_lost(&view, &request.key, &request.operation, errand) {
                 return without_replicas(request.n, Outcome::NotApplied).into();
             }
-            (answered, request) = self.try_register(request, view, errand.trace.clone()).await;
+            (answered, request) = self.register_returning_request(request, view, errand.trace.clone()).await;
         }
 
         answered
@@ -296,7 +296,7 @@ impl Driver {
         // This node has yet to learn that the bucket has become linearizable. It would ask the wrong replicas, and miss
         // the intent. `without_replicas` is the error for "no replica is available".
         let is_generation_unknown = generation > bucket.state.generation || !bucket.is_linearizable();
-        if is_generation_unknown || self.is_closed_by_loss(&view, &key, &operation, errand) {
+        if is_generation_unknown || self.is_refused_as_lost(&view, &key, &operation, errand) {
             return Err(Box::new(Err(without_replicas(bucket.n, Outcome::NotApplied))));
         }
 
@@ -316,12 +316,12 @@ impl Driver {
 
     /// Whether the operation must be refused because its bucket is lost. A missing primary normally means that its
     /// transaction was aborted, but in such a bucket it may have committed.
-    fn is_closed_by_loss(&self, view: &View, key: &Key, operation: &Operation, errand: &CallContext) -> bool {
+    fn is_refused_as_lost(&self, view: &View, key: &Key, operation: &Operation, errand: &CallContext) -> bool {
         if mutant("serves lost registers") {
             return false;
         }
 
-        let is_lost = self.buckets.get(key.bucket()).is_lost(view.topology());
+        let is_lost = self.buckets.get(key.bucket()).is_blocked_by_loss(view.topology());
         if !is_lost || errand.caller != Caller::Client {
             return false;
         }

@@ -231,8 +231,8 @@ impl WatchedBucket {
         for (node, change) in &changes {
             if change.expired_us.is_none()
                 && let Ok(object) = Object::decode(&change.object)
-                // `knows` is true if the logs have already brought this state.
-                && !state.keys.knows(*node, &change.key, &object)
+                // `is_report_redundant` is true if the logs have already brought this state.
+                && !state.keys.is_report_redundant(*node, &change.key, &object)
             {
                 unreported.entry(&change.key).or_default().merge(object);
             }

@@ -240,7 +240,7 @@ impl KeyStates {
     /// Adapts a live event for a client that has just caught up. `self` has the events that the client got while it did
     /// so. Returns `None` if the live event tells it nothing new, and otherwise merges the two states, so that the
     /// client never goes back to an older one.
-    pub fn after_these(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
+    pub fn adapt_live_event(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
         // An event without a key tells the client that events may be missing. It is passed on, and so is an expiry that
         // the client has not had.
         let is_gap = event.key.is_empty();
@@ -248,7 +248,7 @@ impl KeyStates {
             return if self.expiries.has(&event) { None } else { Some(event) };
         }
 
-        let object = self.news(&event.key, event.object.clone())?;
+        let object = self.merge_if_new(&event.key, event.object.clone())?;
         let merged = WatchEvent::new(event.id, event.key.clone(), object);
         Some(Arc::new(WatchEvent { is_from_feed: event.is_from_feed, ..merged }))
     }
@@ -260,7 +260,7 @@ impl KeyStates {
 
     /// Whether a node's report of this state would add nothing. That is so if the node already counts as a holder of
     /// such a waiting write, or if the state has had its event and that event does not await this node.
-    pub(super) fn knows(&self, node: NodeId, key: &str, object: &Object) -> bool {
+    pub(super) fn is_report_redundant(&self, node: NodeId, key: &str, object: &Object) -> bool {
         if let Some(writes) = self.waiting.get(key)
             && writes.iter().any(|write| write.holders.contains(&node) && write.object.dominates(object))
         {
@@ -271,7 +271,7 @@ impl KeyStates {
     }
 
     /// Merges the state of a live event with the key's last event. Returns `None` if the live event adds nothing.
-    fn news(&self, key: &str, mut object: Object) -> Option<Object> {
+    fn merge_if_new(&self, key: &str, mut object: Object) -> Option<Object> {
         let Some(sent) = self.sent.get(key) else { return Some(object) };
         if !sent.is_early() && sent.object.dominates(&object) {
             return None;
@@ -391,11 +391,11 @@ mod tests {
         let (keys, write) = (&mut KeyStates::new(3), written(&Object::default(), 1, 1));
         report(keys, 1, "k", &write, 0);
         assert_eq!((keys.events(PATIENCE_US - 1).len(), keys.events(PATIENCE_US).len()), (0, 1));
-        assert!(keys.news("k", write.clone()).is_some());
+        assert!(keys.merge_if_new("k", write.clone()).is_some());
         keys.note_gap(NodeId(2));
         assert_eq!(keys.events(PATIENCE_US).len(), 1);
         assert_eq!([1, 2, 3].map(|node| report(keys, node, "k", &write, PATIENCE_US).len()), [0, 1, 0]);
-        assert_eq!(keys.news("k", write), None);
+        assert_eq!(keys.merge_if_new("k", write), None);
     }
 
     #[test]

@@ -106,7 +106,7 @@ pub(super) enum ChangeStep {
 impl Change {
     /// The bucket's properties according to these entries.
     pub(super) fn current(&self, entries: &dyn Entries) -> Bucket {
-        let defaults = self.defaults.of(entries);
+        let defaults = self.defaults.with_entries(entries);
         let own = entries.value(&self.name).and_then(|entry| read_entry(entry, &defaults));
         own.unwrap_or_else(|| Bucket::clone(defaults.bucket()))
     }
@@ -228,7 +228,7 @@ impl Change {
         // This writes the entry without the fence. If the change is made, its later write replaces that entry.
         let has_fence_held = self.lift(examination.fence, entries, writes);
 
-        let defaults = self.defaults.of(entries);
+        let defaults = self.defaults.with_entries(entries);
         let mut bucket = self.wanted(&current, &defaults)?;
         let precondition = self.precondition(&current, &defaults)?;
         if bucket.holds_documents() && !is_catalogue {

@@ -37,7 +37,7 @@ use crate::catalogue::error::BucketError;
 use crate::service::bucket_change::rules::{check_room, next_generation};
 
 /// Validates a request for a conversion, and returns the properties that the bucket would have afterwards.
-pub(super) fn wanted(
+pub(super) fn validated_properties(
     name: &str,
     current: &Bucket,
     fields: &Map<String, Value>,
@@ -122,7 +122,7 @@ pub(super) struct BucketEntry<'a> {
 impl<'a> BucketEntry<'a> {
     /// Reads the bucket's properties, and the latest defaults, from these entries.
     pub(super) fn read(name: &'a str, defaults: &Defaults, entries: &'a dyn Entries) -> Self {
-        let defaults = defaults.of(entries);
+        let defaults = defaults.with_entries(entries);
         let own = entries.value(name).and_then(|entry| read_entry(entry, &defaults));
         let bucket = own.unwrap_or_else(|| Bucket::clone(defaults.bucket()));
         Self { name, entries, defaults, bucket }
@@ -135,7 +135,7 @@ impl<'a> BucketEntry<'a> {
         fields: &Map<String, Value>,
         writes: &mut Writes,
     ) -> Result<bool, BucketError> {
-        let wanted = wanted(self.name, &self.bucket, fields, &self.defaults)?;
+        let wanted = validated_properties(self.name, &self.bucket, fields, &self.defaults)?;
         if !is_needed(&self.bucket, &wanted) {
             return Ok(false);
         }
@@ -176,7 +176,7 @@ impl<'a> BucketEntry<'a> {
     ) -> Result<bool, BucketError> {
         let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Copying) else { return Ok(false) };
         // If an operator has declared most replicas of some registers lost, the copy may be incomplete.
-        if self.bucket.is_lost(topology) {
+        if self.bucket.is_blocked_by_loss(topology) {
             return Err(BucketError::NotConvertible("the bucket has lost keys in a recovery".into()));
         }
 

@@ -178,7 +178,7 @@ impl Runner {
         let round = self.await_members(ConversionStep::Copying).await?;
 
         let before = self.shared.buckets.get(&self.name);
-        let wanted = rules::converted(&before, &order.fields, &self.shared.buckets.chosen());
+        let wanted = rules::converted(&before, &order.fields, &self.shared.buckets.current_defaults());
         let wanted = wanted.map_err(|error| error.to_string())?;
         let source = SourceBucket { driver: self.driver.clone(), name: self.name.clone(), before, wanted, closed_us };
 
@@ -400,7 +400,7 @@ impl Runner {
         edit: impl Fn(BucketEntry<'_>, &mut Writes) -> Result<T, BucketError> + Send + 'static,
     ) -> Result<T, BucketError> {
         let name = self.name.clone();
-        let defaults = self.shared.buckets.chosen();
+        let defaults = self.shared.buckets.current_defaults();
         let editing = self
             .shared
             .membership

@@ -125,7 +125,7 @@ async fn take_over_if_silent(
 
     reached("conversions taken over");
     let bucket = name.to_owned();
-    let defaults = shared.buckets.chosen();
+    let defaults = shared.buckets.current_defaults();
     let node = shared.node;
     // `edit` runs the closure on the latest catalogue `entries`, and has the voters decide its `writes`.
     let editing = shared.membership.edit(move |entries, writes| {

@@ -25,7 +25,7 @@
 //!
 //! A round lists its tables when it begins. Merges go on meanwhile, and could carry a hidden row into a new table that
 //! is not on the list. So a merge that takes any table from before the round drops all that the round would drop
-//! ([`Erasing::covers`]).
+//! ([`Erasing::takes_table_of_round`]).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(in crate::disk) struct Erasing([AtomicU64; 4]);
 impl Erasing {
     /// True if the merge takes a table from before the current round, and must therefore drop hidden rows and needless
     /// removals.
-    pub(super) fn covers(&self, keyspace: Keyspace, merge: &Merge) -> bool {
+    pub(super) fn takes_table_of_round(&self, keyspace: Keyspace, merge: &Merge) -> bool {
         let id_limit = self.0[keyspace as usize].load(Ordering::SeqCst);
         merge.tables().any(|table| table.info.id < id_limit)
     }
@@ -92,7 +92,7 @@ struct DueTable {
     ///
     /// This is the rate limit: each step gets a budget of bytes. At 4 MB a step, a table of 10 MB is examined in the
     /// third.
-    bytes_to_wait: u64,
+    unpaid_bytes: u64,
 }
 
 /// An erasure that has begun.
@@ -172,7 +172,7 @@ impl Erasure {
     fn left_bytes(&self, core: &Core) -> u64 {
         let mut bytes = 0;
         if let Some(round) = &self.round {
-            bytes += round.tables.iter().map(|table| table.bytes_to_wait).sum::<u64>();
+            bytes += round.tables.iter().map(|table| table.unpaid_bytes).sum::<u64>();
         }
 
         for &(keyspace, goal) in &self.later_rounds {
@@ -219,17 +219,17 @@ impl Round {
         let mut tables = tables_to_examine(core, keyspace, goal);
         tables.retain(|table| table.info.id < id_limit);
 
-        let due = tables.iter().map(|table| DueTable { id: table.info.id, bytes_to_wait: table.info.bytes });
+        let due = tables.iter().map(|table| DueTable { id: table.info.id, unpaid_bytes: table.info.bytes });
         Some(Self { keyspace, id_limit, tables: due.collect() })
     }
 
     /// Works on tables for as long as `allowed_bytes` lasts. Returns true if the round is complete.
     fn advance(&mut self, core: &Core, allowed_bytes: &mut u64) -> Result<bool, ErasureError> {
         while let Some(due) = self.tables.last_mut() {
-            let spent = due.bytes_to_wait.min(*allowed_bytes);
-            due.bytes_to_wait -= spent;
+            let spent = due.unpaid_bytes.min(*allowed_bytes);
+            due.unpaid_bytes -= spent;
             *allowed_bytes -= spent;
-            if due.bytes_to_wait > 0 {
+            if due.unpaid_bytes > 0 {
                 return Ok(false);
             }
 

@@ -122,7 +122,7 @@ fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64
 /// that row into a new table, which the erasure never examines. So the merge becomes `thorough`: it also reads the
 /// other tables in its key range, to drop every needless row.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
-    if !core.erasing.covers(keyspace, &merge) {
+    if !core.erasing.takes_table_of_round(keyspace, &merge) {
         return merge_in_steps(core, keyspace, merge);
     }
 

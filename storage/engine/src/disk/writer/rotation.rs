@@ -62,7 +62,7 @@ impl Writer {
     /// Like [`make_room`](Self::make_room), but lets only [`COPIES_WAITING_MAX`] sets wait for the flush.
     pub(super) fn make_room_for_copies(&mut self) -> Result<(), EngineError> {
         if self.active.bytes() >= self.core.options.memtable_bytes {
-            self.wait_while(|core| flush_if_waiting(core, COPIES_WAITING_MAX))?;
+            self.wait_while(|core| blocked_by_waiting_sets(core, COPIES_WAITING_MAX))?;
         }
         self.make_room()
     }
@@ -79,7 +79,7 @@ impl Writer {
         self.rotate_memtables();
 
         // Wait until no set is left to flush.
-        let waited_for_flush = self.wait_while(|core| flush_if_waiting(core, 1))?;
+        let waited_for_flush = self.wait_while(|core| blocked_by_waiting_sets(core, 1))?;
         self.count_stall(waited_for_room + waited_for_flush);
 
         // The log continues after the sequence numbers of the copies, which are now in tables.
@@ -144,7 +144,7 @@ impl Writer {
 }
 
 /// Names the flush as the work to wait for, if at least `sets_min` sets of memtables wait for it.
-fn flush_if_waiting(core: &Core, sets_min: usize) -> Option<BackgroundWork> {
+fn blocked_by_waiting_sets(core: &Core, sets_min: usize) -> Option<BackgroundWork> {
     let waiting_sets = core.table_set.now().waiting().len();
     if waiting_sets >= sets_min { Some(BackgroundWork::Flush) } else { None }
 }

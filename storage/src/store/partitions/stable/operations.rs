@@ -158,7 +158,7 @@ impl Stability<'_> {
         for &partition in partitions {
             // Skip a partition that is still waiting for a refill, because it may lack rows.
             let (first_token, _) = stable.count.tokens(partition);
-            if !self.core.recovery.eligibility.covers(first_token) {
+            if !self.core.recovery.eligibility.trusts_token(first_token) {
                 continue;
             }
 
@@ -168,7 +168,7 @@ impl Stability<'_> {
 
         // If this node or a source has any stable context, the sources may have reaped rows whose receipts this store
         // has never seen.
-        if stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
+        if stable.has_reaping_context() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
             // So a retry of any request from before now may find no receipt, and must not be taken for a new write.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
@@ -193,7 +193,7 @@ impl Stability<'_> {
         }
 
         let n_grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
-        if known.keys().chain(replication.keys()).any(n_grows) && stable.allow_reaping() {
+        if known.keys().chain(replication.keys()).any(n_grows) && stable.has_reaping_context() {
             // This node may become a replica of an empty bucket. That takes no copy, so `accept_copies` does not run,
             // but the other replicas may have reaped rows with receipts.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());

@@ -104,7 +104,7 @@ impl<'a> Draft<'a> {
         let ended = self.due_for_fold(counter);
         let Some((oldest, others)) = ended.split_first() else { return };
 
-        // The carry sums what each tally contributes (`left_of`): its total, minus duplicate increments, and minus the
+        // The carry sums what each tally contributes (`contribution_of`): its total, minus duplicate increments, and minus the
         // part that resets have removed. The `taken` entries record those resets. All replicas must have seen them, or
         // they would compute different carries.
         let is_agreed = counter.taken.iter().all(|taken| self.author.is_stable(&taken.entry));
@@ -113,7 +113,7 @@ impl<'a> Draft<'a> {
         }
 
         let already_carried = counter.carry_of(oldest.run).map_or(0, |carry| i128::from(carry.total));
-        let left_of_others: i128 = others.iter().map(|tally| counter.left_of(tally)).sum();
+        let left_of_others: i128 = others.iter().map(|tally| counter.contribution_of(tally)).sum();
         let Ok(total) = i64::try_from(already_carried + left_of_others) else { return };
         reached("folded tallies");
 

@@ -130,8 +130,8 @@ impl Author<'_> {
     /// The number of own receipts at one path above which the author may remove this one before it is old.
     fn receipts_max(&self, receipt: &Receipt<'_>) -> usize {
         let is_recent = receipt.entry.dot.counter.saturating_add(RECENT_US) >= self.now_us;
-        // `is_apart` means that a replica is known to miss writes, so it may hold a duplicate of the request.
-        if self.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX }
+        // `has_lagging_replica` means that a replica is known to miss writes, so it may hold a duplicate of the request.
+        if self.has_lagging_replica || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX }
     }
 }
 

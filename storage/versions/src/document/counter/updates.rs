@@ -198,9 +198,9 @@ impl<'a> Draft<'a> {
         if (!has_seen_all || may_have_seen_more)
             && let Some(seen_total) = self.seen_fields.note(tally.run.id())
         {
-            self.take(tally, seen.highest(entry.dot.actor), seen_total);
+            self.note_reset(tally, seen.highest(entry.dot.actor), seen_total);
         } else if has_seen_all {
-            self.take(tally, entry.dot.counter, tally.total);
+            self.note_reset(tally, entry.dot.counter, tally.total);
         }
         Ok(())
     }
@@ -244,7 +244,7 @@ impl<'a> Draft<'a> {
 
     /// Stores a note that the write takes a run's increments up to the dot counter `upto`, which add up to `total`,
     /// unless no note is needed. The tally itself is left to the caller.
-    pub(in crate::document) fn take(&mut self, tally: &Tally<'_>, upto: u64, total: i64) {
+    pub(in crate::document) fn note_reset(&mut self, tally: &Tally<'_>, upto: u64, total: i64) {
         // An instance that removes its own tally begins a new run, so the old total cannot come back.
         let ends_run = self.author.continues(tally) && !self.keeps(&tally.entry);
         if ends_run {

@@ -80,9 +80,9 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
         let across_upgrade = receipts.iter().filter(|receipt| counter.has_receipt(receipt.id));
 
         for void in duplicated.chain(across_upgrade.filter_map(Increment::of_receipt)) {
-            // A receipt does not name its path, so `has` picks out the increments of this counter. It also skips those
+            // A receipt does not name its path, so `is_in_tally` picks out the increments of this counter. It also skips those
             // that a reset has removed, which must not be subtracted a second time.
-            if counter.has(&void) && !counter.voids.contains(&void) {
+            if counter.is_in_tally(&void) && !counter.voids.contains(&void) {
                 let data = varints([void.run.actor.0, void.run.origin, void.counter, zigzag(void.amount)]);
                 voids.push(Entry { path: at_path[0].path, kind: Kind::Void, dot, data: &data });
             }
@@ -104,7 +104,7 @@ impl Counter<'_> {
     ///
     /// A reset records how far it has seen each run. `taken_of(run).upto` is the highest dot counter that was removed
     /// in this way, or 0.
-    pub(super) fn has(&self, increment: &Increment) -> bool {
+    pub(super) fn is_in_tally(&self, increment: &Increment) -> bool {
         self.has_run(increment.run) && increment.counter > self.taken_of(increment.run).upto
     }
 
@@ -113,6 +113,6 @@ impl Counter<'_> {
         let Some(increment) = Increment::of_receipt(attempt) else { return false };
         // An increment also leaves its tally without a reset, when the tallies of ended runs are compacted into one
         // sum, the *carry*. It then still counts. `may_carry` is true if that may have happened to it.
-        !self.has(&increment) && !self.may_carry(increment.counter)
+        !self.is_in_tally(&increment) && !self.may_carry(increment.counter)
     }
 }

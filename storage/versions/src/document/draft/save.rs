@@ -126,7 +126,7 @@ impl<'a> Draft<'a> {
 
         // If the document is deleted or expired, or the client has seen nothing of it (as after a 404), a value counts
         // as changed unless the seen fields show otherwise.
-        let starts_anew = !self.is_alive || (self.seen_fields.is_empty() && !self.has_seen_any(&[]));
+        let starts_anew = !self.is_alive || (self.seen_fields.has_no_hashes() && !self.has_seen_any(&[]));
         // A write that removes any field leaves a `FieldRemoved` mark, which does not say which field it was.
         let has_unseen_removal =
             self.current_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
@@ -253,7 +253,7 @@ impl<'a> Draft<'a> {
             }
             // A removal in an expired life looks unseen, because no reader's context covers it. But it came before all
             // present fields, and so before the read.
-            let is_from_expired_life = self.is_alive && self.life.has_outlived(dot);
+            let is_from_expired_life = self.is_alive && self.life.is_from_ended_life(dot);
             !is_from_expired_life
         };
         merge::is_marked_removed(self.held, object, is_after_read)

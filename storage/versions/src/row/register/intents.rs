@@ -195,7 +195,7 @@ fn earlier_attempts(
         // that names no `primary` is for the primary itself.
         PreparePurpose::LayOrRefuse if prepare.primary.is_none() => {
             let receipt = history.check_attempt(change, facts)?;
-            if receipt.is_none() && history.may_lack_retry(change, facts) {
+            if receipt.is_none() && history.may_have_forgotten_retry(change, facts) {
                 return Err(Refusal::OutcomeForgotten);
             }
             receipt
@@ -408,7 +408,7 @@ fn result_from_receipt(current: &Object, request: u64) -> RegisterVerdict<'stati
     // If the present version is no newer than the receipt, the response has its name. After a renewal, that name
     // differs from the receipt's dot.
     let dot: Dot = match current.register() {
-        Some(version) if earlier.follows(version) => version.name(),
+        Some(version) if earlier.is_not_before(version) => version.name(),
         _ => earlier.dot,
     };
     keep(RegisterOutcome::Written { dot, sum: earlier.sum })

@@ -58,7 +58,7 @@ impl Operation {
     /// Whether the operation needs cluster version 8 or later: it is part of a transaction, is marked as a retry, or
     /// has a series or a fingerprint (a hash of the request that is longer than its id).
     #[inline]
-    pub fn is_marked(&self) -> bool {
+    pub fn needs_version_8(&self) -> bool {
         if matches!(self, Self::Prepare(_) | Self::Resolve(_)) {
             return true;
         }

@@ -11,7 +11,7 @@
 //! while the row still has the earlier version, the value and the metadata are compared too. There are three uses:
 //!
 //! - `under_stored_id` finds a first attempt that is stored under an older form of the id.
-//! - `has_only_id_of` is true if the request is certainly not a retry, which is then refused.
+//! - `differs_in_content` is true if the request is certainly not a retry, which is then refused.
 //! - `would_write` is true if it counts as a retry, so that its own first attempt does not fail its condition.
 //!
 //! The last two are not opposites: both are false for a version whose value has expired and is gone.
@@ -53,7 +53,7 @@ pub(in crate::row) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> C
 /// 1. Ann PUTs `a` with an `Idempotency-Key`.
 /// 2. She PUTs `b` with the same key. The short hashes of `a` and `b` happen to be equal, so the ids are too.
 /// 3. She would get the response of the first write, and `b` would be lost.
-pub(in crate::row) fn has_only_id_of(change: &Change, version: &Sibling) -> bool {
+pub(in crate::row) fn differs_in_content(change: &Change, version: &Sibling) -> bool {
     if !Metadata::is_chosen_by_client(change.metadata.write_id) {
         return false;
     }

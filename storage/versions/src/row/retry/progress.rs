@@ -109,5 +109,5 @@ pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Rece
     }
 
     // No version may be newer than the receipt: the renewal was not meant for a value that was written since.
-    row.siblings.iter().all(|version| earlier.follows(version))
+    row.siblings.iter().all(|version| earlier.is_not_before(version))
 }

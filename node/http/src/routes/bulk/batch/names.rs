@@ -80,7 +80,7 @@ impl LineKeys {
         let position = LinePosition { batch: batch_key.hash(), index: index as u16, rank };
         let supports_positions = version.is_some_and(|version| version >= ClusterVersion::EXACT_BATCHES);
         let position = if supports_positions { Some(position) } else { None };
-        LineIdempotency::Key(batch_key.of_line(index).at(position))
+        LineIdempotency::Key(batch_key.of_line(index).with_position(position))
     }
 
     /// Notes that a line on this key was refused because its idempotency key belongs to another write.

@@ -113,7 +113,7 @@ async fn write_at_once(
     }
 
     request.context = Some(existing.context_to_replace());
-    let write_of_all = line.prepare_write(state, request, last).await?.with_beside(others.into());
+    let write_of_all = line.prepare_write(state, request, last).await?.with_further_versions(others.into());
     let written = carry_out(state, write_of_all, timing).await?.answer;
 
     let citations = answer_citations(state, request, &written);
@@ -220,7 +220,7 @@ impl<'v> SiblingsLine<'v> {
 
             // Mix each version's content into the key, so that a retry in which any version differs is noticed.
             if let Some(key) = idempotency_key {
-                let fingerprint = key.of(Some(&value), &metadata).fingerprint;
+                let fingerprint = key.write_name_for(Some(&value), &metadata).fingerprint;
                 idempotency_key = Some(key.with_detail(fingerprint.get()));
             }
 

@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::BatchRequest;
 use super::line::ParsedLine;
 use crate::admission::spare_room::{LineRoom, SpareRoom};
-use crate::routes::kv::write::has_frugal_reads;
+use crate::routes::kv::write::supports_extra_lines;
 use crate::state::HttpState;
 
 /// This many lines of any kind may run at the same time.
@@ -72,8 +72,8 @@ pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &ParsedLin
     }
 
     // A write with an `Idempotency-Key` first reads the old value, which may be large. From release 0.4.0 on, replicas
-    // refuse an extra line rather than load a large value for it (`has_frugal_reads`). Older ones do not.
-    if batch.idempotency.is_some() && !has_frugal_reads(state) {
+    // refuse an extra line rather than load a large value for it (`supports_extra_lines`). Older ones do not.
+    if batch.idempotency.is_some() && !supports_extra_lines(state) {
         return false;
     }
 

@@ -11,8 +11,8 @@
 //! position after which the next page begins, and `scope.selection.search` is the query, or `None` in a plain listing.
 //!
 //! For example, a client wants the top 10 scores in a linearizable bucket. One replica reports Ann with 90, another
-//! with 20, and her place in the page rests on the 90. `confirmed` reads her register, finds 20, and moves her beyond
-//! the end of the page. That leaves 9 hits, so `refilled` fetches one more.
+//! with 20, and her place in the page rests on the 90. `with_unsettled_hits_confirmed` reads her register, finds 20, and moves her beyond
+//! the end of the page. That leaves 9 hits, so `topped_up` fetches one more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +90,11 @@ impl ListingRequest {
     /// Confirms the hits whose registers differ between the replicas. Each is taken out of the page and read as a GET
     /// would read it. If it still matches, `place` puts it at the position of its real value, or keeps it for a later
     /// page if that is beyond the end of this one.
-    pub(super) async fn confirmed(&self, state: &HttpState, mut page: ListAnswer) -> Result<ListAnswer, Problem> {
+    pub(super) async fn with_unsettled_hits_confirmed(
+        &self,
+        state: &HttpState,
+        mut page: ListAnswer,
+    ) -> Result<ListAnswer, Problem> {
         let Some(search) = &self.scope.selection.search else { return Ok(page) };
         let order = self.scope.selection.order;
 
@@ -114,9 +118,9 @@ impl ListingRequest {
         Ok(page)
     }
 
-    /// Tops up a single page that has lost hits when they were [confirmed](Self::confirmed), so that a top ten has ten
+    /// Tops up a single page that has lost hits when they were [confirmed](Self::with_unsettled_hits_confirmed), so that a top ten has ten
     /// keys.
-    pub(super) async fn refilled(&self, state: &HttpState, mut page: ListAnswer) -> ListAnswer {
+    pub(super) async fn topped_up(&self, state: &HttpState, mut page: ListAnswer) -> ListAnswer {
         let selection = &self.scope.selection;
         if selection.search.is_none() || !state.service().bucket(&self.bucket).is_linearizable() {
             return page;

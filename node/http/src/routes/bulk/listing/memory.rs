@@ -2,7 +2,7 @@
 //!
 //! A listing holds one page of keys at a time, and `self.memory` is its reservation. Before it reads a page, it
 //! reserves an estimate ([`reserve_page`](ListingRequest::reserve_page)), and afterwards the real size
-//! ([`hold_page`](ListingRequest::hold_page)).
+//! ([`resize_to_page`](ListingRequest::resize_to_page)).
 //!
 //! Dumps and bulk deletes go on to load the values of the page's keys. Their reservation includes the largest value, so
 //! they can always work on one key. Each further concurrent key needs a reservation of its own
@@ -84,7 +84,7 @@ impl ListingRequest {
 
     /// Replaces the estimate with the real size of the page. If the request goes on to read or delete the values, also
     /// waits up to `wait_max` for the memory of the largest one.
-    pub(super) async fn hold_page(&self, page: &ListAnswer, wait_max: Duration) -> Result<(), Problem> {
+    pub(super) async fn resize_to_page(&self, page: &ListAnswer, wait_max: Duration) -> Result<(), Problem> {
         let progress_bytes = self.progress.lock().as_ref().map_or(0, |progress| progress.bytes());
         let held_bytes = page_memory(page) + progress_bytes;
         self.memory.set(held_bytes);

@@ -5,8 +5,8 @@
 //! 1. `reserve_page` reserves memory by an estimate.
 //! 2. `wait_for_page` waits until the node has the capacity to read another page.
 //! 3. The coordinator lists the keys.
-//! 4. `hold_page` corrects the reservation to the page's real size.
-//! 5. In an index query of a linearizable bucket, `confirmed` reads each key on which the replicas differ, and keeps it
+//! 4. `resize_to_page` corrects the reservation to the page's real size.
+//! 5. In an index query of a linearizable bucket, `with_unsettled_hits_confirmed` reads each key on which the replicas differ, and keeps it
 //!    in the page only if it still matches. Other pages pass unchanged.
 //!
 //! The first page is read before the response begins, and is refused if the node is overloaded. Later pages are not,
@@ -80,8 +80,8 @@ impl ListingRequest {
         let page = listed.map_err(|failure| problem_of(&failure, self.options.timeout))?;
 
         let time_left = deadline.saturating_sub(state.service().now());
-        self.hold_page(&page, time_left).await?;
-        self.confirmed(state, page).await
+        self.resize_to_page(&page, time_left).await?;
+        self.with_unsettled_hits_confirmed(state, page).await
     }
 
     /// Lists the first page with the preferred R if there is one and it can be met, and otherwise with the request's R.
@@ -147,8 +147,8 @@ impl ListingRequest {
         }
 
         let page = listed.map_err(|failure| problem_of(&failure, self.options.timeout))?;
-        self.hold_page(&page, LATER_PAGE_WAIT).await?;
-        self.confirmed(state, page).await
+        self.resize_to_page(&page, LATER_PAGE_WAIT).await?;
+        self.with_unsettled_hits_confirmed(state, page).await
     }
 
     /// The coordinator's request for one page.

@@ -57,8 +57,8 @@ fn of_key(state: &HttpState, line: &CheckedLine, failure: Failure, outcome: Outc
     }
 
     let kind = if line.kind == LineKind::Get { RequestKind::Read } else { RequestKind::Write };
-    // If a condition has failed on a key without a value, `refusal` records that absence in the client's context.
-    let problem = objects::failed(state, registers::refusal(failure), &line.request, kind);
+    // If a condition has failed on a key without a value, `complete_failure_context` records that absence in the client's context.
+    let problem = objects::failed(state, registers::complete_failure_context(failure), &line.request, kind);
 
     // An expired put is sent with a condition that never holds. The client has not set that, so name the real cause.
     if line.kind == LineKind::ExpiredPut && problem.kind() == Kind::ConditionFailed {

@@ -54,7 +54,7 @@ impl RecentlySent {
     /// Filters a live event. Returns `None` if the catch-up has already sent its writes. Otherwise merges it with the
     /// state that the catch-up has sent for its key, so that the client never goes back to an older state.
     pub(super) fn unless_sent(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
-        self.sent.keys.after_these(event)
+        self.sent.keys.adapt_live_event(event)
     }
 }
 
@@ -99,7 +99,7 @@ impl Watcher {
         let state = &self.reader.state;
         let mut turn = pin!(state.shared.catch_ups.clone().turn());
         // Completes when this node shuts down.
-        let mut drained = pin!(state.service().drained());
+        let mut drained = pin!(state.service().until_shutdown());
 
         loop {
             tokio::select! {

@@ -30,7 +30,7 @@ impl Watcher {
     /// Sends live events until the client disconnects, the node is drained, or the subscription fails.
     pub(super) async fn follow(mut self, mut subscription: Subscription) -> Result<(), Stopped> {
         let state = self.reader.state.clone();
-        let mut drained = pin!(state.service().drained());
+        let mut drained = pin!(state.service().until_shutdown());
         let mut comments = interval_at(Instant::now() + COMMENT_INTERVAL, COMMENT_INTERVAL);
 
         loop {

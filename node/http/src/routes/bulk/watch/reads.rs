@@ -119,10 +119,10 @@ impl KeyReader {
 
         for (name, size) in sizes {
             // In two cases the read is given the writes of the events, and must find them:
-            // - The watch follows the change feed (`is_settled`). It gets each entry only once, so a stale read would
+            // - The watch follows the change feed (`waits_for_repairs`). It gets each entry only once, so a stale read would
             //   never be corrected.
             // - The watch is on a group. Its read may make do with less than a majority, which could miss the writes.
-            let must_find_reported = options.is_settled || self.is_of_group;
+            let must_find_reported = options.waits_for_repairs || self.is_of_group;
             let reported = if must_find_reported { Some(reported_writes(name, &events[..count])) } else { None };
 
             let key = Key::new(&self.bucket, name).map_err(path::refused);

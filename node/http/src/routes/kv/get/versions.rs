@@ -218,7 +218,7 @@ fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) ->
         format!("{} versions were written concurrently; to resolve them, PUT one value with this context", live.len());
     let problem = Problem::new(Kind::Siblings, detail).raw_members(members);
 
-    let (etag_name, etag_value) = objects::quoted(etag.as_str());
+    let (etag_name, etag_value) = objects::etag_header(etag.as_str());
     add_acks(problem, read)
         .header(etag_name, etag_value)
         .header(SIBLINGS, HeaderValue::from(live.len()))
@@ -228,5 +228,5 @@ fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) ->
 /// Adds `Rondo-Acks` and `Rondo-Quorum` to an error about what a read has found.
 pub(super) fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
     let acks = objects::acks(read.acks, read.n);
-    problem.header(objects::ACKS, acks).header(objects::QUORUM, objects::kind(read.sloppy))
+    problem.header(objects::ACKS, acks).header(objects::QUORUM, objects::quorum_kind_header(read.sloppy))
 }

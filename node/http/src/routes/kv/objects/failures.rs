@@ -19,7 +19,7 @@ use crate::mistake::Mistake;
 use crate::problem::{Kind, Problem};
 use crate::request::params::RequestKind;
 use crate::routes::kv::absence;
-use crate::routes::kv::objects::{CONTEXT, ObjectRequest, header_text, quoted};
+use crate::routes::kv::objects::{CONTEXT, ObjectRequest, etag_header, header_text};
 use crate::state::HttpState;
 
 /// The error response for a failed request. For a write, it contains the outcome.
@@ -195,7 +195,7 @@ pub(crate) fn condition_failed(
         .header(CONTEXT, header_text(token));
 
     let Some(etag) = etag else { return problem };
-    let (name, value) = quoted(etag.as_str());
+    let (name, value) = etag_header(etag.as_str());
     problem.header(name, value)
 }
 

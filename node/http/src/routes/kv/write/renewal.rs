@@ -72,7 +72,8 @@ pub(super) async fn renew(
         };
 
         // If this is a retry, the key may have the receipt of an earlier attempt, under the id that all attempts share.
-        let earlier_receipt = idempotency_key.and_then(|key| read.object.receipts().of(key.of_renewal().id.get()));
+        let earlier_receipt =
+            idempotency_key.and_then(|key| read.object.receipts().of(key.renewal_write_name().id.get()));
         let version = match version_to_renew(&request, &read, client_condition, state.service().wall_us()) {
             Ok(version) => version,
             // A retry still succeeds if an earlier attempt did.
@@ -85,9 +86,9 @@ pub(super) async fn renew(
 
         // False only during an upgrade, when the value is written as a new version.
         let keeps_version_name = change.renews();
-        // `follows` is true if the version was written no later than the earlier attempt. Otherwise another write has
+        // `is_not_before` is true if the version was written no later than the earlier attempt. Otherwise another write has
         // come since.
-        let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.follows(version));
+        let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.is_not_before(version));
 
         match send(state, Write { request: &request, change, ..write }, timing).await? {
             // This is a retry, and a later write has replaced the version that the first attempt renewed. The TTL that
@@ -199,7 +200,7 @@ fn replay_earlier_attempt(
     let Some(idempotency_key) = request.idempotency_key else { return Ok(None) };
     let Some(Attempt { is_retry: true, since_us, .. }) = keyed_attempt(state, request) else { return Ok(None) };
 
-    let id = idempotency_key.of_renewal().id.get();
+    let id = idempotency_key.renewal_write_name().id.get();
     let receipts = read.object.receipts();
     // `since_us` is when the first attempt was made, and a receipt is kept for `window_us`. After that, the whole row
     // may have been reaped. A busy key can forget a receipt sooner, which `may_lack_since` tells.
@@ -216,7 +217,7 @@ fn replay_earlier_attempt(
 
 /// Rebuilds the result of an earlier attempt from its receipt, and from the renewed version if the key still has it.
 fn result_from_receipt(read: &ReadAnswer, receipt: &Receipt) -> CompletedWrite {
-    let version = read.object.siblings.iter().find(|version| receipt.follows(version));
+    let version = read.object.siblings.iter().find(|version| receipt.is_not_before(version));
     let dot = version.map_or(receipt.dot, Sibling::name);
 
     CompletedWrite::of(WriteAnswer {

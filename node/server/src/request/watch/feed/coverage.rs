@@ -19,7 +19,7 @@
 //! | All three vouch. | The id advances. |
 //! | C is absent. | `lacks_replica`: the id advances, but lags. |
 //! | C is absent, and B has copies. | `copies` also names the partition. |
-//! | B and C are absent. | `may_lack_writes` and `is_too_small`: the round fails. |
+//! | B and C are absent. | `may_lack_writes` and `has_too_few_near`: the round fails. |
 //! | B and C have lost entries. | `has_gap`, in addition to those two. |
 
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub(super) struct Coverage {
     pub(super) has_gap: bool,
     /// Too few near replicas vouch. A read on this node could show a write that the pages lack, so the round has
     /// failed.
-    pub(super) is_too_small: bool,
+    pub(super) has_too_few_near: bool,
     /// Too few replicas vouch, counting all sites. The pages can be used, but the id must not advance, because a
     /// resuming client would then skip the writes that they lack.
     pub(super) may_lack_writes: bool,
@@ -142,7 +142,7 @@ impl Coverage {
             // with N=3 and W=1, one absent replica stops the id without failing the round.
             let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
             let needed_near = needed_to_overlap(near, quorums.near.writes_min).min(near / 2 + 1);
-            coverage.is_too_small |= counts.vouching_near < needed_near;
+            coverage.has_too_few_near |= counts.vouching_near < needed_near;
 
             if skips_copies {
                 continue;

@@ -88,11 +88,11 @@ pub(super) struct FeedReader {
     /// while ids lag.
     first_stamp: u64,
     /// The stamp of the present id. Every acknowledged write up to it has been returned.
-    stamp: u64,
-    /// The stamp up to which each member has been read. Its next page begins after this or `stamp`, whichever is
+    id_stamp: u64,
+    /// The stamp up to which each member has been read. Its next page begins after this or `id_stamp`, whichever is
     /// higher.
     positions: BTreeMap<NodeId, u64>,
-    /// The lowest of the `positions` of the members that responded in the last round, and at most `floor`. `stamp`
+    /// The lowest of the `positions` of the members that responded in the last round, and at most `floor`. `id_stamp`
     /// follows it, with a lag while a replica is away.
     read_upto: u64,
     /// The [hash](hash_of_responders) of the members that responded in the last round.
@@ -122,7 +122,7 @@ impl FeedReader {
             began_us,
             start: ChangePosition::default(),
             first_stamp: 0,
-            stamp: 0,
+            id_stamp: 0,
             positions: BTreeMap::new(),
             read_upto: 0,
             responders_hash: 0,
@@ -140,7 +140,7 @@ impl FeedReader {
 
     /// The id from which a client that has all returned changes can resume.
     pub(super) fn progress(&self) -> FeedProgress {
-        FeedProgress { began_us: self.began_us, id: ChangePosition::after(self.stamp).id(self.began_us) }
+        FeedProgress { began_us: self.began_us, id: ChangePosition::after(self.id_stamp).id(self.began_us) }
     }
 
     pub(super) fn start(&self) -> ChangePosition {
@@ -157,12 +157,12 @@ impl FeedReader {
 
     /// The stamp up to which the members of the last round have been read.
     pub(super) fn read_upto(&self) -> u64 {
-        self.read_upto.max(self.stamp)
+        self.read_upto.max(self.id_stamp)
     }
 
     /// How far the id stays behind [`read_upto`](Self::read_upto), because a replica is away.
     pub(super) fn lag(&self) -> u64 {
-        self.read_upto() - self.stamp
+        self.read_upto() - self.id_stamp
     }
 
     /// Makes the next round include the members that have not responded.
@@ -183,7 +183,7 @@ impl FeedReader {
 
         let coverage = self.coverage(&view, &pages, floor);
         // Too few replicas have responded with pages that can be relied on.
-        if coverage.is_too_small {
+        if coverage.has_too_few_near {
             self.reset_after_failure();
             return None;
         }
@@ -193,7 +193,7 @@ impl FeedReader {
         // `gap_upto` all replicas of some keys may have lost writes.
         let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
         let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
-        self.stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
+        self.id_stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
 
         self.positions.clear();
         for member in view.topology().members() {
@@ -217,7 +217,7 @@ impl FeedReader {
             return self.skip_gap().await;
         };
 
-        self.stamp = point.stamp;
+        self.id_stamp = point.stamp;
         self.first_stamp = point.stamp;
         self.start = point;
 
@@ -236,7 +236,7 @@ impl FeedReader {
     /// Reads the next changes.
     pub(super) async fn next(&mut self) -> Option<FeedRound> {
         let (view, retention) = self.view_and_retention()?;
-        let stamp = self.stamp;
+        let stamp = self.id_stamp;
         let positions = self.positions.clone();
         let position_of = |node| positions.get(&node).copied().unwrap_or(0).max(stamp);
 
@@ -250,7 +250,7 @@ impl FeedReader {
             if coverage.has_gap || is_gap_recorded {
                 return self.skip_gap().await;
             }
-            if coverage.is_too_small {
+            if coverage.has_too_few_near {
                 self.reset_after_failure();
                 return None;
             }
@@ -268,7 +268,7 @@ impl FeedReader {
             let round = self.take_changes(pages);
             // `reported_upto` is `read_upto`, less the lag if a replica is away. It is 0, so that the id stays, if too
             // few replicas in all sites together have responded.
-            self.stamp = stamp.max(coverage.reported_upto(self.read_upto, write_span_us(retention)));
+            self.id_stamp = stamp.max(coverage.reported_upto(self.read_upto, write_span_us(retention)));
             self.copies = coverage.copies;
             return Some(round);
         }
@@ -278,8 +278,8 @@ impl FeedReader {
     async fn skip_gap(&mut self) -> Option<FeedRound> {
         self.begin_now().await?;
 
-        self.start = ChangePosition::after(self.stamp);
-        self.first_stamp = self.stamp;
+        self.start = ChangePosition::after(self.id_stamp);
+        self.first_stamp = self.id_stamp;
         Some(FeedRound::Gap)
     }
 
@@ -325,7 +325,7 @@ impl FeedReader {
         Some((view, retention))
     }
 
-    /// Decides whether the pages contain every acknowledged write of the scope after `stamp`.
+    /// Decides whether the pages contain every acknowledged write of the scope after `id_stamp`.
     fn coverage(&self, view: &View, pages: &Pages, stamp: u64) -> Coverage {
         let scope = &self.scope;
         let bucket = self.watches.buckets.get(&scope.bucket);
@@ -402,7 +402,7 @@ impl FeedReader {
                 bucket: self.scope.bucket.clone(),
                 began_us: self.began_us,
                 after: after(node),
-                floor: self.floor.max(self.stamp),
+                floor: self.floor.max(self.id_stamp),
                 agreed,
                 planned: view.topology().epoch(),
                 copies: self.copies.clone(),

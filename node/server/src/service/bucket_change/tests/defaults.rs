@@ -15,20 +15,21 @@ fn spread() -> Value {
 
 impl Decided {
     fn set_defaults(&mut self, fields: &Value) {
-        let changed = bootstrapped().of(self).changed(fields.as_object().unwrap(), &ReplicaSlots::default()).unwrap();
+        let changed =
+            bootstrapped().with_entries(self).changed(fields.as_object().unwrap(), &ReplicaSlots::default()).unwrap();
         self.edit(|_, writes| writes.push(changed.entry()));
     }
 
     fn bucket(&self) -> Bucket {
-        let defaults = bootstrapped().of(self);
+        let defaults = bootstrapped().with_entries(self);
         self.value("b").map_or(Bucket::clone(defaults.bucket()), |text| read_entry(text, &defaults).unwrap())
     }
 
     /// Changes the bucket as a node does. What it answers must be what the entry then says.
     fn set(&mut self, fields: &Value, content: Content) -> Result<Bucket, BucketError> {
         let (of, change) = (self.bucket(), change(fields));
-        let is_fenced =
-            content == Content::Empty && change.precondition(&of, &bootstrapped().of(self))? != Precondition::Nothing;
+        let is_fenced = content == Content::Empty
+            && change.precondition(&of, &bootstrapped().with_entries(self))? != Precondition::Nothing;
         let fence = is_fenced.then(|| self.edit(|entries, writes| change.fence(&of, 1, entries, writes)).unwrap());
         let found = Examination { bucket: of, fence: fence.flatten(), content };
         let step = self.edit(|entries, writes| change.finish(&found, entries, writes))?;
@@ -96,7 +97,7 @@ fn the_first_n_of_a_bucket_with_data_never_changes() {
                 Some(fields) => drop(entries.set(fields, Content::Unknown)),
                 None => entries.set_defaults(&json!({"n": 3 + 3 * (order % 2)})),
             }
-            let (bucket, default_n) = (entries.bucket(), bootstrapped().of(&entries).bucket().n);
+            let (bucket, default_n) = (entries.bucket(), bootstrapped().with_entries(&entries).bucket().n);
             let unnamed = if first == FirstN::Default(n(3)) { default_n } else { first.n() };
             assert_eq!(bucket.first_n(), first, "{:?}", entries.0);
             assert!(bucket.n == unnamed || bucket.state.resized_from.is_some(), "{:?}", entries.0);
@@ -142,5 +143,5 @@ fn defaults_that_the_voters_have_forgotten_are_proposed_again() {
     let mut entries = Decided::default();
     entries.set_defaults(&spread());
     let amended = crate::catalogue::amendments::between(&entries, &Decided::default());
-    assert_eq!(amended, [bootstrapped().of(&entries).entry()]);
+    assert_eq!(amended, [bootstrapped().with_entries(&entries).entry()]);
 }

@@ -88,7 +88,7 @@ fn one_replica_that_cannot_vouch_costs_nothing_and_two_are_never_passed_over() {
         assert_eq!(of([one, &whole, &whole]), Coverage::default());
     }
     assert_eq!(of([&new, &lost, &whole]), Coverage { copies: vec![PARTITION], ..Coverage::default() });
-    let waits = Coverage { is_too_small: true, may_lack_writes: true, ..Coverage::default() };
+    let waits = Coverage { has_too_few_near: true, may_lack_writes: true, ..Coverage::default() };
     assert_eq!(of([&refilling, &lost, &whole]), waits);
     assert_eq!(of([&lost, &lost, &whole]), Coverage { has_gap: true, ..waits });
 }
