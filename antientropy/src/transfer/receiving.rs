@@ -1,21 +1,24 @@
 //! Tracks the copy of one partition to this node, over all of its sources.
 //!
 //! A *source* is an old replica whose rows this node needs. Usually there is one. If this node replaces a lost member,
-//! or the number of replicas changes, there are several, and `Transfers` runs one exchange with each in turn. An
-//! *exchange* copies what this node lacks from one source.
+//! or the number of replicas changes, there are several. The caller, `Transfers`, runs one *exchange* with each in
+//! turn, which fetches the rows that this node lacks. After the last one, the copy is complete.
 //!
-//! Some sources can be skipped, so that a region which is cut off holds up only its own buckets (T11). A bucket is
+//! **The rare case: a region is cut off.** It must hold up only the buckets that have replicas there (T11). A bucket is
 //! stored on the first N nodes of a partition's replica list:
 //!
 //! ```text
-//! slot     1   2   3     4   5
-//! region   eu  eu  eu    us  us      N=3 uses slots 1 to 3, and N=5 uses all
+//! slot     1   2      3    4    5
+//! node     e1  this   e3   u1   u2     a bucket with N=3 uses slots 1 to 3, and one with N=5 uses all
+//! region   eu  eu     eu   us   us
 //! ```
 //!
-//! Suppose that this node replaces a lost member in slot 2. Its sources in slots 4 and 5 are *later sources*: their
-//! region comes after this node's, so buckets with N up to 3 (`n_without`) do not need them. If one is unreachable, the
-//! copy skips them all. The partition is then *distrusted*: this node's reads of it do not count in a quorum until a
-//! refill has fetched what they need. The copy is complete once they count again for buckets with N up to 3.
+//! Here this node replaces a lost member. u1 and u2 are *later sources*: their region comes after this node's.
+//!
+//! 1. The exchanges with e1 and e3 finish. u1 is unreachable, so the copy skips u1 and u2.
+//! 2. This node may lack rows, so the store *distrusts* the partition: its reads count in no quorum.
+//! 3. A refill takes over. Buckets with N up to 3 need nothing from `us`, so their reads soon count again.
+//! 4. The copy is now reported as complete. Buckets with a higher N stay distrusted until the refill reaches `us`.
 
 use rondo_ring::topology::LaterSources;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
@@ -29,7 +32,7 @@ pub(super) const FULLY_TRUSTED: u8 = u8::MAX;
 /// A partition that this node copies.
 #[derive(Debug)]
 pub(super) struct Receiving {
-    /// The topology in which the copy began.
+    /// The epoch of the topology in which the copy began. It tells this copy from others of the same partition.
     pub(super) since: Epoch,
     /// The nodes to copy from, one after the other. The nearest comes first, and sends nearly all rows.
     pub(super) sources: Vec<NodeId>,
@@ -37,15 +40,15 @@ pub(super) struct Receiving {
     pub(super) sources_done: usize,
     /// The state of the exchange with the current source. `None` before it begins.
     pub(super) exchange: Option<ExchangeStatus>,
-    /// The share of the current source's rows that is done, from 0 to 1.
+    /// The fraction of the current source's rows that is done, from 0 to 1. The method `share` covers all sources.
     pub(super) share: f64,
     /// The size of the rows that have arrived from all sources.
     pub(super) bytes: u64,
-    /// The part of `bytes` that is not merged yet.
+    /// The part of `bytes` that the store has not merged into its own rows yet.
     pub(super) unmerged_bytes: u64,
     /// Why the current exchange makes no progress. `None` if it does.
     pub(super) obstacle: Option<TransferObstacle>,
-    /// The later sources, if the copy can do without them. They are at the end of `sources`.
+    /// The sources in regions after this node's, if the copy may skip them. They are at the end of `sources`.
     later: Option<LaterSources>,
     pub(super) later_state: LaterSourcesState,
 }
@@ -90,7 +93,7 @@ impl Receiving {
         self.exchange.is_some() || self.sources_done > 0 || self.sources.is_empty()
     }
 
-    /// Ends the copy if only later sources are left, and the next one is unreachable.
+    /// Skips all remaining sources if they are in later regions, and the next one is unreachable.
     pub(super) fn skip_absent_sources(&mut self, view: &View) {
         let Some(source) = self.source() else { return };
         if !self.later.as_ref().is_some_and(|later| later.nodes.contains(&source)) {
@@ -107,13 +110,16 @@ impl Receiving {
         }
     }
 
-    /// Whether the copy can be reported to the voters as complete. `n_trusted` comes from the store: this node's reads
-    /// of the partition count for buckets up to that N.
+    /// Whether the copy can be reported to the voters as complete.
+    ///
+    /// `n_trusted` comes from the store: this node's reads of the partition count in quorums for buckets up to that N.
+    /// It is `FULLY_TRUSTED` unless the partition awaits a refill.
     pub(super) fn is_complete(&self, n_trusted: u8) -> bool {
         match (self.later_state, &self.later) {
             // All sources must be done, and the partition must not be awaiting a refill for another reason.
             (LaterSourcesState::Included, _) => self.source().is_none() && n_trusted == FULLY_TRUSTED,
-            // It is enough that the buckets which need no later source are trusted (A8).
+            // Sources were skipped. It is enough that reads count for the buckets without a replica in the skipped
+            // regions (A8). `n_without` is the highest N of such a bucket: 3 in the example above.
             (LaterSourcesState::LeftToRefill, Some(later)) => n_trusted >= later.n_without.get(),
             // The distrust is not yet durable, so this node's reads could count although it lacks rows.
             _ => false,
@@ -128,6 +134,7 @@ impl Receiving {
     /// Whether the copy `earlier` can be kept, with its progress, in place of this one. Each new topology plans all
     /// copies afresh, and `earlier` is this partition's copy from the previous plan.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
+        // The partition has been assigned to this node anew, so this is another copy.
         if self.since != earlier.since {
             return false;
         }

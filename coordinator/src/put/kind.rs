@@ -16,9 +16,9 @@
 //! has a condition                  always                       stay as siblings, or merge with an edit
 //! ```
 //!
-//! An *attempt* is one coordinator's try at a request. A request has several attempts if its client retries, or if it
-//! is forwarded to a second replica because the first one is silent. So a write may be a duplicate of an earlier
-//! attempt. It then reads to find that attempt's receipt, unless W is 1.
+//! An *attempt* is one coordinator's try at a request. A node that is no replica of the key *forwards* the write to a
+//! replica, and to a second one if the first is silent. A client may retry too. So a write may be a duplicate of an
+//! earlier attempt. It then reads to find that attempt's *receipt*, the key's record of the request, unless W is 1.
 //!
 //! The kind is decided when the write starts, and again only if it comes back from forwarding or its replicas change.
 
@@ -46,11 +46,13 @@ pub(super) struct WriteKind {
     pub(super) first_read: FirstRead,
     pub(super) concurrent_versions: ConcurrentVersions,
     pub(super) mark: OverwriteMark,
-    /// Whether two replicas may both carry out the write.
+    /// Whether it is harmless if two replicas both carry out the write. False only for an increment without an
+    /// `Idempotency-Key`.
     pub(super) is_repeatable: bool,
-    /// Whether a forwarded write may begin at any time before its deadline. Usually it has a much shorter limit, after
-    /// which its sender asks another replica. The limit is not needed if the write is sure to find the receipt of that
-    /// other attempt, and then does nothing.
+    /// Whether a forwarded write may begin at any time before its deadline.
+    ///
+    /// Usually n1 forwards a write to n2 with a short time limit to begin, and turns to n3 after it. The limit keeps a
+    /// slow n2 from writing after n3. It is not needed if n2 is sure to find n3's receipt, and then does nothing.
     pub(super) may_begin_late: bool,
 }
 
@@ -118,9 +120,9 @@ impl WriteKind {
         };
         let concurrent_versions = ConcurrentVersions::of(change, first_read);
 
-        // A marked version hides others, so it must be ordered after all writes that were acknowledged before it. That
-        // takes a read or a second round at a majority. With W=1, a PUT on one side of a network partition could hide a
-        // later PUT from the other side.
+        // Readers see only the latest of several versions with an `OverwriteMark`. So a marked version must be ordered
+        // after all writes that were acknowledged before it, which takes a read or a second round at a majority. With
+        // W=1, a PUT on one side of a network partition could hide a later PUT from the other side.
         let mut may_hide = needs_majority;
         if mutant("overwrites without a majority") {
             may_hide = true;
@@ -150,7 +152,8 @@ impl WriteKind {
     /// Whether the write can be forwarded as a *brief attempt*, which gives its coordinator very little time to begin.
     /// A hung coordinator is then left early, but the next one may repeat the write.
     pub(super) fn suits_brief_attempt(&self) -> bool {
-        // Without a majority, a write that has run out of time would skip its second round and leave siblings.
+        // The second round is the resend that replaces versions which other replicas have reported. Without a majority,
+        // a write that has run out of time would skip it, and so leave those versions as siblings.
         let would_leave_siblings =
             !self.needs_majority && self.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
         self.is_repeatable && !would_leave_siblings
@@ -163,6 +166,7 @@ impl WriteKind {
 
 impl QuorumSize {
     fn of(w: ConsistencyLevel, plan: &Plan) -> Self {
+        // `required()` is W as a number, and `read_set` has the key's replicas.
         if usize::from(plan.quorum.required()) > plan.read_set.len() / 2 {
             Self::Majority
         } else if w == ConsistencyLevel::LocalQuorum {
@@ -179,6 +183,7 @@ impl ConcurrentVersions {
             return Self::Merged;
         }
 
+        // `change.blind` says whether a PUT without a context overwrites the present versions.
         let is_delete = change.value.is_none();
         let is_blind_overwrite = change.context.is_none() && (is_delete || change.blind == BlindPut::Overwrite);
         let replaces_unseen = is_blind_overwrite || change.conflict == Conflict::Lww;
@@ -284,15 +289,15 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
     if Metadata::is_chosen_by_client(identity.write_id) {
         return true;
     }
-    // The client or this node has made an earlier attempt, which may have been carried out.
+    // The request is marked as a retry: the client or this node has made an earlier attempt.
     if identity.is_repeated {
         return true;
     }
 
     match origin {
-        // Another node has forwarded the write, and promises that no other replica carries it out before
-        // `exclusive_until`. Zero means that it has asked another replica before. Below cluster version 8, that is the
-        // only sign of an earlier attempt, because `is_repeated` cannot be sent.
+        // Another node has forwarded the write. Usually it promises that no other replica carries it out before
+        // `exclusive_until`. Zero is no promise: it has asked another replica before. Below cluster version 8, that is
+        // the only sign of an earlier attempt, because `is_repeated` cannot be sent.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
         // This is the first attempt, and its time limit ensures that no other attempt overtakes it. Skipping the read
         // saves a round trip.
@@ -307,7 +312,8 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
 fn is_stopped_by_receipt(change: &Change) -> bool {
     let Some(id) = change.request_id() else { return false };
 
-    // Some renewals of a TTL are carried out again in spite of a receipt, so they need the time limit:
+    // A renewal of a TTL is carried out again in spite of a receipt, if it has an `Idempotency-Key` and is not marked
+    // as a retry. (Scripts for earlier releases may send the same key with all renewals.) So it needs the time limit:
     //
     // 1. A client renews a lock. The first replica is slow, so a second replica answers.
     // 2. The client shortens the TTL.
@@ -316,6 +322,7 @@ fn is_stopped_by_receipt(change: &Change) -> bool {
         return false;
     }
 
+    // A receipt stops a write whose id comes from an `Idempotency-Key`, and an edit with any id.
     Metadata::is_chosen_by_client(id) || change.edit.is_some()
 }
 

@@ -1,27 +1,26 @@
 //! The catalogue's housekeeping: the requests and proposals that no client asks for. It runs on every tick.
 //!
-//! The catalogue is a chain of *editions*. Each edition names the voters that decide its successor by Paxos. `known()`
-//! is the latest edition that this node has, its `position()` is its place in the chain, and `state()` holds this
-//! node's votes on the next. A `ClusterSituation` has the topology, the members that are down, and whether this node
-//! serves.
+//! The catalogue is a chain of *editions*, and `known()` is the latest that this node has. There are two sets of
+//! voters, which are usually equal. The *catalogue's voters* are named in the known edition, and decide the next one by
+//! Paxos. The *topology's voters* change with the membership, and every new edition copies them.
 //!
-//! Every new edition takes its voters from the topology. A node proposes one without any edit in these cases:
+//! Most ticks do nothing. A node proposes an edition without any client's edit in four cases:
 //!
+//! - It is the *driver*, the topology's live voter with the smallest id, and the two sets of voters differ (G23).
 //! - It is *stalled*: it has been waiting for a decision for too long.
-//! - The chain has *forked*: a member knows another edition at the same position (G25).
-//! - It is the *driver*, the topology's live voter with the smallest id, and the catalogue still has other voters than
-//!   the topology (G23).
-//! - It is the driver, and has downloaded the members' *registries*. Those hold the bucket properties from before the
-//!   upgrade to a catalogue, and the edition imports them (G24). The field `takeover` runs that download.
+//! - The chain has *forked*: a member knows another edition at the same place in the chain (G25).
+//! - Once, after the upgrade to a release with a catalogue: it is the driver, and has downloaded the members'
+//!   *registries*, which hold the earlier bucket properties. The edition imports them (G24).
 //!
-//! A proposal needs a majority of the catalogue's voters. If there can never be one again, a *recovery* continues the
-//! chain instead, with the agreement of all members. That happens when an operator has given up most voters, or like
-//! this:
+//! **Recovery** is rare, and takes up the second half of this file. If the catalogue's voters can never form a majority
+//! again, a recovery continues the chain with the agreement of all members. That happens when an operator has given up
+//! most voters, or like this:
 //!
 //! 1. The voters are A, B and C. B and C are restored from old disks.
 //! 2. They *lack votes*: they may have forgotten what they voted for, so they abstain until the next decision (G14).
 //!    But A alone cannot make that decision.
-//! 3. After 6 s, both report this to the topology's first voter, which then proposes a recovery.
+//! 3. After 6 s, both report this to the first in the list of the topology's voters, which proposes a recovery. Unlike
+//!    the driver, the first voter is the same node whichever nodes are down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,8 +50,8 @@ pub(super) struct Upkeep {
     lost_votes: Option<LostVotes>,
     /// The catalogue's voters that are no longer members.
     gone: BTreeSet<NodeId>,
-    /// A position at which a member knows another edition than this node. Both sides agree again once a further edition
-    /// is decided.
+    /// A position (a place in the chain) at which a member knows another edition than this node. Both sides agree again
+    /// once a further edition is decided.
     pub(super) forked_at: Option<Position>,
 }
 
@@ -78,7 +77,8 @@ impl Catalogue {
 
         let is_driver =
             driver(situation.topology.voters(), |voter| !situation.down.contains(&voter)) == Some(self.this);
-        // An edition is *complete* if the import of the registries is over.
+        // Only after the upgrade to a catalogue: an edition is not *complete* until the members' registries have been
+        // imported. `takeover` downloads them.
         let imports_registries = is_driver && !self.known().is_complete();
         let registry_requests = if imports_registries {
             self.takeover.requests(situation.members())
@@ -103,6 +103,7 @@ impl Catalogue {
 
         self.update_awaited_decision(situation, now);
 
+        // A node makes one proposal at a time, whether for the upkeep or for clients' `edits`.
         if !situation.is_serving || self.decisions.is_proposing() || self.edits.are_proposed() {
             return;
         }
@@ -111,11 +112,13 @@ impl Catalogue {
             return;
         }
 
+        // `lags_behind` is true if the topology is newer than the known edition's, and has other voters.
         let is_due = has_all_registries
             || self.needs_decision(now)
             || (is_driver && self.known().lags_behind(situation.topology));
         if is_due && self.has_live_majority(situation) {
             let id = self.random.bits();
+            // The draft has the known edition's entries (`table`), and the topology's voters.
             let mut draft = DraftEdition::new(self.table(), situation.topology, id);
             if has_all_registries {
                 self.takeover.fill(&mut draft);
@@ -133,7 +136,8 @@ impl Catalogue {
 
     /// Starts or stops the timer that measures how long this node has been waiting for a decision.
     fn update_awaited_decision(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
-        // `votes()` is false while this node abstains.
+        // `accepted` is an edition for which this node has voted, and which is not known to be decided. `votes()` is
+        // false while this node abstains: until its disk is confirmed after a start, and while it lacks votes.
         let is_waiting = self.state().accepted.is_some() || !self.decisions.votes();
         if !situation.is_serving || !is_waiting {
             self.upkeep.awaited = None;
@@ -166,8 +170,8 @@ impl Catalogue {
     /// Whether an operator has given up the catalogue's voters since the known edition, by a recovery of the topology,
     /// or by removing so many that the remaining ones are no majority.
     fn are_voters_given_up(&self, situation: &ClusterSituation<'_>) -> bool {
-        // An edition records the epoch of the topology from which it took its voters. An epoch includes the number of
-        // recoveries so far.
+        // Both of these are epochs of the topology, not of an edition. `followed` is the one from which the known
+        // edition took its voters. `recovery()` is the number of the topology's recoveries up to an epoch.
         let followed = self.known().topology;
         let current = situation.topology.epoch();
         if current <= followed {
@@ -196,6 +200,8 @@ impl Catalogue {
 
     /// Takes a voter's report that its disk may lack votes on the successor of the edition at `after`.
     pub(super) fn note_lost_votes(&mut self, voter: NodeId, after: Position) {
+        // Ignore a report on another edition or from a node that is no voter. Ignore it too if a recovery is already
+        // needed: the proposal under way may be that recovery, which must not be withdrawn below.
         if after != self.known().position() || !self.known().voters().contains(&voter) || self.has_lost_most_votes() {
             return;
         }
@@ -249,8 +255,8 @@ impl Catalogue {
         let id = self.random.bits();
         let mut edition = DraftEdition::new(self.table(), situation.topology, id).edition;
 
-        // An epoch consists of a count of recoveries and a version. The count is one higher than that of the last
-        // recovery that this node has agreed to, so the edition ranks above those of the old chain.
+        // The edition's own epoch consists of a count of the catalogue's recoveries, and a version. The count is one
+        // higher than in the last recovery that this node has agreed to, so the edition ranks above the old chain.
         let Ok(count) = u16::try_from(self.state().recovery.count.saturating_add(1)) else { return };
         let Some(epoch) = Epoch::new(count, edition.epoch.version()) else { return };
         edition.epoch = epoch;

@@ -9,15 +9,17 @@
 //! 3. No untried node is left, so the client pauses until n2 is due. If that is past the time limit, the request fails
 //!    with the error of n1, which says more than that of n2.
 //!
-//! An attempt is *in doubt* if it may have been applied although it failed. A write is then retried only if it is
-//! idempotent.
-//!
-//! Most calls have `RetryPolicy::Always`, and retry until their time limit. `Client::send_once` has
-//! `RetryPolicy::Once`: each node gets one attempt, unless a node asks the client to come back later.
-//!
 //! `Attempts` is the state of one request. Each of its `nodes` is an *endpoint* (an address that the program has
-//! configured) or a *member* (one from the routing table), and `current` is the node being tried. `best_delivery` is
-//! how far any attempt has got: `Distrusted` (a bad certificate), `NotConnected`, `Silent` or `Sent`.
+//! configured) or a *member* (one from the routing table), and `current` is the index of the node being tried. Times
+//! such as `retry_at` count from `began`, the start of the request. It remembers these failures:
+//!
+//! ```text
+//! in_doubt                the first attempt that may have been applied although it failed
+//! described_failure       the last failure that a node has described in an error response
+//! nodes[i].last_failure   the last failure at that node
+//! ```
+//!
+//! After an attempt in doubt, a write is retried only if it is idempotent.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,9 +39,8 @@ impl Attempts {
     /// Records a failed attempt, moves to the next node, and waits until that may be tried. If there is no next
     /// attempt, returns the error of the whole request.
     pub async fn failed(&mut self, error: Error) -> Result<()> {
-        // The header `Idempotency-Series` numbers the client's writes, so that the replicas can forget a write once the
-        // next one arrives. They must remember this one, to recognise its attempts as one write, so the series ends
-        // here.
+        // A *series* numbers the client's writes, so that the replicas can forget a write once the next one arrives.
+        // But they must remember this one, to recognise its attempts as one write. So no next write may use the series.
         if let Some(series) = self.series.get_mut() {
             series.end();
         }
@@ -87,8 +88,8 @@ impl Attempts {
         }
     }
 
-    /// Chooses what to report of a request that has failed. `Ok` is no success: it is the error response that says
-    /// most. `Err` means that there is no such response.
+    /// Chooses what to report of a request that has failed, for callers such as `send_once` that want the HTTP response
+    /// itself. `Ok` is no success: it is the error response that says most. `Err` means that there is no such response.
     pub(crate) fn error_response_for(&self, last_error: Error) -> Result<Answer> {
         // An attempt in doubt says more than a later rejection, which may be the effect of that very attempt.
         let error = self.in_doubt.clone().unwrap_or(last_error);
@@ -116,6 +117,8 @@ impl Attempts {
     }
 
     fn record_failure(&mut self, error: &Error) {
+        // A `Delivery` is how far an attempt has got. In rising order: `Distrusted` (a bad certificate),
+        // `NotConnected`, `Silent` (nothing came back in time), and `Sent`.
         self.best_delivery = self.best_delivery.max(error.0.delivery);
         self.postpone_current_node(error);
 
@@ -136,16 +139,17 @@ impl Attempts {
             self.nodes[self.current].connection = Some(Arc::new(connection));
         }
 
-        // A node that hangs must not use up the time that the others need, so it sits out a whole timeout.
+        // A node that hangs must not use up the time that the others need, so it sits out a whole timeout. A client
+        // that checks nodes before it uses them takes the timeout of that check.
         let has_hung = was_silent && self.nodes.len() > 1;
         let timeout = self.settings.check_timeout.unwrap_or(self.settings.attempt_timeout);
         let extra_wait = if has_hung { timeout } else { error.0.retry_after };
         let backoff_ends_at = self.began.elapsed() + self.nodes[self.current].backoff.next_pause();
         let retry_at = backoff_ends_at.saturating_add(extra_wait);
 
-        // One address can be in `nodes` twice: as an endpoint and as a member. A failure usually counts for both. The
-        // exception is a member that has neither hung nor described a problem. It may only have failed the check that
-        // it belongs to the cluster, which an endpoint does not need.
+        // Rarely, one address is in `nodes` twice: as an endpoint and as a member. A failure then counts for both,
+        // unless it may concern only the member. Unlike an endpoint, a member must pass a check that it belongs to the
+        // cluster. If it has neither hung nor sent an error response, it may have failed only that check.
         let is_fault_of_address = self.nodes[self.current].is_endpoint() || has_hung || error.problem().is_some();
         let address = self.endpoint(self.current).clone();
 
@@ -158,6 +162,7 @@ impl Attempts {
         }
     }
 
+    /// Tells the client's other requests that this node has failed, so that they prefer other nodes.
     fn avoid_in_later_requests(&self, node: usize, error: &Error) {
         match &self.nodes[node].target {
             Target::Endpoint(index) => {
@@ -185,7 +190,7 @@ impl Attempts {
         // A node that has failed is chosen only if no untried one is left.
         let have_all_failed = self.nodes[self.current].has_failed();
 
-        // Waiting does not make a certificate trusted.
+        // No attempt has got further than a bad certificate, and waiting does not make it trusted.
         if have_all_failed && self.best_delivery == Delivery::Distrusted {
             return true;
         }
@@ -198,7 +203,7 @@ impl Attempts {
         let time_used = self.began.elapsed() - self.limit_counts_from;
         let next_attempt_at = time_used.saturating_add(pause);
 
-        // `Within` is a hard deadline. Under `RetryFor`, every node gets its first attempt, however late.
+        // `Within` is a hard deadline. `RetryFor` limits only retries: every node gets its first attempt, however late.
         match self.settings.time_limit {
             TimeLimit::Within(timeout) => next_attempt_at >= timeout,
             TimeLimit::RetryFor(time) => have_all_failed && self.is_too_late_to_retry(next_attempt_at, time),
@@ -207,11 +212,13 @@ impl Attempts {
 
     /// Whether a node that has failed gets no further attempt under a [`TimeLimit::RetryFor`] of `time`.
     fn is_too_late_to_retry(&self, next_attempt_at: Duration, time: Duration) -> bool {
+        // Most calls have this policy, and retry until their time limit.
         if self.policy == RetryPolicy::Always {
             return next_attempt_at > time;
         }
 
-        // Under `RetryPolicy::Once`, only a 429 is worth the whole wait.
+        // The policy is `Once`, that of `Client::send_once`: each node gets one attempt, unless a node asks the client
+        // to come back later. A 429 is worth the whole wait.
         if self.failures().any(Error::is_busy) {
             return next_attempt_at > time;
         }

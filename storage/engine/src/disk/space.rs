@@ -4,12 +4,18 @@
 //! flush. So a batch *claims* twice its size. Otherwise the log could take the room that the flush needs, and since
 //! deletes free nothing until they are flushed, the disk would stay full for good.
 //!
-//! A claim goes through three stages:
-//! 1. The thread that submits the batch [claims](Space::claim) the space. It is subtracted from the last measurement of
-//!    the free space.
-//! 2. The writer [settles](Space::settle) the claim when the batch is in the log and a memtable, or has failed.
-//! 3. The next [measurement](Space::measure) ends the claim. The batch's log record is then missing from the free space
-//!    itself, and its future table is covered by subtracting the size of the memtables.
+//! The free space is measured only from time to time. In between, the `Ledger` estimates the *spare* space: what stays
+//! free once all accepted batches are in the log and in tables. For a batch of 10 MB on a disk with 2,000 MB free:
+//!
+//! ```text
+//!                                                       last measurement    claims that
+//!                                                       free    memtables   it lacks      spare
+//! 1. claim     the submitting thread asks for room      2,000    0          20            1,980
+//! 2. settle    the batch is in the log and a memtable   2,000    0          20            1,980
+//! 3. measure   the file system is asked again           1,990   10           0            1,980
+//! ```
+//!
+//! So settling frees nothing. It only lets the next measurement take the place of the claim.
 //!
 //! How much space a batch must leave free depends on its [`BatchPurpose`]. New values are refused first, so that
 //! deletes still fit. With a *reserve* (a configured amount of free space) of 1,000 MB and tables of 50 MB:
@@ -32,7 +38,7 @@ use crate::{Batch, EngineError, EngineOptions, Keyspace};
 pub(super) const MEASUREMENTS_PER_MEMTABLE: u64 = 4;
 /// The log, a memtable and a table each need less than this for a row, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 128;
-/// A step of a merge needs room for this many tables.
+/// A step of a merge (a compaction, which rewrites tables without their deleted rows) needs room for this many tables.
 const WORKING_TABLES: u64 = 3;
 /// A batch up to this size that writes only the node's own metadata is [`BatchPurpose::Bookkeeping`].
 const BOOKKEEPING_BYTES_MAX: u64 = 64 << 10;
@@ -130,8 +136,8 @@ impl Space {
     /// Asks the file system for its free space, and bases later decisions on the result. `memtable_bytes` returns the
     /// size of all memtables, which their flush will need on the disk.
     pub(super) fn measure(&self, memtable_bytes: impl FnOnce() -> u64) -> DiskRoom {
-        // A batch moves from the queue to a memtable, and from there to a table. The three places are read in that
-        // order, so a batch that moves meanwhile counts twice. In any other order, it could be missed.
+        // A batch is first an unsettled claim, then in a memtable, and then in a table on the disk. The three are read
+        // in that order, so a batch that moves on meanwhile counts twice. In any other order, it could be missed.
         let settled_total = self.ledger.lock().settled_total;
         let memtable_bytes = memtable_bytes();
         let available = of_file_system(&self.dir).map_or(u64::MAX, |space| space.available_bytes);
@@ -148,7 +154,7 @@ impl Space {
         ledger.is_overdrawn = ledger.measured.available < ledger.measured.memtable_bytes;
     }
 
-    /// True if not even a small new value fits.
+    /// True if not even a small new value, of the size of a delete, fits.
     pub(super) fn is_short(&self) -> bool {
         let small_value = SpaceClaim { purpose: BatchPurpose::Values, bytes: DELETE_BYTES };
         !self.ledger.lock().fits(small_value)
@@ -165,7 +171,7 @@ impl Space {
 /// What [`Space::measure`] has found, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Measurement {
-    /// The sum of the claims that were settled before the measurement. The other two fields include their batches.
+    /// `Ledger::settled_total` as it was just before the measurement. The other two fields include those batches.
     settled_total: u64,
     memtable_bytes: u64,
     /// The free space of the file system.
@@ -183,11 +189,11 @@ struct Ledger {
     /// The part of `claimed_total` that has been settled.
     settled_total: u64,
     measured: Measurement,
-    /// True if a flush of the memtables would not fit on the disk. Claims prevent that, so the cause is another program
-    /// that has filled the disk, or an earlier release that accepted batches without claims.
+    /// True if a flush of the memtables would not fit on the disk. This is rare, because claims prevent it. The cause
+    /// is another program that has filled the disk, or an earlier release that accepted batches without claims.
     is_overdrawn: bool,
-    /// The claims that only [`fits_last_half`](Self::fits_last_half) has admitted, since there was last room for
-    /// values.
+    /// What deletes have claimed while the disk was too full even for a merge (`fits_last_half`). It is reset when
+    /// there is room for values again.
     last_half_bytes: u64,
 }
 

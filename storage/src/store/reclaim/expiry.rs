@@ -1,22 +1,17 @@
 //! A background pass that reclaims the space of expired values.
 //!
-//! It goes through the *expiry index* in [`Keyspace::Meta`], whose entries consist of an expiry time and the row key of
-//! an object. Two different times decide what it may do:
+//! It goes through the *expiry index* in [`Keyspace::Meta`], whose entries consist of an expiry time and a row key.
+//! Take a value that expires at 12:00. The pass reaches its entry at 12:01 (`dropped_until_us`), and then does this:
 //!
-//! - `dropped_until_us` is a minute before the time that the members' clocks agree has come. The pass handles the
-//!   entries up to there.
-//! - The `expired_us` of the partition's stable context shows that the replicas have also [compared their
-//!   data](super::reap), so that none of them has a renewal which this one has missed. `is_expiry_agreed` tests it.
+//! - **An ordinary object** loses the value. It keeps the version and its context, so that no older value comes back.
+//!   If another replica has renewed the value, repair brings it back.
+//! - **A document** must stay whole, because another replica may have given it a longer TTL. It is only *unlisted*:
+//!   hidden from listings and queries. Its entry in the expiry index stays, and gets the document's size as its value.
+//!   The pass adds up these sizes for the node's status.
 //!
-//! For each entry, `drop_values` does one of three things:
-//!
-//! - An ordinary object loses its expired values. It keeps their versions and its context, so that no older value comes
-//!   back. If another replica has renewed a value, repair brings it back.
-//! - A document stays whole until its expiry is agreed. Meanwhile it is *unlisted*: it loses its *name* (the row by
-//!   which listings find a key) and its entries in secondary indexes, so that listings and queries do not read it. Its
-//!   entry in the expiry index stays, and gets the document's size as its value. The pass adds up these sizes for the
-//!   node's status.
-//! - A *dead* row, whose versions are all deleted or expired, is reaped at once if every replica has seen them.
+//! Later the expiry becomes *agreed*: the replicas have [compared their data](super::reap) since 12:00, so none has a
+//! renewal that this one has missed. Only then can the whole row go. That is usually left to the reaping pass. But if
+//! this pass is so late that the expiry is already agreed, it reaps the row itself.
 //!
 //! The pass is a `Job`: `take_due` chooses the range of times for a pass, `page` is called until its cursor reads no
 //! more rows, and `postpone` is called if a page fails.
@@ -80,9 +75,11 @@ impl Job for Expiry {
             return None;
         }
 
-        // Change feeds learn of expiries from the same index, so entries that they have not read yet must stay.
+        // Change feeds learn of expiries from the same index. They have read it up to `unnoted_expiries_us`, and later
+        // entries must stay.
         let until_us = store.dropped_until_us().min(store.buckets.unnoted_expiries_us());
 
+        // With few unlisted documents, every pass is a recount. The reset makes it begin at the time 0.
         let is_recount_due = now >= self.counted_at + self.documents / COUNTED_PER_SECOND;
         let has_time_gone_back = until_us < self.done_until_us;
         if is_recount_due || has_time_gone_back {
@@ -111,9 +108,9 @@ impl Job for Expiry {
                 continue;
             };
 
-            // An entry with a size belongs to an unlisted document, which is counted without reading its row. Once the
-            // expiry is agreed, the row is read again: it may have been damaged and removed, and its entry would then
-            // stay for ever.
+            // Most entries have no size, and go to `drop_values`. One with a size belongs to an unlisted document,
+            // which is only counted, without a read of its row. Once its expiry is agreed, it goes to `drop_values`
+            // too: the row may have been damaged and removed, and the entry would then stay for ever.
             let unlisted_bytes = match noted_size.first_chunk() {
                 Some(size) if !store.is_expiry_agreed(&key, entry) => Some(u64::from_le_bytes(*size)),
                 _ => store.drop_values(&key, entry, until_us)?,
@@ -147,6 +144,7 @@ impl StoreCore {
     }
 
     /// Whether the stable context shows that no replica has renewed the key before the time in this entry of the index.
+    /// False while the store is not serving, because `None` is less than any time.
     fn is_expiry_agreed(&self, key: &Key, entry: &[u8]) -> bool {
         time_of_expiry(entry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
     }
@@ -180,11 +178,13 @@ impl StoreCore {
     /// Drops the values of a key that had expired at `until_us`. `entry` is the key's entry in the expiry index. If the
     /// row is a document that stays unlisted, returns its size.
     fn drop_values(self: &Arc<Self>, key: &Key, entry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
-        // `access` locks the key. The `generation` is the engine's, not the bucket's: it rises with each failed write,
-        // and a batch that names an older one fails too.
+        // `access` locks the key. This `generation` is the engine's count of failed writes. A batch that names an older
+        // count fails too, so nothing is removed on the basis of a write that has failed since.
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let generation = access.session.generation;
 
+        // The read may return only the row's *head*, the object without its large values. `replaced` identifies the
+        // present row, which the Merkle tree must forget if the row changes.
         let state = self.stored_state_for(&access, key, OldValues::ExpiredAt(until_us), IoMode::Blocking)?;
         let (replaced, row_bytes, mut object) = match state {
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), envelope.len() as u64, object),
@@ -201,10 +201,11 @@ impl StoreCore {
         let entries_before = IndexEntries::of(&object);
         let has_dropped = object.drop_expired(until_us);
 
-        // If this pass is behind, the replicas may have already agreed that the row can go. Reaping it now saves a
-        // second read and write, so the pass catches up with clients that write at full speed.
+        // A shortcut for a pass that is behind: reap a *dead* row, whose versions are all deleted or expired, at once.
+        // That saves a second read and write, so the pass catches up with clients that write at full speed. It does not
+        // apply to a row from before the last change of the bucket's mode (`has_ended`).
         let is_dead_in_generation = object.is_dead(until_us) && !access.gate.has_ended(&object);
-        // It stays if it predates a change of the bucket's mode (`has_ended`), or if the change feed still needs it
+        // Every replica must have seen the row's end (`may_reap`), and the change feed must not need the row any more
         // (`keeps_settled_row`).
         if is_dead_in_generation && self.may_reap(&access, key, &object) && !self.keeps_settled_row(key, &object) {
             reached("rows reaped at their expiry");
@@ -217,21 +218,22 @@ impl StoreCore {
             // agreed.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
 
-            // Unlisting needs cluster version 8 (`has_exact_writes`), because earlier releases would not give a renewed
-            // document its name again. The entry must also have the document's present expiry time. One with another
-            // time is outdated, and is removed below.
+            // The entry must have the document's present expiry time. Otherwise it is outdated, and is removed below.
             let is_only_expiry_time = object.expiries_us().eq(time_of_expiry(entry));
+            // Unlisting needs cluster version 8, because earlier releases would not list a renewed document again.
             if self.features.has_exact_writes() && is_only_expiry_time {
                 self.unlist(&access, key, &object, entry, row_bytes)?;
                 return Ok(Some(row_bytes));
             }
         }
 
+        // The row has no value to drop, so the entry is outdated. `drop_expired` never changes a document.
         if !has_dropped {
             self.remove_entry(entry, generation)?;
             return Ok(None);
         }
 
+        // The usual case: write the object back without its expired values. The index change removes their entries.
         let index = IndexChange { before: Some(entries_before), after: IndexEntries::of(&object) };
         let row = QueuedRow {
             replaced,
@@ -245,7 +247,8 @@ impl StoreCore {
         Ok(None)
     }
 
-    /// Removes an expired document's name and its entries in secondary indexes, and notes its size in `expiry_entry`.
+    /// Hides an expired document: removes its *name* (the row by which listings find a key) and its entries in
+    /// secondary indexes. Also notes its size in `expiry_entry`.
     fn unlist(
         self: &Arc<Self>,
         access: &KeyAccess<'_>,
@@ -270,7 +273,8 @@ impl StoreCore {
         if let Some(indexing) = &access.indexing
             && self.indexes.are_lean()
         {
-            // Going from the document to nothing removes its entries. `true` says that they are stored.
+            // `between` returns the writes that turn the entries of the document into those of no object. `true` says
+            // that the document's entries are stored at present.
             writes.extend(indexing.between(key, [Some(document), None], true));
         }
 

@@ -1,18 +1,28 @@
 //! Tracks which of the queued writes are on disk.
 //!
-//! A write with [`Durability::Interval`], an *interval write*, is *published* (visible to reads) without waiting for an
-//! fsync. So is a *copy*, a row from a partition transfer, which may even bypass the commit log. Finding a row
-//! therefore does not prove that it is durable. That matters in two places.
+//! A row that a read finds is not always durable. There are three kinds of write:
 //!
-//! **Acknowledging a row that is already stored.** A replica may do so without a new write only if the row is on disk.
-//! Counters are enough to tell, because an fsync covers all writes that were queued before it. Say 7 interval writes
-//! are queued, then an fsync, then an eighth write. After the fsync, 7 of 8 are synced, so `all_synced` is still false.
+//! ```text
+//! kind             visible to reads ("published")   on disk
+//! fsync write      after its own fsync              by then
+//! interval write   without an fsync                 after the next fsync
+//! copy             without an fsync                 after the next fsync; until then maybe not even in the commit log
+//! ```
 //!
-//! **Disk reports.** Each message to a peer carries a numbered report of how much of this node's data is durable. A
-//! coordinator sends a write before it has synced it, so the peer remembers the write, in order to return it after a
-//! crash. If the write went out with report 4, the peer can forget it once a later report says that reports 0 to 4 are
-//! synced. Peers also remember the last durable sequence number, which reveals a disk that was replaced by an older
-//! copy.
+//! A *copy* is a row from a partition transfer. The counters treat it as an interval write. Counters are enough,
+//! because an fsync covers all writes that were queued before it. They answer two questions:
+//!
+//! **May a replica acknowledge a row that it already has, without an fsync?** Say 7 interval writes are queued, then an
+//! fsync, then an eighth write. After the fsync, 7 of 8 are synced. The row may be the eighth, so `all_synced` is
+//! false.
+//!
+//! **When may a peer forget a write from this node?** A coordinator sends a write before it has synced it. The peer
+//! remembers the write, in order to return it if the coordinator crashes. So each message to a peer carries a numbered
+//! *disk report*:
+//!
+//! 1. A write goes out with report 4.
+//! 2. An fsync is queued when `reports_sent` is 5. When it is done, `reports_synced` becomes 5.
+//! 3. The next report carries that 5, and the peer forgets the writes that came with reports 0 to 4.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -27,15 +37,18 @@ pub(in crate::store) struct SyncProgress {
     total: AtomicU64,
     /// Whether a copy was begun since [`take_is_copying`](Self::take_is_copying) was last called.
     is_copying: AtomicBool,
-    /// The number of interval writes, counted before they are handed to the engine.
+    /// The number of interval writes, counted before they are handed to the engine. So it includes every interval write
+    /// that a read can see.
     interval_begun: AtomicU64,
-    /// The number of interval writes that the engine has queued or refused.
+    /// The same writes, counted after the engine has queued or refused them. So an fsync that is queued later is sure
+    /// to come after all of them.
     interval_queued: AtomicU64,
     /// How many of the queued interval writes an fsync has covered.
     interval_synced: AtomicU64,
     /// The value of `interval_queued` just after the last copy was queued.
     last_copy: AtomicU64,
-    /// The highest sequence number of the engine that is known to be on disk.
+    /// The highest sequence number of the engine that is known to be on disk. Peers remember it from the disk reports,
+    /// which reveals a disk that was replaced by an older copy.
     durable: AtomicU64,
     /// The number of disk reports sent to peers.
     reports_sent: AtomicU64,
@@ -72,7 +85,7 @@ impl SyncProgress {
         self.total.load(Ordering::Acquire)
     }
 
-    /// Call this before a write is queued.
+    /// Call this before a write is queued, and `end` afterwards.
     pub(in crate::store) fn begin(&self, durability: Durability) {
         self.total.fetch_add(1, Ordering::AcqRel);
         if durability == Durability::Interval {
@@ -99,7 +112,8 @@ impl SyncProgress {
         self.interval_synced.load(Ordering::SeqCst) < self.last_copy.load(Ordering::SeqCst)
     }
 
-    /// Whether a copy was begun since the last call.
+    /// Whether a copy was begun since the last call. The store's periodic tick asks this, and puts off its own writes
+    /// while only copies arrive.
     pub(in crate::store) fn take_is_copying(&self) -> bool {
         self.is_copying.swap(false, Ordering::Relaxed)
     }
@@ -111,7 +125,7 @@ impl SyncProgress {
         }
     }
 
-    /// Call this before a write with an fsync is queued.
+    /// Call this before a write with an fsync is queued, and pass the result to `on_synced`.
     pub(in crate::store) fn sync_point(&self) -> SyncPoint {
         SyncPoint {
             interval_queued: self.interval_queued.load(Ordering::SeqCst),

@@ -1,24 +1,19 @@
 //! `GET /v1/watch/{bucket}`: reports every write to a bucket, as server-sent events.
 //!
-//! The node [subscribes](subscribe) to the bucket, so that the members report their writes to it. A [`Watcher`] then
-//! sends the events to one client, in two ways:
+//! This file checks the request and starts a [`Watcher`], which sends the events to one client. Each event carries an
+//! *id*, a time in µs up to which the client has all events. The client can resume from it at any node. For example:
 //!
-//! - *Live* events come from the subscription as they happen (`live`).
-//! - *Missed* events come from the members' logs of recent writes, or from the bucket's change feed (`catch_up`). A
-//!   watcher catches up when its client resumes from an earlier id, or has read too slowly.
+//! 1. A client asks for the events after the id 100.
+//! 2. The node [subscribes](subscribe) to the bucket, so that the members report their writes to it. The subscription
+//!    begins at the id 200, and delivers every later write.
+//! 3. The watcher *catches up* (`catch_up`): it fetches the events from 100 to 200 from the bucket's change feed, or
+//!    else from the members' logs of recent writes. With `once=true`, the response ends here.
+//! 4. It sends the subscription's *live* events as they happen (`live`). If the client reads too slowly, it catches up
+//!    again.
 //!
-//! Both go out through `send`, which reads their keys if necessary (`reads`) and renders them (`text`).
+//! If writes may have been lost, the client gets a `gap` event, and has to list the bucket.
 //!
-//! Each event carries an *id*, a time in µs up to which the client has all events. The client can resume from it at any
-//! node. If writes may have been lost, the client gets a `gap` event, and has to list the bucket.
-//!
-//! The id can lag behind what was sent. Say a client resumes from 100 while replica C is down, and gets the changes up
-//! to 180 from the feeds of A and B. C may have a change at 150 that they lack, so the id stays behind. The client's
-//! *position* is therefore the id plus a cursor, here at 180, which spares it from reading A and B again.
-//!
-//! Catching up takes memory, so only a few watchers may do it at a time, and they take *turns*. A *comment* is a
-//! message without an event, which keeps the connection alive and tells the client the latest id. With `once=true`, the
-//! response ends after the catch-up.
+//! All events go out through `send`, which reads their keys if necessary (`reads`) and renders them (`text`).
 
 mod catch_up;
 mod live;
@@ -52,7 +47,8 @@ use reads::KeyReader;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "after"], flags: &["values", "expiry", "once"] };
 const LAST_EVENT_ID: &str = "Last-Event-ID";
-/// How often a comment is sent. This is the longest pause in a response.
+/// How often a *comment* is sent: a message without an event, which keeps the connection alive and tells the client the
+/// latest id.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Sends the events of a bucket to one client.
@@ -66,18 +62,23 @@ struct Watcher {
     with_expiries: bool,
     /// Takes the chunks of the response body.
     pieces: BodySender,
-    /// Everything up to this position has been sent.
+    /// Everything up to this position has been sent. A position is usually just an id.
+    ///
+    /// While a replica is down, the id stays behind, because that replica may have changes that the others lack. The
+    /// position then also has a cursor, which says how far the other replicas' feeds have been sent.
     position: WatchPosition,
-    /// Set while the watcher has a turn to catch up.
+    /// Set while the watcher has a *turn* to catch up. That takes memory, so only a few watchers may do it at a time.
     active_turn: Option<ActiveTurn>,
     /// What the last catch-up has sent, so that the same events are not sent again when they arrive live.
     recently_sent: Option<RecentlySent>,
-    /// Set while the client's id must not advance, because a replica was down when the client caught up from the change
-    /// feed. It is the id that the subscription had then. Once the subscription has passed it, the watcher catches up
-    /// again.
+    /// Set if a replica was down when the client caught up from the change feed.
+    ///
+    /// Say the catch-up got only to the id 150, with the subscription at 200. Then this is 200, and live events all
+    /// carry the id 150, so that a client that resumes does not skip that replica's changes. The subscription's id
+    /// passes 200 once the replica is back, and the watcher then catches up again.
     id_held_until: Option<u64>,
-    /// When the bucket's last conversion to another mode ended, as of the beginning of this watch. If that changes, the
-    /// watch ends.
+    /// When the bucket was last converted between eventual and linearizable, as of the beginning of this watch. Another
+    /// conversion ends the watch.
     converted_us: Option<u64>,
 }
 
@@ -91,6 +92,8 @@ enum Stopped {
 }
 
 /// Checks the request and subscribes to the bucket. The events are sent by a task of their own.
+///
+/// `rest` is the path after `/v1/watch/`, and `id` is the request's id, not an event's.
 pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let bucket = path::bucket(rest)?;
@@ -118,7 +121,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
         values: if query.has("values") { Some(spelling(&parts.headers)) } else { None },
         sent_ahead: HashMap::new(),
         is_of_group: group.is_some(),
-        // A provisional subscription has to do without its bucket's change feed.
+        // A subscription is provisional if too few replicas are up to read the bucket's change feed. It does without.
         is_provisional: subscription.is_provisional(),
     };
     let watcher = Watcher {
@@ -145,8 +148,10 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     Ok(response)
 }
 
-/// How the values in events are written. Released client libraries state no preference, and promise their callers the
-/// stored bytes. So the default has both the readable form and the exact one.
+/// How a JSON value is written in an event: byte for byte, for easy reading, or in both forms. The `Prefer` header
+/// chooses.
+///
+/// Released client libraries state no preference, and promise their callers the stored bytes. So the default is both.
 fn spelling(headers: &HeaderMap) -> JsonSpelling {
     if prefers(headers, "exact") {
         JsonSpelling::Exact

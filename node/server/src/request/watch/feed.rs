@@ -8,14 +8,16 @@
 //!    second event. If they had lost it, the event would be sent now.
 //! 3. Only then does the *id*, the position from which a client can resume, move past the write.
 //!
-//! This file serves pages of this node's own feed (`feed_page`), and runs the reader that all live watchers of a scope
-//! share (`follow_feed`). A client that resumes gets a reader of its own (`feed/catch_up.rs`).
+//! This file has both sides of step 2:
 //!
-//! A *scope* is what a watch covers: a whole bucket, or one partition of it. A `WatchedBucket` holds what the watchers
-//! of one scope share. Its `progress` channel wakes those that wait for a change of that state.
+//! - **As a replica**, the node serves pages of the feed on its own disk (`feed_page`).
+//! - **For its watchers**, it reads the pages of all replicas (`follow_feed`). One such task runs for each *scope*: a
+//!   whole bucket, or one partition of it. The scope's live watchers share a `WatchedBucket`, whose `report` sends an
+//!   event to all of them. A client that resumes gets a reader of its own (`feed/catch_up.rs`).
 //!
-//! A *period* is one uninterrupted run of a bucket's change feed. It is identified by the time at which it began, and
-//! ids are valid only within their period. A *gap* event tells watchers that they may have missed writes.
+//! Rarely, a feed is turned off, turned on, or begins again. A *period* is one uninterrupted run of it, identified by
+//! the time at which it began. Ids are valid only within their period, so at a change the watchers get a *gap* event,
+//! which tells them that they may have missed writes.
 
 mod catch_up;
 mod coverage;
@@ -53,6 +55,7 @@ const READERS_MAX: usize = 4;
 pub(super) struct FeedProgress {
     /// When the period began.
     began_us: u64,
+    /// All changes up to this id have been read from the feed.
     pub(super) id: u64,
 }
 
@@ -85,7 +88,8 @@ impl ChangeLog {
         let mut page = timeout(PAGE_MAX, self.read_feed_page(store, request)).await.ok()??;
         page.changes.retain(|change| change.key.starts_with(prefix));
 
-        // Each summary is copied, because it would keep its whole block of the engine in memory.
+        // A summary is the object without its values. It is a slice of a block that the engine has read, and is copied
+        // so that it does not keep the whole block in memory.
         for change in &mut page.changes {
             change.summary = change.summary.to_vec().into();
         }
@@ -132,6 +136,7 @@ impl Watches {
         scope: &WatchScope,
         watched: &WatchedBucket,
     ) -> Result<(), WatchRefused> {
+        // `follow_feed` switches `watched` to the current period, and then signals this channel.
         let mut progress = watched.progress.subscribe();
         let begun = async {
             while watched.period() != self.period_of(scope) {
@@ -143,12 +148,14 @@ impl Watches {
         timeout(BEGIN_MAX, begun).await.map_err(|_| WatchRefused::Unreachable)
     }
 
-    /// Advances the id of a bucket whenever it has a change feed. This runs for as long as the bucket is watched.
+    /// Reads the change feed of a scope, reports the writes that the logs have lost, and advances the id. This runs for
+    /// as long as the scope is watched, and idles while the bucket has no feed.
     pub(super) async fn follow_feed(self: Arc<Self>, scope: WatchScope, watched: Weak<WatchedBucket>) {
         let mut reader: Option<FeedReader> = None;
 
         while let Some(watched) = watched.upgrade() {
-            // The period differs if the feed has been turned on or off, or has begun again.
+            // `period` is from the bucket's properties, and `watched.period()` is the one that the watchers are in.
+            // They differ at the start, and if the feed has been turned on or off, or has begun again.
             let period = self.period_of(&scope);
             if period != watched.period() {
                 reader = self.enter_period(&scope, &watched, period).await;
@@ -164,7 +171,7 @@ impl Watches {
             match reader.next().await {
                 // The feed may lack writes, and the reader has jumped to the present.
                 Some(FeedRound::Gap) => watched.begin_anew(Some(reader.progress())),
-                // A round is one page from each member. `has_more` means that further pages are ready.
+                // The usual case. A round is one page from each member, and `has_more` says that more pages are ready.
                 Some(FeedRound::Changes { changes, has_more }) => {
                     // The pause lets the logs report these changes first, so that only what they have lost is left.
                     if !has_more {
@@ -214,6 +221,8 @@ impl WatchedBucket {
     fn begin_anew(&self, feed: Option<FeedProgress>) {
         let mut state = self.state.lock();
         state.feed = feed;
+        // `keys` remembers the events of recently written keys. `advance` recomputes `state.id` from `state.feed`, or
+        // without a feed from how far the logs have been read.
         state.keys = KeyStates::new(CHANGES_MAX);
         state.advance();
 
@@ -227,6 +236,7 @@ impl WatchedBucket {
         // The events carry the old id, so that a client that resumes after some of them also gets the rest.
         let id = state.id;
 
+        // First the writes, merged into one event for each key. A change with `expired_us` is an expiry, not a write.
         let mut unreported = BTreeMap::<&str, Object>::new();
         for (node, change) in &changes {
             if change.expired_us.is_none()
@@ -243,6 +253,7 @@ impl WatchedBucket {
             // event on.
             self.report(WatchEvent { is_from_feed: true, ..WatchEvent::new(id, key.into(), object) });
         }
+        // Then the expiries. Every replica has an entry for the same expiry, and `event` returns only the first.
         for (_, change) in &changes {
             if let Some(expiry) = state.keys.expiries.event(id, change) {
                 self.report(WatchEvent { is_from_feed: true, ..expiry });

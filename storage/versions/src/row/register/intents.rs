@@ -1,36 +1,34 @@
 //! Applies the requests of a multi-key transaction to one register, at that key's leader.
 //!
-//! A transaction first *prepares* each of its lines: the key's leader evaluates the line as usual, but stores ("lays")
-//! the result as an [intent](crate::intent) beside the present value. The intent locks the key. The intent on the
-//! lowest key is the *primary*, and the others are *secondaries*. The coordinator then *resolves* them in steps: it
-//! commits or aborts the primary, which decides the transaction, and applies or removes the secondaries.
+//! A transaction first *prepares* each of its lines ([`prepare`]): the leader evaluates the line, but stores ("lays")
+//! the result as an *intent* beside the present value, which locks the key. The intent on the lowest key is the
+//! *primary*, and the others are *secondaries*. The coordinator then *resolves* them in steps ([`resolve`]):
 //!
-//! [`prepare`] and [`resolve`] handle these two kinds of request. An intent leaves a receipt only when it is applied,
-//! so a receipt on any key shows that the transaction has committed.
+//! ```text
+//! step         primary                           secondary
+//! 1. prepare   intent, `Undecided`               intent, `Secondary`
+//! 2. Commit    new value, receipt, `Committed`                           this decides the transaction
+//! 3. Apply                                       new value, receipt, no intent
+//! 4. Remove    no intent
+//! ```
 //!
-//! Both return a `RegisterVerdict`: either keep the register as it is, or write a next version. Every version gets a
-//! new dot, even one that only adds or removes an intent. Clients do not notice that, because they know a value by its
-//! *name*, the dot under which it was first written. For example, if a transaction changes `a` to `b`:
+//! To give up after step 1, it sends `Abort` to the primary, and `Remove` to the secondaries. The transaction may then
+//! run again as a new *attempt*, under the same write id. It must not commit twice, so a prepare first looks for a
+//! *receipt*, the key's record of that id. A key keeps only its recent receipts. If it has none, but may have forgotten
+//! one, it is *in doubt*.
+//!
+//! Each request gets a `RegisterVerdict`: `Keep` the register as it is, or `Write` a next version. Every version gets a
+//! new dot, but clients know a value by its *name*, the dot under which it was first written. If `a` changes to `b`:
 //!
 //! ```text
 //! after      dot   value   name   intent
 //!            5     a       5
-//! prepare    6     a       5      "write b", with the serial 6
+//! prepare    6     a       5      "write b", with the serial 6, by which later steps refer to it
 //! apply      7     b       7
 //! ```
 //!
-//! The store chooses the dot only after the verdict. Whatever depends on it, such as a serial, a name or a receipt, is
-//! filled in afterwards by a [`Completion`].
-//!
-//! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. It must not commit
-//! twice, so a prepare first looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The
-//! prepare's `PreparePurpose` says what to do next:
-//!
-//! - `Lay` lays the intent, and reports any doubt. `LayOrRefuse` is its form at cluster version 9.
-//! - `Trial` evaluates the line, but lays no intent.
-//! - `Recall` only reports whether an attempt has committed.
-//!
-//! The invariants N1 to N14 are listed in `coordinator/src/transaction.rs`.
+//! The store chooses the dot only after the verdict, so a [`Completion`] fills in what depends on it. The invariants N1
+//! to N14 are listed in `coordinator/src/transaction.rs`.
 
 use std::sync::Arc;
 
@@ -134,8 +132,13 @@ enum EarlierAttempts {
     Unknown,
 }
 
-/// Evaluates a line like a single request, but stores the result as an intent. With [`PreparePurpose::Recall`], it only
-/// reports whether the transaction has committed before.
+/// Handles a prepare. Its purpose is one of these:
+///
+/// - `Lay`, the usual one, lays the intent, and answers `Laid` or `LaidInDoubt`. `LayOrRefuse` is its older form.
+/// - `Trial` only evaluates the line, and answers `Holds` if it would succeed.
+/// - `Recall` only asks whether an attempt has committed, and answers `New` if none has.
+///
+/// In each case, the answer is `Repeated` if an attempt has committed. `facts` has the time and the node's state.
 pub(super) fn prepare<'a>(
     current: &Object,
     prepare: &'a Prepare,
@@ -184,6 +187,7 @@ fn earlier_attempts(
     let id = change.metadata.write_id;
 
     let mut may_have_forgotten = false;
+    // `find_receipt` and `check_attempt` look up the id like `receipts.of`, but can also refuse the request.
     let receipt = match prepare.purpose {
         // The key only reports its doubt. The coordinator can go on if any other written key is certain.
         PreparePurpose::Lay { .. } | PreparePurpose::Recall => {
@@ -294,7 +298,8 @@ fn evaluate_line<'a>(
     RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: None })
 }
 
-/// The register's version, or an empty one for a key that has none, so that it can carry an intent.
+/// The register's version, or an empty one for a key that has none, so that it can carry an intent. When it is written
+/// again with `Origin::Present`, it keeps its name, and the origin holds the response.
 fn present_version(current: &Object) -> Sibling {
     current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()))
 }
@@ -311,8 +316,8 @@ fn receipt_of(change: &Change, now_us: u64) -> Receipt {
 /// Commits, aborts, applies or removes an intent. `was_attempted` says that another leader may have carried out the
 /// same step.
 ///
-/// `Commit` and `Abort` go to the primary, and `Apply` to a secondary. `Remove` discards a secondary, or a committed
-/// primary. `Recall` only asks what the transaction has written here. `step.request` is the transaction's write id.
+/// `Action::Recall` is for a transaction that is known to have committed, and only asks what it has written here.
+/// `step.request` is the transaction's write id. The answer `Gone` means that the key has no intent that fits the step.
 pub(super) fn resolve(
     current: &Object,
     step: &IntentStep,
@@ -459,12 +464,14 @@ fn commit_without_primary(
         return Ok(answer(IntentAnswer::Gone));
     }
 
-    // There is no receipt. If the commit was never sent to another leader (`was_attempted`), the primary was aborted.
-    // Otherwise it may have committed there, and the receipt may be gone in one of three ways: the row has dropped a
-    // receipt that is later than the primary, the row was reaped since the primary was laid, or the bucket has changed
-    // its mode.
+    // There is no receipt, which usually means that the primary was aborted. But if another leader may have carried out
+    // this commit (`was_attempted`), its receipt may have gone in one of three ways.
+    //
+    // The row has dropped a receipt that is later than the primary.
     let may_be_forgotten = receipts.may_lack_after(step.request, step.serial.counter);
+    // The row was reaped. That is possible once the partition's stable context has passed the primary's counter.
     let may_be_reaped = facts.stable.seen.highest(ActorId::REGISTER) > step.serial.counter;
+    // The bucket has changed its mode.
     let has_new_generation = current.generation != step.serial.generation;
     let may_have_gone = may_be_forgotten || may_be_reaped || has_new_generation;
     if was_attempted && may_have_gone {
