@@ -1,7 +1,7 @@
 //! Defines the requests and responses between two nodes that compare, repair or transfer their data.
 //!
-//! A node sends an [`AntiEntropyRequest`], and gets an [`AntiEntropyResponse`]. The requests belong to four
-//! conversations, in this order:
+//! The asking node sends an [`AntiEntropyRequest`], and gets an [`AntiEntropyResponse`]. There are four separate
+//! conversations. Within each, the requests come in the order shown:
 //!
 //! ```text
 //! anti-entropy round     Compare     do the Merkle roots differ?
@@ -27,9 +27,9 @@
 //! Every partition has a Merkle tree, whose leaves each cover a range of tokens. A row key begins with its token, so a
 //! run of adjacent leaves, a [`LeafSpan`], is also a range of rows. Rows travel in *pages* of limited size.
 //!
-//! A node has *installed* a topology once it refuses operations that were planned for older ones, and has finished
-//! those that it had accepted. A source must have done so, or it could still accept a write that the copy would miss. A
-//! partition is not *trusted* while it may lack writes and awaits a refill.
+//! A partition's *stable context* is the set of writes that all its replicas are known to have seen. Tombstones in it
+//! can be reaped. A *round* is one anti-entropy exchange between two nodes, except in `Rounds`, which is about leaders'
+//! terms.
 //!
 //! These types are the wire format, encoded with postcard. New variants go at the end, so that a node of an earlier
 //! release still understands the existing ones.
@@ -54,11 +54,10 @@ pub(crate) const LARGE_PAGE: usize = 4;
 /// Maximum number of spans in a request for versions.
 pub(crate) const SPANS_MAX: usize = 1_024;
 
-/// A request from the node that runs the round, the transfer or the agreement. The responding node keeps no state
-/// between two requests.
+/// A request from the node that runs the conversation. The responding node keeps no state between two requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AntiEntropyRequest {
-    /// Compares one hash over all roots that the asking node could compare.
+    /// Compares all Merkle roots that the two nodes share at once, by one hash. The answer is `Same` or `Roots`.
     Compare {
         /// The hash of the partitions and their Merkle roots, from [`crate::Roots::hash`].
         hash: u64,
@@ -66,7 +65,7 @@ pub enum AntiEntropyRequest {
         /// node shows it in its status too.
         in_sync: bool,
     },
-    /// Asks for digests of nodes in Merkle trees. The answer has the same order.
+    /// Asks for digests further down in the Merkle trees whose roots differ. The answer has the same order.
     Digests(Vec<DigestRequest>),
     /// Asks for the row keys and digests in some leaves.
     Versions {
@@ -86,6 +85,10 @@ pub enum AntiEntropyRequest {
     StartExchange,
     /// Asks for all leaves of a partition that is being transferred. The answer is [`AntiEntropyResponse::Digests`]
     /// with one entry.
+    ///
+    /// Here and below, `since` names a topology that the other node must have *installed*: it refuses operations that
+    /// were planned for older ones, and has finished those that it had accepted. Otherwise it could still accept a
+    /// write that the copy would miss, so it answers `NotInstalled`.
     Leaves {
         /// The partition of the tree.
         partition: PartitionId,
@@ -101,9 +104,10 @@ pub enum AntiEntropyRequest {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks a replica which of these rows contain something that it lacks. The asking node then sends only those.
+    /// Asks a replica which of these rows contain something that it lacks. The answer is `Lacking`, and the asking
+    /// node, a former replica, then sends only those rows with `Keep`.
     Offer(Vec<ValueRequest>),
-    /// Asks a replica to merge these rows: row key and envelope. The asking node will remove them.
+    /// Like `Merge`, for rows that a former replica gives up. It removes its own copies afterwards.
     Keep(Vec<(Bytes, Bytes)>),
     /// Asks a member for its [`MemberReport`]: its write counters and clock, and what it has seen of these partitions.
     Standing(Vec<PartitionId>),
@@ -115,7 +119,7 @@ pub enum AntiEntropyRequest {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
-    /// Asks a replica for its stable contexts.
+    /// Asks a replica for its stable contexts: for each partition, the writes that all replicas have seen.
     StableContexts {
         /// The partitions.
         partitions: Vec<PartitionId>,
@@ -133,8 +137,8 @@ pub enum AntiEntropyRequest {
         /// writes since, and refuses.
         instance: ActorId,
     },
-    /// Asks a source which consensus rounds it has promised to the leaders of registers, in a partition that is being
-    /// transferred. These rounds have nothing to do with anti-entropy rounds.
+    /// Asks a source for the highest leaders' terms (consensus rounds) that it has promised to follow, for the
+    /// registers of a partition that is being transferred. The new replica takes these promises over.
     Rounds {
         /// The partition.
         partition: PartitionId,
@@ -150,8 +154,10 @@ pub enum AntiEntropyRequest {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter:
-    /// no new version gets a counter up to it, so a stable context may cover it. From cluster version 7 on.
+    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter.
+    ///
+    /// The replica promises that new versions get only higher counters. Otherwise a stable context could not include
+    /// that counter, because a new version below it would count as already deleted. From cluster version 7 on.
     Seal(Vec<(PartitionId, u64)>),
 }
 
@@ -168,7 +174,7 @@ pub enum AntiEntropyResponse {
         roots: Bytes,
     },
     /// The digests for each `DigestRequest`, 8 bytes each, little-endian. `None` if there is no tree to compare, or if
-    /// the partition is not trusted.
+    /// the partition may lack writes and awaits a refill.
     Digests(Vec<Option<Bytes>>),
     /// A listing of rows, in order.
     Versions {
@@ -205,15 +211,17 @@ pub enum AntiEntropyResponse {
     Standing(Box<MemberReport>),
     /// The stable contexts of the partitions, in the order of the request.
     StableContexts(Vec<StableContext>),
-    /// The consensus rounds that the source has promised, one for each N.
+    /// The leaders' terms that the source has promised to follow, one for each replication factor N.
     Rounds(Vec<Round>),
     /// Like [`Merged`](Self::Merged), with the number of rows that were new. It answers [`AntiEntropyRequest::Merge`] from
     /// cluster version 11 on.
     Changed(u64),
 }
 
-/// A request for digests from a partition's Merkle tree: some tree nodes at one depth, and how many levels below them
-/// the digests are. For example, the root with `below` = 6 stands for the 64 digests at depth 6.
+/// A request for digests from a partition's Merkle tree. In this struct, a *node* is a node of that tree.
+///
+/// It names some nodes at one depth, and asks for the digests of their descendants. For example, the root (`depth` = 0,
+/// `nodes` = `[0]`) with `below` = 6 asks for the 64 digests at depth 6.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestRequest {
     /// The partition of the tree.
@@ -248,7 +256,8 @@ pub struct RowPage {
     pub after: Option<Bytes>,
 }
 
-/// A row of which one node may lack something.
+/// What the asking node has of a row. From it, the other node works out what the asking node lacks (in `Values`), or
+/// what it lacks itself (in `Offer`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueRequest {
     /// The row key.
@@ -288,7 +297,7 @@ impl AntiEntropyRequest {
             Self::JoinStable { contexts, .. } => contexts.iter().map(|(partition, _)| *partition).collect(),
             Self::Seal(counters) => counters.iter().map(|(partition, _)| *partition).collect(),
             Self::Compare { .. } | Self::StartExchange => Vec::new(),
-            // These are checked for each `DigestRequest` or row, rather than for the request as a whole.
+            // Here each `DigestRequest` or row is checked by itself when it is answered, so none is listed.
             Self::Digests(_) | Self::Values(_) | Self::Merge(_) | Self::Offer(_) | Self::Keep(_) => Vec::new(),
         }
     }

@@ -1,17 +1,19 @@
 //! Lets a read continue when its partition moves to other replicas while it runs (C15).
 //!
-//! A replica that has given up the partition refuses the read, and names the current replicas. The read continues with
-//! those. What was merged stays merged, and the votes of replicas that stay remain valid.
+//! A replica that has given up the partition refuses the read, and names the current replicas. Say the read has asked A
+//! and B of the replicas A, B and C. A replies, but B refuses and names A, C and D. The read keeps A's *vote*, its
+//! reply that counts towards R, and what it has merged so far. It drops B, and can ask C or D instead.
 //!
-//! A *resize*, which changes the bucket's N, is an exception, and discards all votes:
+//! The rare exception is a *resize*, which changes the bucket's N. It discards the replicas' votes, because:
 //!
 //! 1. N is 5. A write is acknowledged by C, D and E. A and B reply to this read without it.
 //! 2. N falls to 3, so the replicas are A, B and C. As part of that, A and B copy the write.
 //! 3. Their old replies would now be a majority, and the read would miss the write.
 //!
-//! `self.plan` has the replicas that serve reads (`read_set`) and the tally of votes (`quorum`). `self.replicas`
-//! records what each replica has reported (`holds`) and which request it has yet to answer (`pending`). The code here
-//! only changes this state; the read sends the requests that follow from it afterwards.
+//! The code here only changes the state of the `Read`, which sends the resulting requests afterwards. That state is:
+//!
+//! - `plan`: the replicas that serve reads (`read_set`), and the tally of who was asked and who has voted (`quorum`).
+//! - `replicas`: for each replica or fallback, what it has reported (`holds`), and its one open request (`pending`).
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
@@ -28,6 +30,8 @@ impl Read {
     }
 
     /// Handles a replica that has refused a request because the partition has other replicas.
+    ///
+    /// If the read cannot follow the move, `on_failed` marks only that replica as failed. The others may still answer.
     pub(super) fn on_moved(&mut self, from: NodeId, replicas: &MovedReplicas, now: Now) {
         // Once the client is answered or the deadline has passed, the move is not followed. At most a read repair is
         // lost, and the partition's new replicas copy the data anyway.
@@ -37,7 +41,8 @@ impl Read {
 
         let old_n = self.plan.quorum.n();
         // `follow` switches the plan to the reported replicas if they are newer. It returns true if the refused request
-        // was meant for older replicas than the plan now has, so that repeating the request can succeed.
+        // had an older epoch than the plan has now, whether this refusal or an earlier one has switched it. Otherwise a
+        // repeated request would carry the same epoch, and be refused again.
         let can_repeat = self.plan.follow(replicas);
         if !can_repeat {
             return self.on_failed(from);
@@ -69,14 +74,16 @@ impl Read {
     fn forget_votes(&mut self) {
         for index in 0..self.replicas.len() {
             let replica = &mut self.replicas[index];
+            // The votes of fallbacks are not discarded, and a replica that has failed is not asked again.
             if replica.is_fallback || replica.holds == HeldCopy::Failed {
                 continue;
             }
 
             if replica.is_waiting() {
-                // A replica has one request at a time, so it is asked again only when its outdated reply has arrived.
-                // Until then the tally must show it as asked, but without a vote. `reopen` discards the vote, and `ask`
-                // only marks the replica as asked.
+                // A replica has one request at a time, so it cannot be asked again yet. `is_outdated` makes the read
+                // drop the reply when it arrives, and call `forget_vote` then. Meanwhile the tally must show the
+                // replica as asked, but without a vote: `reopen` discards the vote, and `ask` marks it as asked,
+                // without sending anything.
                 replica.is_outdated = true;
                 replica.holds = HeldCopy::NoReply;
                 self.plan.quorum.reopen(replica.node);
@@ -94,18 +101,21 @@ impl Read {
         self.plan.quorum.reopen(node);
     }
 
-    /// Prepares a replica that has refused, so that the read repeats its request.
+    /// Closes the request that a replica has refused, so that the read can repeat it with the new epoch.
     fn ask_again(&mut self, node: NodeId) {
+        // There is nothing to repeat if the node is not among the new replicas, and so has just been dropped.
         let Some(index) = self.index_of_awaited(node) else { return };
         let replica = &mut self.replicas[index];
 
-        // The replica has already voted with a digest, and has refused only the later request for the object. Its vote
-        // stays, and only the object has to be fetched again.
+        // A read can ask a replica twice: for its digest, and later for its object. If the replica has reported
+        // something, it has refused only the second request. Its vote stays, and only the object has to be fetched
+        // again.
         if replica.holds != HeldCopy::NoReply {
             replica.pending = PendingRequest::Nothing;
             return;
         }
 
+        // It has refused its first request, so it starts afresh. No outdated reply can come from it any more.
         replica.pending = PendingRequest::Unasked;
         replica.is_outdated = false;
         self.plan.quorum.reopen(node);

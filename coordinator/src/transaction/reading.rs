@@ -4,21 +4,29 @@
 //! conditions about b and c:
 //!
 //! 1. The first *pass* reads b and c.
-//! 2. `lock_keys` lays an intent on a. It goes on to step 3 when all intents are laid, or at once if none is needed.
+//! 2. `lock_keys` locks a, by laying an *intent* (the pending write) on it. It leads to step 3 when all intents are
+//!    laid, or at once if none is needed.
 //! 3. The second pass, the *validation*, reads b and c again.
 //! 4. If both are unchanged, they had these values when step 3 began. The transaction held all its locks at that
 //!    instant, and so takes effect there. It commits.
 //!
-//! Keys that do not change cost two reads, and no sync. If a key has changed, the validation is repeated a few times.
-//! After that, the transaction begins a new attempt, which locks the keys that changed.
+//! These steps are one *attempt*. Keys that do not change cost two reads, and no sync. If b has changed, step 3 is
+//! repeated a few times, each time compared with the pass before. If b keeps changing, the transaction removes its
+//! intents and begins a new attempt, which locks b too.
 //!
-//! A *reader* is a transaction that only reads or checks. It needs locks only after such a failure. If it then finds
-//! its lowest key locked, it *probes* the key to see who holds it. If that is another reader, the writers are already
-//! kept out, so it tries once more without locks of its own.
+//! | `kind` | its lines | locked in the first attempt | after a successful validation |
+//! |---|---|---|---|
+//! | `Writes` | writes, and perhaps checks | the written keys | it commits |
+//! | `Checks` | only checks (conditions) | normally nothing | it answers |
+//! | `Reads` | only reads | nothing | it answers with the values |
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Its field
-//! `locks` says whether it gets an intent. `primary` is the lowest such entry, which is locked first. Most methods
-//! return a `TransactionStep`, the calls that the driver makes next.
+//! `locks` says whether it needs an intent, `intent` whether it has one, and `observation` what the last pass saw.
+//!
+//! Most methods return a `TransactionStep`: the calls that the driver makes next, or the answer. `call_each` makes one
+//! call for each of some entries, and the phase that it is given decides which method gets the replies. `fail` and
+//! `abort` both remove the intents. `fail` answers at once. `abort` first confirms that the locks were held throughout,
+//! and then answers or begins the next attempt, as its `AbortReason` says.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,7 +55,8 @@ pub const VALIDATIONS_MAX: usize = 3;
 /// attempt locks all keys.
 const HOT_KEYS_MAX: usize = 4;
 
-/// The pause before a reader asks again for a key that a writer holds.
+/// The pause before a *reader*, a transaction of the kind `Reads` or `Checks`, asks again for a key that a writer
+/// holds.
 const POLLING_PAUSE: Duration = Duration::from_millis(1);
 
 /// The time that another reader gets to lock its remaining keys.
@@ -69,7 +78,8 @@ impl KeyObservation {
         }
 
         // A key that was missing looks the same after it was written, deleted and reaped. But a key is not reaped while
-        // it keeps the receipt of the delete, so that cannot have happened since a recent observation.
+        // it keeps the receipt of the delete, so that takes some time. A missing key therefore counts as unchanged only
+        // if the observation is recent.
         let was_missing = appearance == Appearance::default();
         // `window_us(0)` is how long a receipt is kept if the client has not chosen the write's id. An observation
         // counts as recent for half of that time.
@@ -96,7 +106,7 @@ pub(super) struct ReadPass {
     unread: Vec<usize>,
     /// The values for the client.
     reads: Vec<ReadAnswer>,
-    /// The entries that cannot be validated by reading, and must be locked.
+    /// The entries that a read cannot validate, and that must be locked. `on_reads` finds the two rare reasons.
     must_lock: Vec<usize>,
     /// The entries that have changed since the last pass.
     changed: Vec<usize>,
@@ -105,7 +115,8 @@ pub(super) struct ReadPass {
 }
 
 impl Transaction {
-    /// Whether the unlocked keys need a first read, with which the validation can compare them.
+    /// Whether the unlocked keys need a first read, with which the validation can compare them. What an earlier attempt
+    /// has seen of a key serves as well.
     pub(super) fn needs_first_pass(&self) -> bool {
         let has_unseen_key = self.entries.iter().any(|entry| !entry.locks && entry.observation.is_none());
         has_unseen_key && self.compares_passes()
@@ -120,7 +131,8 @@ impl Transaction {
             return false;
         }
 
-        // A single check needs no comparison: the transaction takes effect at the instant of its read.
+        // A single unlocked check needs no comparison. The validation reads it while all other keys are locked, so the
+        // transaction takes effect at the instant of that read.
         let unlocked_checks = self.entries.iter().filter(|entry| !entry.locks).count();
         unlocked_checks > 1
     }
@@ -130,8 +142,12 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    /// Reads the lowest key that a reader wants to lock, after it has found that key locked. `ignores_intent` makes the driver
-    /// return the key's intent, instead of waiting for it or removing it.
+    /// Finds out who has locked the key that a reader (kind `Reads` or `Checks`) wants to lock. `on_lock_holder` gets
+    /// the reply.
+    ///
+    /// This and the next two methods run only under contention: the reader has had to resort to locks, and has found
+    /// the lowest key that it locks, its `primary`, taken. `ignores_intent` makes the driver return the key's intent,
+    /// instead of waiting for it or removing it.
     pub(super) fn read_lock_holder(&mut self) -> TransactionStep {
         self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| RegisterCall {
             ignores_intent: true,
@@ -153,6 +169,7 @@ impl Transaction {
             return self.lock_keys(moment);
         };
 
+        // An intent that changes nothing and is not committed is taken for the lock of another reader.
         let is_read_lock = !intent.writes() && !intent.is_committed();
         if is_read_lock {
             return self.read_under_other_locks(moment);
@@ -168,10 +185,11 @@ impl Transaction {
     /// That reader's locks keep the keys from changing for this reader too. If readers waited for each other instead,
     /// they would take turns, and keep the writers out for all that time.
     fn read_under_other_locks(&mut self, moment: ClockReading) -> TransactionStep {
+        // The primary is locked before all other keys, and this reader has just failed to lock it.
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
 
-        // Remember the locks, so that the next attempt takes them if this one fails.
+        // If the attempt without locks fails too, the next one sets `locks` again for the entries in `deferred_locks`.
         self.deferred_locks = self.entries_where(|entry| entry.locks);
         for entry in &mut self.entries {
             entry.locks = false;
@@ -230,7 +248,8 @@ impl Transaction {
         // The driver must not wait for, or resolve, the transaction's own intent.
         call.ignores_intent = self.entries[entry].intent.is_some();
 
-        // To avoid deadlocks, a transaction waits for a key only while it holds no higher key (N7).
+        // If another transaction has locked the key, the read waits for it only while this one holds no higher key
+        // (`intents_above`). Waiting in key order rules out deadlocks (N7).
         call.waits = self.intents_above(entry).is_empty();
         if mutant("validates with higher keys") {
             call.waits = true;
@@ -238,6 +257,8 @@ impl Transaction {
         call
     }
 
+    /// Handles the replies to one batch of a pass: evaluates each entry's condition, records what it saw, and
+    /// continues.
     pub(super) fn on_reads(
         &mut self,
         mut replies: Vec<(usize, Reply)>,
@@ -263,9 +284,8 @@ impl Transaction {
                 failed => return self.fail_at(entry, failed),
             };
 
-            // If this node's clock cannot be trusted (`terms` has the settings that the driver gave the transaction),
-            // it cannot tell whether a value with a TTL has expired. It then locks the key, so that the key's leader
-            // evaluates the check.
+            // Rare: if this node's clock cannot be trusted (`knows_time`), it cannot tell whether a value with a TTL
+            // has expired. It then locks the key, so that the key's leader evaluates the check.
             let leaves_ttl_to_leader = !returns_values && !self.terms.knows_time;
             if leaves_ttl_to_leader && read.object.expiries_us().next().is_some() {
                 pass.must_lock.push(entry);
@@ -329,8 +349,8 @@ impl Transaction {
             return self.on_failed_validation(pass, moment);
         }
 
-        // All unlocked keys are unchanged. A reader has nothing to commit, so even its success is an `abort`: that
-        // releases any locks, and then sends the answer. A transaction of checks answers like one that has written.
+        // All unlocked keys are unchanged, so the transaction succeeds. Without writes there is nothing to commit, so
+        // `abort` serves to release any locks and send the successful answer. `Written` is also the answer to checks.
         match self.kind {
             TransactionKind::Reads => {
                 let answer = self.snapshot(pass.reads, pass.began.wall_us);
@@ -360,6 +380,7 @@ impl Transaction {
         }
 
         reached("reads with checks");
+        // The next attempt locks each key that changed in any validation, or that a read could not validate.
         let hot_entries: BTreeSet<usize> = changed_before.into_iter().flatten().chain(must_lock).collect();
         let locks_all = hot_entries.len() > HOT_KEYS_MAX;
         for (index, entry) in self.entries.iter_mut().enumerate() {

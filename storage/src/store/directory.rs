@@ -13,8 +13,13 @@
 //! Other modules keep further small files here, called *records*, with [`DataDirectory::put_record`]. Like `node.json`,
 //! they are *sealed*: JSON with a checksum.
 //!
-//! Each *start* of the node gets a number, which is recorded with its storage instance. Peers remember the starts that
-//! they have seen, which reveals a directory that is an old copy.
+//! A directory can lack writes that the node has acknowledged, for two reasons:
+//!
+//! - Its engine is damaged. `quarantine` moves the engine aside, and `declare_lost` records the loss.
+//! - It is an *old copy*, such as a restored snapshot. Only the peers can reveal that. So each *start* of the node gets
+//!   a number, and so does each write of its engine, and the peers remember the latest of both. If they remember "start
+//!   3, write 70", but start 4 finds an engine that ends at write 60, the directory is an old copy. This file only
+//!   records those numbers.
 
 pub(super) mod copy_room;
 pub(super) mod disk_space;
@@ -88,12 +93,14 @@ impl DataDirectory {
 
         let identity_file = path.join(IDENTITY_FILE);
         let mut identity = match files::read_sealed::<Identity>(&identity_file)? {
+            // Rare: the previous process has called `leave`, which chose the folder for its files.
             Some(Identity { node, left: Some(folder), .. }) => {
                 left_folders::set_aside(path, &folder)?;
                 tracing::warn!(%node, folder, "the node left its cluster or was declared lost: starting as a new node");
                 Identity::new()?
             }
             Some(identity) => identity,
+            // The first start, or one after a start that ended before it wrote `node.json`.
             None if is_new_directory || !path.join(ENGINE_DIR).exists() => Identity::new()?,
             None => {
                 let reason = "the file is missing, although there is an engine".into();
@@ -104,6 +111,7 @@ impl DataDirectory {
         // Sets some disk space aside in a file, so that the small files can be replaced even on a full disk.
         files::reserve(path);
 
+        // The counter is 0 only in an identity that was created above. `count_start` raises it.
         let instance_is_new = identity.starts.counter() == 0;
         identity.count_start()?;
         files::replace_sealed(&identity_file, &identity)?;
@@ -156,8 +164,10 @@ impl DataDirectory {
     ///
     /// The next [`open`](Self::open) moves the node's files into a folder `left-<seconds>`, and begins with a new id
     /// and without a cluster. No node reads the folder, because its data has missed deletes and could bring deleted
-    /// keys back. It is there for operators, who can [read](super::OldDisks) or delete it at any time. Earlier such
-    /// folders are deleted. The record [`SEEDS_FILE`] stays where it is, so the new node can find the cluster.
+    /// keys back. It is there for operators, who can [read](super::OldDisks) or delete it at any time. The record
+    /// [`SEEDS_FILE`] stays where it is, so the new node can find the cluster.
+    ///
+    /// That `open` also deletes earlier `left-…` folders, with the exception that `note_handed_over` describes.
     pub fn leave(&self) -> Result<(), DirectoryError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut folders = (now.as_secs()..).map(|seconds| format!("{LEFT_PREFIX}{seconds}"));
@@ -170,18 +180,21 @@ impl DataDirectory {
         })
     }
 
-    /// Records that other nodes have all of this node's data. Call it before [`leave`](Self::leave). The node's folder
-    /// then does not replace an earlier folder, which may have the only copies of some writes.
+    /// Records that other nodes have all of this node's data. Call it before [`leave`](Self::leave).
+    ///
+    /// This node's `left-…` folder will then hold nothing unique. So the next start keeps an earlier folder without
+    /// this record, which may have the only copies of some writes.
     pub fn note_handed_over(&self) -> Result<(), DirectoryError> {
         self.put_record(HANDED_OVER_FILE, &true)
     }
 
-    /// The starts that the directory remembers, for [`assess_start`](super::assess_start).
+    /// The starts that the directory remembers. [`assess_start`](super::assess_start) compares them with what the peers
+    /// remember, to detect an old copy.
     pub fn starts(&self) -> StartHistory {
         self.identity.lock().starts.clone()
     }
 
-    /// This start. It is reported to the peers once it has been assessed and the node serves.
+    /// The number and storage instance of the current start. The node reports them to its peers once it serves.
     pub fn start(&self) -> NodeStart {
         let identity = self.identity.lock();
         let instance = identity.starts.instance().expect("opening the directory counted a start");
@@ -212,9 +225,11 @@ impl DataDirectory {
         files::read_sealed(&self.file(name))
     }
 
-    /// Records the number of the engine's last write at this start. If a peer remembers a higher one, the directory is
-    /// an old copy. The number becomes durable with the next [`change`](Self::change), which every start makes before
-    /// it serves.
+    /// Records `published`, the number of the last write that the engine had when this start opened it. If a peer
+    /// remembers a higher one from the previous start, the directory is an old copy.
+    ///
+    /// This changes only the identity in memory. It becomes durable with the next [`change`](Self::change), which every
+    /// start makes before it serves.
     pub(super) fn note_opened(&self, published: u64) {
         self.identity.lock().starts.note_opened(published);
     }
@@ -250,9 +265,11 @@ impl DataDirectory {
         self.change(|identity| {
             // `false`: the new instance has not served requests yet.
             identity.set_instance(instance, false);
-            // Later starts are then not taken for an old copy merely because a peer remembers the lost writes.
+            // The peers still remember the numbers of the lost writes. Mark this loss as known, so that later starts do
+            // not take the directory for an old copy because of them.
             identity.starts.admit_loss();
             identity.distrust = UntrustedPartitions::Everything;
+            // `unread` lists the quarantined engines whose rows have yet to be merged back.
             identity.unread.extend(aside);
         })
     }
@@ -352,8 +369,8 @@ fn check_or_create_format(path: &Path) -> Result<bool, DirectoryError> {
         return Err(DirectoryError::NotOurs(path.into()));
     }
 
-    // On a full disk, `files::replace` would leave its reserve file behind, and the directory would fail the check
-    // above at every later start.
+    // `replace_with_room` is `replace` without the use of the reserve file for a full disk. If the write failed,
+    // `replace` could leave that file behind without a `FORMAT`, and the check above would refuse every later start.
     files::replace_with_room(&path.join(FORMAT_FILE), format_line(1).as_bytes())?;
     Ok(true)
 }

@@ -1,16 +1,16 @@
 //! Avoids reading large values that an operation does not need.
 //!
-//! For a large row, the engine stores a small *summary* beside the key, and can return it without reading the row. A
-//! short summary has little more than the row's digest. A longer one contains the row's [`Head`]: the object without
-//! its values. Two kinds of operation need no more than that:
+//! For a large row, the engine stores a small *summary* beside the key, and can return it without reading the row.
+//! Usually the summary is the row's [`Head`]: its digest, its size, and the object without its values. Two kinds of
+//! operation need no more than that:
 //!
 //! - A read that asks this replica only for the digest, to compare it with another replica's.
 //! - A write that removes all of the old values. To replace a value of 10 MB, it needs the old dots, but not the bytes.
 //!
-//! Whenever the summary is not enough, the whole row is read, and the caller handles it as usual. That includes a
-//! summary that may not count in a quorum: this node may have lost writes of the key, or the row may date from before a
-//! change of its bucket's mode (an earlier *generation*). `mode` in this file is an `IoMode`, which says whether a call
-//! may wait for the disk.
+//! A *short* summary has little more than the digest, so it serves only the read. A row has one if its head is too
+//! long, or if it was stored before the cluster version allowed heads.
+//!
+//! Whenever the summary is not enough, the whole row is read, and the caller handles it as usual.
 
 use bytes::Bytes;
 use rondo_ring::Epoch;
@@ -48,6 +48,8 @@ pub(in crate::store) enum OldValues<'a> {
 
 impl Store {
     /// Like [`read`](Self::read), for a request that needs only the row's digest.
+    ///
+    /// Fails with `NeedsDisk` if the answer is not in memory and `mode` is `NonBlocking`.
     pub fn read_digest(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<HeadRead<u64>, StoreError> {
         let core = &self.core;
         let look_up = || core.summary_or_row(key, mode, |summary| core.digest_for_request(key, summary));
@@ -59,7 +61,7 @@ impl Store {
     }
 
     /// The approximate size of a key's row. A large row is not read, because its head records its size
-    /// (`Head::bytes_in`). `None` if the size cannot be read in this mode.
+    /// (`Head::bytes_in`). `None` if the size cannot be read, as when it is not in memory and `mode` is `NonBlocking`.
     pub fn size(&self, key: &Key, mode: IoMode) -> Option<usize> {
         let engine = &self.core.engine;
         if let Some(envelope) = self.core.writes.value_cache.get(key.row()) {
@@ -102,7 +104,8 @@ impl StoreCore {
         }
     }
 
-    /// The head in a summary, if it counts as this node's vote in a request. Otherwise the caller must read the row.
+    /// The head in a summary, if the summary has one and it counts as this node's vote in a quorum (`can_vote`).
+    /// Otherwise the caller must read the row.
     pub(in crate::store) fn head_for_request(&self, key: &Key, summary: &Bytes) -> Option<Head> {
         Head::decode(summary).filter(|head| self.can_vote(key, head.object.generation))
     }
@@ -113,8 +116,8 @@ impl StoreCore {
             return self.head_for_request(key, summary).map(|head| head.digest);
         }
 
-        // A short summary does not name the row's generation, so it counts only if the bucket is still in its first
-        // generation.
+        // A short summary does not name the row's generation, so assume the oldest. It then counts only if the bucket
+        // has never begun another.
         let summary = ScanFacts::decode(summary)?;
         if !self.can_vote(key, Generation::FIRST) {
             return None;
@@ -122,16 +125,23 @@ impl StoreCore {
         Some(summary.digest)
     }
 
-    /// Whether a row of this generation is current, and this node has all of the key's acknowledged writes.
+    /// Whether a row of this generation can be reported as it is stored, as this node's vote in a quorum.
+    ///
+    /// Two rare cases rule that out, and are left to the code that reads whole rows:
+    ///
+    /// - The bucket has since changed between eventual and linearizable, which begins a new *generation*. The row then
+    ///   no longer exists for clients, and is reported as missing.
+    /// - This node does not serve yet, or may have lost acknowledged writes of the key (`reads_count` is false). The
+    ///   row is then reported as unknown.
     fn can_vote(&self, key: &Key, generation: Generation) -> bool {
         generation >= self.buckets.gate(key.bucket()).generation() && self.reads_count(key)
     }
 
     /// Reads the published row for a write, or only its head if the write removes all of its values.
     ///
-    /// The *published* row is the one that reads see. `access` holds the key's lock. Its `gate` has the bucket's mode
-    /// and generation, and its `indexing` the bucket's secondary indexes. `None` only if the disk has to be read and
-    /// `mode` does not allow it.
+    /// The *published* row is the one that reads see. `access` holds the key's lock. Its `gate` has the bucket's
+    /// current generation, and its `indexing` the bucket's secondary indexes. `None` only if the disk has to be read
+    /// and `mode` does not allow it.
     pub(in crate::store) fn head_or_row_for_write(
         &self,
         access: &KeyAccess<'_>,
@@ -146,8 +156,10 @@ impl StoreCore {
 
         self.summary_or_row(key, mode, |summary| {
             let head = Head::decode(summary)?;
-            // The row must have been written in the bucket's present mode. Below cluster version 7, a change of the
-            // mode began no new generation, and `has_ended` recognises the rows from before such a change.
+            // Rarely, the bucket has changed between eventual and linearizable, and the row is from the other side of
+            // that change. The write then needs the whole row. The generations show this, except for a change below
+            // cluster version 7, which began no new generation. `has_ended` recognises that case: the bucket is
+            // linearizable, but the row is not a register.
             let is_current = head.object.generation == access.gate.generation() && !access.gate.has_ended(&head.object);
             if !is_current || !old_values.are_all_removed(&head.object) {
                 return None;

@@ -15,12 +15,18 @@
 //! - The older form has all values, so the own ones must be inferred. Release 0.3.0 wrote it, and so does any node that
 //!   still uses the gossiped registry.
 //!
-//! A *resize* copies data when an N changes, and needs the N with which a bucket began. Two fields of the state have
-//! it:
+//! When the N of a bucket with data changes, a *resize* copies the data. It starts from the N with which the bucket
+//! began, which two fields of the state record. In a cluster that was bootstrapped with a default N of 3:
 //!
-//! - `first_default` is set if the bucket began with the default N, to the default with which the cluster was
-//!   bootstrapped.
-//! - `resized_from` is set if the bucket is resized by itself, rather than as part of all buckets with the default N.
+//! | the bucket | `first_default` | `resized_from` | it is resized |
+//! |---|---|---|---|
+//! | follows the default | 3 | none | whenever the default changes |
+//! | followed it, then was set to 5 | 3 | 3 | by itself, to 5 |
+//! | began with its own N of 2 | none | none | not at all |
+//! | began with 2, then was set to 5 | none | 2 | by itself, to 5 |
+//!
+//! `resized_from` is stored in the entry. `first_default` is not, because it is either unset or the default from the
+//! bootstrap. The newer form says which in `began_with_default`.
 
 use rondo_coordinator::{Bucket, BucketState};
 use rondo_gossip::Entry;
@@ -42,11 +48,12 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
     // Keep only the properties. That drops the state's fields, and also the properties of a later release, so that the
     // known ones still apply during an upgrade.
     fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
-    // `changed` applies the entry's properties to the defaults with which the cluster was bootstrapped. The present
-    // defaults are applied at the end.
+    // `changed` returns a copy of `at_bootstrap` with the entry's properties applied. Values that the entry lacks are
+    // only placeholders until the end, where `applied_to` gives the present default to all that are not own.
     let at_bootstrap = defaults.at_bootstrap();
     let bucket = at_bootstrap.changed(&fields).ok()?;
 
+    // An entry can also consist of state alone.
     state.has_properties = !fields.is_empty();
     state.has_own_strict = bucket.strict.is_some();
 
@@ -59,10 +66,14 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
         None => infer_from_older_form(&mut state, &bucket, &at_bootstrap),
     }
 
-    // A resize of the default N takes along all buckets that began with the default, unless they have `resized_from`.
-    // Suppose that this bucket began with the default of 3 and was then given its own N of 3, and the default rises to
-    // 5. The bucket must stay at 3, so it gets `resized_from`. If it did not begin with the default, `first_default` is
-    // `None`, and nothing changes.
+    // A rare case: keep a bucket with its own N out of the resizes of the default.
+    //
+    // 1. The bucket begins with the default N of 3, so it has `first_default`.
+    // 2. It is given its own N of 3. Its N has not changed, so the entry gets no `resized_from`.
+    // 3. The default rises to 5 (`was_resized`). With these two fields, the bucket would be resized along with it.
+    //
+    // With `resized_from`, it is resized by itself "from 3 to 3", and so stays as it is. For a bucket that did not
+    // begin with the default, `first_default` is `None`, and the assignment does nothing.
     if state.has_own_n && defaults.was_resized() && state.resized_from.is_none() {
         state.resized_from = state.first_default;
     }
@@ -117,7 +128,8 @@ fn json_fields(part: &impl Serialize) -> Map<String, Value> {
     serde_json::to_value(part).and_then(Map::deserialize).expect("invariant: both parts are JSON objects")
 }
 
-/// Whether an entry of the registry describes a linearizable bucket.
+/// Whether an entry of the gossiped registry describes a linearizable bucket. The mode does not follow the cluster's
+/// defaults, so any defaults will do to parse the entry.
 pub(crate) fn is_linearizable(entry: &Entry) -> bool {
     let Some(text) = &entry.value else { return false };
     let bucket = read_entry(text, &Defaults::bootstrapped(Bucket::default()));

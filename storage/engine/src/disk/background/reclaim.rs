@@ -12,10 +12,10 @@
 //!    needs room for only one table.
 //!
 //! For example, 10 of 32 sampled keys of a table have newer rows, so its garbage is estimated at 31 %. The table is due
-//! on a calm engine, which tolerates a quarter, but not under load, when a third is tolerated.
+//! on a *calm* engine, which tolerates a quarter, but not on a *busy* one (under load), which tolerates a third.
 //!
-//! The tables are those of the levels and, for objects, the *value tables*, which hold large values apart from their
-//! keys. The *interval* is the option `reclaim_after_ms`.
+//! Two kinds of table are examined: those of the LSM levels (`Candidate::Rows`) and, in the keyspace of objects, the
+//! *value tables*, which hold large values apart from their keys (`Candidate::Values`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -49,10 +49,10 @@ const SAMPLING_PAUSE_FACTOR: f64 = 96.0;
 /// the most value tables that any rewrite takes.
 const VALUE_TABLES_PER_REWRITE: usize = 4;
 
-/// The engine is *quiet*, and flushes early more readily, if it logs less than `memtable_bytes / QUIET_DIVISOR` in an
-/// interval.
+/// An early flush needs less gain if writes have almost stopped: if less than `memtable_bytes / QUIET_DIVISOR` was
+/// logged since the last check of the memtable. This is stricter than being calm, and does not affect the share.
 const QUIET_DIVISOR: u64 = 64;
-/// The engine is under load for an interval after it has logged `memtable_bytes / LOAD_DIVISOR`.
+/// The engine is under load for `reclaim_after_ms` after a flush, or after logging `memtable_bytes / LOAD_DIVISOR`.
 const LOAD_DIVISOR: u64 = 16;
 /// An early flush must free at least `memtable_bytes / GAIN_DIVISOR`.
 const GAIN_DIVISOR: u64 = 1_024;
@@ -64,7 +64,8 @@ struct GarbageEstimate {
     samples: u64,
     /// The number of flushes before the estimate was made. Only a flush adds garbage.
     flushes: u64,
-    /// The id of the next new table when the estimate was made. Ids grow with time, so this dates the estimate.
+    /// When the estimate was made, as the id of the next new table. Ids grow with time, so `outdated` uses them as a
+    /// clock.
     next_id: u64,
 }
 
@@ -173,7 +174,7 @@ impl<'a> Reclaimer<'a> {
                 // No rewrite is due, so the status should stop showing an earlier failure.
                 core.signal.forget_failure(work);
 
-                // On a full disk, sampling goes on without a pause.
+                // On a full disk, the next step follows at once as long as there are tables to sample.
                 has_sampled && is_disk_full(tolerated)
             }
         }
@@ -209,10 +210,10 @@ impl<'a> Reclaimer<'a> {
             return (levels, Vec::new());
         }
 
-        // A row refers to its value by the id of the table to which it was first written. `origins` is the range of
-        // such ids that a value table covers. Joining tables 7 and 9 gives the range 7..=9, which would be wrong if a
-        // running flush were still writing table 8. So tables from `flushing_from` on, the first id that the flush may
-        // use, are left out.
+        // Leave out the tables from `flushing_from` on, the first id that a running flush may use. A row refers to its
+        // value by the id of the table to which that was first written, and `origins` is the range of such ids that a
+        // value table serves. If tables 7 and 9 were joined while the flush still writes table 8, the result would
+        // claim 7..=9 without having the values of 8.
         let before_flush = contents.values.tables.iter().take_while(|values| *values.origins.end() < flushing_from);
         (levels, before_flush.cloned().collect())
     }
@@ -233,7 +234,8 @@ impl<'a> Reclaimer<'a> {
         self.last_memtable_check = LogProgress { logged_bytes, at: Instant::now() };
 
         let contents = Arc::clone(&core.table_set.now());
-        // There is nothing to flush, or a flush of full memtables is already due.
+        // `active` is the memtable that takes writes, and `waiting` are the full ones, for which a flush is coming
+        // anyway.
         if contents.active().is_empty() || !contents.waiting().is_empty() {
             return;
         }
@@ -241,7 +243,7 @@ impl<'a> Reclaimer<'a> {
         let gain_min = self.worthwhile_gain(tolerated, table_bytes);
         let is_quiet = logged_bytes - logged_bytes_before < core.options.memtable_bytes / QUIET_DIVISOR;
         let hidden_bytes_min = if is_quiet || is_short_of_room(tolerated) {
-            // A flush also frees the full files of the commit log, so the memtable need hide that much less.
+            // A flush also frees the full files of the commit log (`closed_bytes`), which counts towards the gain.
             gain_min.saturating_sub(core.log.closed_bytes())
         } else {
             // Overwrites hide about as much as they take, and their memtable fills up by itself. So while writes go on,
@@ -251,6 +253,7 @@ impl<'a> Reclaimer<'a> {
 
         let memtable = contents.active().of(self.keyspace);
         let levels = &contents.tables[self.keyspace as usize];
+        // `hidden_by` estimates how many bytes in tables the memtable's rows replace or delete.
         if garbage::hidden_by(memtable, levels, hidden_bytes_min) >= hidden_bytes_min {
             core.wants_flush.store(true, Ordering::Relaxed);
         }
@@ -283,8 +286,8 @@ impl<'a> Reclaimer<'a> {
                 break;
             }
 
-            // Only time spent on tables that are not due leads to a pause. Otherwise clients could make garbage faster
-            // than it is found.
+            // Sampling that finds no due table is wasted, and earns a pause. Sampling that finds one earns none, or
+            // clients could make garbage faster than it is found.
             let sampling_began = Instant::now();
             let estimate = self.estimate(candidate, levels, samples);
             if estimate.share < tolerated {
@@ -363,7 +366,7 @@ impl<'a> Reclaimer<'a> {
         tolerated: f64,
         available: u64,
     ) -> Option<Rewrite> {
-        // First comes a damaged value table, once the store has allowed the engine to drop its unreadable values.
+        // Rare: a damaged value table comes first, once the store has allowed dropping its unreadable values.
         let damages = &self.core.table_set.shared.damages;
         for value_table in values {
             if value_table.table.has_damage() && damages.is_given_up(value_table.table.info.id) {
@@ -371,8 +374,8 @@ impl<'a> Reclaimer<'a> {
             }
         }
 
-        // Value tables are joined only up to this size. A flush gives no larger table, and a table of this size is
-        // never rewritten for being small.
+        // Value tables are joined only up to the size of an ordinary table or of a memtable, whichever is smaller, and
+        // up to half of the free space.
         let options = &self.core.options;
         let joined_bytes_max = options.table_bytes.min(options.memtable_bytes).min(available / 2);
 
@@ -463,7 +466,8 @@ fn are_small(run: &[ValueTable], joined_bytes_max: u64) -> bool {
         return false;
     }
 
-    // Each value moves to a table of at least twice the size, so no value is rewritten often for this reason.
+    // No table may be more than half of the result. Each join then at least doubles the size of a value's table, so no
+    // value is rewritten often for this reason.
     run.iter().all(|values| 2 * values.table.info.bytes <= joined_bytes && !values.table.has_damage())
 }
 

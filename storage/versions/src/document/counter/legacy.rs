@@ -1,24 +1,25 @@
 //! Compatibility code: makes a retried increment count once in documents from before cluster version 8.
 //!
-//! A document is stored as *entries*, each with a path and a dot. A counter has one entry, a *tally*, for each *run*: a
-//! sequence of increments by one storage instance. Before version 8, an increment with an `Idempotency-Key` also left a
-//! *receipt* entry, with the request's id and its amount. Later versions keep receipts outside the entries, but must
-//! still read and remove the old ones.
+//! A document is stored as *entries*, each with a path and a dot. A counter is the sum of its *tallies*. A tally is the
+//! entry with the total of one *run*, a sequence of increments by one storage instance. Before version 8, an increment
+//! with an `Idempotency-Key` also left a *receipt* entry, with the request's id and its amount. Later versions keep
+//! receipts outside the entries, but must still read and remove the old ones.
 //!
 //! An instance that has the receipt ignores a retry. But the retry may reach one that does not have it:
 //!
 //! 1. Ann adds 5 at n1, whose tally becomes 5. The response is lost.
 //! 2. She retries at n2, which has missed that write. Its tally becomes 5 too.
-//! 3. The copies merge, and have two receipts with one id. Both are now *disputed*, and the later one is *void*:
-//!    readers subtract its amount, and get 5 + (5 - 5) = 5.
-//! 4. Some minutes later, an increment at n2 removes the void receipt, and records its 5 as *taken* from n2's run. The
-//!    receipt of n1 is then undisputed, and can go too.
+//! 3. The copies merge, and have two receipts with one id. The later one is *void*: readers subtract its amount, and
+//!    get 5 + (5 - 5) = 5. Both are *disputed*, which keeps the ordinary clean-up (`forget_receipts`) away from them.
+//! 4. Some minutes later, an increment at n2 removes the void receipt (`shed_receipts`). In its place, it records that
+//!    5 was *taken* from n2's run, which readers subtract too.
+//! 5. The receipt of n1 is no longer disputed, and `forget_receipts` removes it.
 //!
-//! A *taken* record says how much of a tally no longer counts: its increments up to the dot counter `upto`, which add
-//! up to `total`. It normally comes from a *reset*, a write that sets or removes the counter.
+//! Two rarer events also decide which receipts are void:
 //!
-//! Release 0.2 also left a receipt for a *takeover*, in which an instance added the total of another instance's run to
-//! its own tally. The id of that receipt is the id of the run, so two takeovers of one run count once, as above.
+//! - A *reset* is a write that sets or removes the counter. It records the increments that it has seen as taken.
+//! - In a *takeover*, which only release 0.2 made, an instance added the total of another instance's run to its own
+//!   tally. It left a receipt whose id is that of the run, so that two takeovers of one run count once, as above.
 
 use rondo_simulation::mutant;
 
@@ -38,9 +39,11 @@ pub(super) const RECEIPTS_MAX: usize = 256;
 const RECEIPTS_NEEDED_MAX: usize = 4_096;
 /// A client retries a request within this time in µs, after two attempts that got no response.
 const RECENT_US: u64 = 15_000_000;
-/// The most receipts that one increment removes for being over the limit. An increment adds one, so an excess shrinks
-/// slowly. That is intended: when a network partition ends, the limit drops, but duplicates are found only if the
-/// receipts of both sides still exist when the copies merge.
+/// The most receipts that one increment removes for being over the limit.
+///
+/// An increment also adds one, so an excess shrinks slowly. That is intended. When a network partition ends, the limit
+/// drops from `RECEIPTS_NEEDED_MAX` to `RECEIPTS_MAX`, but a duplicate is found only if the receipts of both sides
+/// still exist when the copies merge.
 const SHED_AT_ONCE_MAX: usize = 2;
 
 /// A decoded entry of [`Kind::Receipt`].
@@ -61,12 +64,16 @@ pub(super) struct Receipt<'a> {
 impl<'a> Counter<'a> {
     /// Decodes the receipts of this counter, and decides which of them are void.
     pub(super) fn read_receipts(&mut self, entries: impl Iterator<Item = Entry<'a>>) {
-        // Sort the valid attempt of each request to the front. That is the oldest one, unless a reset has removed an
-        // attempt. The reset was meant to remove the request, so all attempts that are still in a tally are then void.
+        // The receipts with one id are the attempts of one request. Sort them so that the first is the valid one, and
+        // all later ones that are still in a tally are void:
+        //
+        // - Normally the oldest comes first (`rank` orders entries by time).
+        // - An attempt that a reset has removed (`counted_in` is `None`) comes before all others. The reset was meant
+        //   to remove the request, so no other attempt may count in its place.
         let mut receipts: Vec<_> = entries.map(|entry| self.decode_receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
 
-        // The runs from which something was taken. Only the receipt of a takeover can have the id of a run.
+        // The ids of the runs from which something was taken. A receipt with such an id is a takeover of that run.
         let removed_runs: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
         for attempts in receipts.chunk_by_mut(|one, other| one.id == other.id) {
             // Normally the first attempt is valid. But if a reset has removed the run, every takeover of that run is
@@ -84,14 +91,16 @@ impl<'a> Counter<'a> {
         self.receipts = receipts;
     }
 
+    /// Decodes a receipt, and finds the tally that includes its amount. `read_receipts` sets the two flags.
     fn decode_receipt(&self, entry: Entry<'a>) -> Receipt<'a> {
         let [id, amount] = entry.numbers();
         let dot = entry.dot;
 
         let includes_amount = |tally: &&Tally<'_>| {
+            // A run has the dot counters from its first increment (`origin`) to its latest, whose dot the tally has.
             let counters = tally.run.origin..=tally.entry.dot.counter;
             let is_in_run = tally.run.actor == dot.actor && counters.contains(&dot.counter);
-            // An increment above `upto` has survived all resets of the run.
+            // Resets have removed the run's increments up to the dot counter `upto`, which is 0 if there was none.
             is_in_run && dot.counter > self.taken_of(tally.run).upto
         };
         let counted_in = self.tallies.iter().find(includes_amount).map(|tally| tally.run);
@@ -99,6 +108,7 @@ impl<'a> Counter<'a> {
         Receipt { entry, id, amount: from_zigzag(amount), counted_in, is_void: false, is_disputed: false }
     }
 
+    /// Whether this counter has a receipt with this id. `read_receipts` has sorted them by id.
     pub(super) fn has_receipt(&self, id: u64) -> bool {
         self.receipts.binary_search_by_key(&id, |receipt| receipt.id).is_ok()
     }
@@ -157,24 +167,28 @@ impl<'a> Draft<'a> {
     }
 
     /// Removes the author's void receipts once they are old, and its oldest receipts if it has too many. The counter's
-    /// value stays the same. Every increment calls this; `run` is the author's run that it adds to, or `None` if it
-    /// begins a new one.
+    /// value stays the same.
+    ///
+    /// Every increment calls this. The *author* is the storage instance that makes the increment. `run` is its run that
+    /// the increment continues, or `None` if it begins a new one.
     pub(super) fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<RunId>) {
         let author = self.author;
         let is_own = |receipt: &&Receipt<'_>| receipt.entry.dot.actor == author.dot.actor;
         let mut candidates: Vec<_> = counter.receipts.iter().filter(is_own).collect();
+        // The 1 is for the receipt of the present increment, which `counter` does not have yet.
         let count_with_new = candidates.len() + 1;
 
-        // A disputed receipt can go only if it is the void one, and its amount is in `run`. That is the only run whose
-        // taken record is updated below.
+        // Of the disputed receipts, only a void one in `run` may be removed. Its amount must be recorded as taken, and
+        // the end of this function does that only for `run`.
         candidates.retain(|receipt| !receipt.is_disputed || (receipt.is_void && receipt.counted_in == run));
-        // A receipt whose id does not come from an `Idempotency-Key` is that of a takeover. It stands for a whole
-        // tally, so the limit never removes it before `may_forget` allows that.
+        // A request's receipt may be removed early, to meet the limit. That of a takeover, whose id no client has
+        // chosen, stands for a whole tally, and is a candidate only once it is old and every replica has seen it.
         candidates.retain(|receipt| Metadata::is_chosen_by_client(receipt.id) || author.may_forget(receipt));
         candidates.sort_unstable_by_key(|receipt| receipt.entry.dot);
 
         let mut void_amount = 0_i64;
         for (index, receipt) in candidates.into_iter().enumerate() {
+            // The candidates come oldest first. With 257 receipts and a limit of 256, only the first is in excess.
             let excess = count_with_new.saturating_sub(author.receipts_max(receipt)).min(SHED_AT_ONCE_MAX);
             let is_due = index < excess || (receipt.is_void && author.may_forget(receipt));
             if !is_due {
@@ -187,8 +201,8 @@ impl<'a> Draft<'a> {
             self.discard(&receipt.entry);
         }
 
-        // The void amounts are still in the tally, but their receipts are gone. Record them as taken, so that readers
-        // keep subtracting them.
+        // The void amounts are still in the tally, but their receipts are gone. Add them to the `total` that was taken
+        // from the run, so that readers keep subtracting them. `upto` stays, because no other increment is removed.
         if let Some(run) = run
             && void_amount != 0
         {
@@ -197,7 +211,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Removes the undisputed receipts that are old, and that every replica has seen.
+    /// Removes the undisputed receipts that are old, and that every replica has seen. Unlike `shed_receipts`, it also
+    /// removes those of other instances.
     pub(super) fn forget_receipts(&mut self, counter: &Counter<'a>) {
         for receipt in &counter.receipts {
             if !receipt.is_disputed && self.author.may_forget(receipt) {
