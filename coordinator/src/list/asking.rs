@@ -1,18 +1,16 @@
 //! Requests the pages of a listing from the replicas.
 //!
 //! The listing has a *stream* for each node that it asks: the keys that the node holds of some partitions, page by
-//! page. This file opens the streams, builds the request for each page, and turns to further nodes when a page is late.
-//! `self.cover` chooses the nodes, so that each *section*, a set of partitions with the same replicas, has R of them.
+//! page. `self.cover` chooses the nodes, so that each *section*, a set of partitions with the same replicas, has R of
+//! them. For example, with R=2 and one section on n1, n2 and n3:
 //!
-//! A *position* is a place in the order of the listing. Usually it is a key. In a *query* of an index, it is the
-//! indexed values followed by the key, so a write can move a key while the query runs. In a query by price:
+//! 1. `open_streams` adds streams for n1 and n2, and `request_pages` asks each for a page. The stream's `pending` has
+//!    that request until the page arrives. Its `late_at` is when the page becomes *late*.
+//! 2. n1's page arrives. Once the listing has used up its rows, `request_pages` asks for the next one.
+//! 3. n2's page becomes late. `hedge` sets its `late_at` to `None`, and opens a stream for n3. n2's page stays pending.
 //!
-//! 1. A replica sends its first page, with the prices up to 10. The key k costs 30, so it is not there.
-//! 2. A write lowers the price of k to 5.
-//! 3. The second page, with the prices above 10, lacks k too, although k has matched all the time.
-//!
-//! So the request for a page asks the replica to *look back*: to also name the keys that have left the page's range
-//! since the query began (X7). The listing then looks those keys up.
+//! A *position* is a place in the order of the listing. In a plain listing, it is a key. In a *query* of an index, it
+//! is the indexed values followed by the key.
 
 use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::index::Search;
@@ -42,8 +40,8 @@ impl List {
         }
     }
 
-    /// Makes the pending pages of nodes that have stopped responding count as late, so that other replicas are asked
-    /// (C20). `view` is the newest view. Returns true if the listing needs a wake-up for that.
+    /// Makes the pending pages of nodes that have stopped responding due for `hedge` at once, so that other replicas
+    /// are asked (C20). `view` is the newest view. Returns true if the listing needs a wake-up for that.
     pub fn notice_stalls(&mut self, view: &View, now: Now) -> bool {
         let mut needs_wake_up = false;
         for stream in &mut self.streams {
@@ -60,8 +58,9 @@ impl List {
 
     /// Asks one more replica for each page that has become late.
     pub(super) fn hedge(&mut self, now: Now) {
-        // In the listing of a group, one replica sends its first page and the others only digests. If that page has not
-        // arrived, the others are now asked for their own pages.
+        // This affects only the listing of a group (the keys with one partition key). There one replica, the *source*,
+        // sends its first page, and the others only digests to compare it with. If that page has not arrived, the
+        // others are now asked for their own pages.
         self.stop_waiting_for_source();
 
         for index in 0..self.streams.len() {
@@ -81,6 +80,8 @@ impl List {
 
     /// In the listing of one group (the keys with one partition key), asks further nodes once every pending page is
     /// late. Such a listing covers a single partition, so like a read it tries all nodes that could answer.
+    ///
+    /// It asks one more replica if any is left, and otherwise a fallback for each replica that has not answered.
     pub(super) fn pass_over_silent(&mut self) {
         if self.streams.iter().any(ReplicaStream::expects_timely_page) || self.request.group().is_none() {
             return;
@@ -94,6 +95,8 @@ impl List {
     pub(super) fn request_pages(&mut self, now: Now, actions: &mut ListActions) {
         for index in 0..self.streams.len() {
             let stream = &self.streams[index];
+            // `needs_page`: no request is pending, and the stream has used up its rows or has keys to ask for by name.
+            // `ask_from` is in the future only during a rare pause, while this node waits for a newer topology.
             if stream.needs_page() && now >= stream.ask_from {
                 actions.push(self.request_page(index, now));
             }
@@ -118,7 +121,7 @@ impl List {
 
     /// Returns the request for the next page of a stream, and notes in the stream that the page is pending.
     fn request_page(&mut self, index: usize, now: Now) -> ListAction {
-        // `reported` is the position up to which the replica has sent its keys.
+        // `reported` is the position up to which the replica has sent its keys, so it is `Start` for the first page.
         if self.streams[index].reported == Position::Start {
             self.streams[index].first_asked_at = now;
         }
@@ -132,6 +135,7 @@ impl List {
         }
 
         let mut selection = self.replica_selection.clone();
+        // Only a query has a `search`. It asks the replica to name the keys that have moved: see `can_look_back`.
         let mut must_know_since = None;
         if let Some(search) = &mut selection.search
             && self.can_look_back(stream)
@@ -161,6 +165,7 @@ impl List {
             partitions: stream.partitions.clone(),
             keys: keys.clone(),
         };
+        // A fallback has no rows of its own, and lists its hints.
         let want = if stream.is_fallback { ReplyContent::Hinted } else { ReplyContent::Object };
         let query = Box::new(ListQuery { range, rows_max: self.rows_wanted(stream), want });
 
@@ -171,16 +176,26 @@ impl List {
     }
 
     fn page_begins_after(&self, stream: &ReplicaStream) -> Position {
-        // A plain listing skips the keys that are `decided`, which R replicas have already reported. But a replica that
-        // joins a query late must report from the beginning, because it may hold a key at another position than the
-        // other replicas do. Only a query has a `ranking`, the sorted list of its matching keys (*hits*).
+        // A page begins where the stream's last one has ended. A plain listing also skips the keys up to `decided`,
+        // which R replicas have already reported. A query cannot: a replica that joins it late may hold a key at
+        // another position than the others do, so it must report from the beginning. Only a query has a `ranking`.
         let is_query = self.ranking.is_some();
         let skipped = if is_query { self.request.beginning() } else { self.decided.clone() };
         skipped.max(stream.reported.clone())
     }
 
     /// Whether the next request to this replica can ask it to look back.
+    ///
+    /// In a query, a write can move a key while the query runs. In a query by price:
+    ///
+    /// 1. A replica sends its first page, with the prices up to 10. The key k costs 30, so it is not there.
+    /// 2. A write lowers the price of k to 5.
+    /// 3. The second page, with the prices above 10, lacks k too, although k has matched all the time.
+    ///
+    /// So the request for a page asks the replica to *look back*: to also name the keys that have left the page's range
+    /// since the query began (X7). The listing then looks those keys up.
     fn can_look_back(&self, stream: &ReplicaStream) -> bool {
+        // With `unclear` keys, the request asks for those by name, and has no range that a key could leave.
         let is_ordinary_page = stream.unclear.is_empty();
         // Replicas can look back from this cluster version on.
         let is_understood = self.view.cluster_version() >= ClusterVersion::DEPARTURES;
@@ -208,7 +223,8 @@ impl List {
 
     /// How many rows to request from this stream, so that one more page probably completes the answer.
     fn rows_wanted(&self, stream: &ReplicaStream) -> u32 {
-        // The number of entries that this stream does not have to supply any more.
+        // The number of entries of the answer that this stream does not have to supply any more. A query has a
+        // `ranking`: the sorted list of its matching keys (*hits*), which is complete up to the position `through()`.
         let found = match &self.ranking {
             None => self.found.entries(),
             // The replica has joined the query late, and has yet to catch up with the others. It will send the hits
@@ -230,8 +246,8 @@ impl List {
             rows = rows * stream.partitions.len() * 5 / 4 / all_partitions;
         }
 
-        // The client wants only keys with siblings, which are rare. So each page is at least as large as all earlier
-        // pages together.
+        // The client wants only keys with siblings. Those are rare, so many rows must be read to find a few. Each page
+        // is therefore at least as large as all earlier pages together.
         if self.request.only_siblings {
             rows = rows.max(self.rows_read);
         }

@@ -16,9 +16,12 @@
 //! knows edition 8 can learn 9 at once, because it can make the snapshot itself. A node that knows 7 must first
 //! download it.
 //!
+//! This file routes requests and responses. The submodules add further methods to `Catalogue`:
+//!
 //! - `edits` proposes the edits of this node's clients. Any member can do so.
 //! - `fetch` downloads a base, for a node that has missed many editions.
-//! - `takeover` imports the gossiped registries of a cluster that began without a catalogue.
+//! - `takeover` imports the *registries*, in which early releases gossiped the entries, when such a cluster is
+//!   upgraded.
 //! - `upkeep` makes the proposals that no client asks for, for example to follow the topology's voters.
 //!
 //! The caller does the I/O. [`Catalogue::tick`] returns the requests to send, [`Catalogue::handle`] responds to one,
@@ -26,8 +29,12 @@
 //! [`Catalogue::base`] durable, and puts their entries, the [`Table`], into force. A request to the node itself takes
 //! the same path.
 //!
-//! An edition's *position* is its epoch together with the last *recovery*, by which an operator continues the chain
-//! after a majority of the voters is lost for good.
+//! Beside the two phases of Paxos, the chain has two requests, which spread decided editions:
+//!
+//! ```text
+//! Ask              "which edition do you have?"    Known(edition)
+//! Learn(edition)   "this one is decided"           Learnt, Known(a later one), or Abstained while the base is fetched
+//! ```
 
 mod edition;
 mod edits;
@@ -90,9 +97,9 @@ pub struct Catalogue {
     fetch: Option<Fetch>,
     takeover: Takeover,
     upkeep: Upkeep,
-    /// The members that have responded when this process asked for their edition.
+    /// The members that have responded to an `Ask` of this process. A starting node asks each member until it does.
     informants: BTreeSet<NodeId>,
-    /// The epoch of the last edition that each member has reported to this process.
+    /// The epoch of the last edition that each member has reported to this process, in a response or through `hear`.
     reported_epochs: BTreeMap<NodeId, Epoch>,
     /// For each voter that has abstained, the request to send again.
     retries: BTreeMap<NodeId, Retry>,
@@ -172,8 +179,17 @@ impl Catalogue {
         self.decisions.distrust_disk();
     }
 
-    /// Whether half of the other members have responded when this process asked for their edition. A starting node
-    /// waits for this before it serves. It may not have the editions that they named yet.
+    /// Whether at least half of the other members have responded to an `Ask`: for example, 2 of the 4 others.
+    ///
+    /// This is the first of three checks for a starting node. They differ in whom it must have heard, and in whether it
+    /// must have the editions that they named:
+    ///
+    /// ```text
+    ///                 heard from                  has their editions   needed
+    /// is_informed     half of the other members   not necessarily      before it serves
+    /// has_learnt      one other member            yes                  after it has joined
+    /// has_caught_up   a majority of the voters    yes                  before bucket properties change the layout
+    /// ```
     pub fn is_informed(&self, topology: &Topology) -> bool {
         self.informants.len() >= topology.members().len() / 2
     }
@@ -237,11 +253,13 @@ impl Catalogue {
                 CatalogueResponse::Base(Some(self.base.page(&after)))
             }
             CatalogueRequest::Base { .. } => CatalogueResponse::Base(None),
+            // Only during an upgrade: the sender is importing the registries, and wants the next page of this node's.
             CatalogueRequest::Registry { after } => {
                 CatalogueResponse::Registry(takeover::registry_page(registry, &after))
             }
-            // The sender has an old disk, and may have forgotten its votes on the successor of the edition `after`. It
-            // gets this node's latest edition in response.
+            // Rare: the sender has an old disk, and may have forgotten its votes on the successor of the edition
+            // `after`. `upkeep` keeps track of whether too few voters are left for a majority. The response is this
+            // node's latest edition.
             CatalogueRequest::LacksVotes(after) => {
                 self.note_lost_votes(from, after);
                 CatalogueResponse::Decision(self.decisions.handle(decisions::DecisionRequest::Ask))
@@ -286,7 +304,7 @@ impl Catalogue {
             (decisions::DecisionRequest::Ask, _) => {
                 self.informants.insert(from);
             }
-            // `confirm` notes for the pending edits that this member has the edition.
+            // A decided edit waits for the members to get its edition. `confirm` notes that this member has it.
             (decisions::DecisionRequest::Learn(edition), Learnt | Known(_)) => {
                 self.edits.confirm(from, edition.epoch())
             }
@@ -312,14 +330,16 @@ impl Catalogue {
 
         match response {
             Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
-            // Two editions at one position mean that voters with old disks have decided a second time (G25).
+            // Rare: a different edition at the same *position*. That is the epoch, together with the last recovery by
+            // which an operator has continued the chain after losing most voters. It means that voters with old disks
+            // have forgotten their votes, and decided a second time (G25).
             Known(edition) if edition.position() == self.known().position() && edition != *self.known() => {
                 // `upkeep` then proposes a further edition, which both sides will learn.
                 self.upkeep.forked_at = Some(edition.position());
             }
             response => {
-                // A conflict between two recoveries is ignored here. The topology's chain has the same conflict, and
-                // reports it.
+                // The usual case. The ignored result can report a conflict between two recoveries by operators. The
+                // topology's chain then has the same conflict, and reports it.
                 let _ = self.keeping_base_current(|decisions| decisions.reply(from, request, response, now));
             }
         }
@@ -330,8 +350,9 @@ impl Catalogue {
         let before = self.known().clone();
         let result = call(&mut self.decisions);
 
-        // If the learnt edition has a new base, that base is a snapshot of the previous edition. An edition with any
-        // other base is learnt only after `fetch` has installed that base.
+        // `rests_on` is false if the call has learnt an edition with a new base. That base is then a snapshot of
+        // `before`, so this node can make it. An edition with any other new base never gets here: `lacks_base` diverts
+        // it to `fetch`, which installs the base first.
         if !self.known().rests_on(&self.base) {
             self.base = Arc::new(before.table(&self.base).to_base());
         }
@@ -345,14 +366,18 @@ impl Catalogue {
         }
         self.reported_epochs.retain(|node, _| situation.topology.member(*node).is_some());
 
+        // Finish the edits that have reached the members or timed out, and propose those that wait. Then make the
+        // proposals that no client asks for.
         self.advance_edits(situation, now);
         self.propose_edits(situation, now);
         self.run_upkeep(situation, now);
 
         for (to, request) in self.decisions.tick(now) {
+            // Notes whether this request offers the proposed edits to a voter.
             self.edits.note_sent(&request);
             self.requests.push((to, CatalogueRequest::Decision(request)));
         }
+        // Sends `Learn` to the members that have not confirmed this node's decided edits.
         self.spread_edition(situation, now);
         self.send_retries(now);
 

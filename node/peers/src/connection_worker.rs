@@ -7,14 +7,21 @@
 //!
 //! 1. It is *sealed*: expired operations are removed, and the header is filled in.
 //! 2. It is sent. While the response is awaited, operations fail one by one at their own deadlines (P1).
-//! 3. The results are delivered. Forwarded writes may still be running, and then their results are requested on the
-//!    same connection until all have arrived (P10).
+//! 3. The results are delivered. A write that was forwarded for the peer to coordinate may still be running. Its result
+//!    is then requested on the same connection (`ROUTE_REST`), until all results have arrived (P10).
 //!
-//! A failed operation gets one of three errors. `NotSent` promises that the peer has not begun it (P2). After
-//! `TimedOut` (its own deadline) or `Lost` (the connection broke or hung), the peer may have carried it out.
+//! A failed operation gets one of three errors:
 //!
-//! A peer's *distance* is its round trip time if it is far away, and otherwise zero. The *window* is the limit on a
-//! batch's bytes. As in TCP, it halves when the link to a far peer is congested, and otherwise grows.
+//! ```text
+//! NotSent    the peer has certainly not begun it (P2)
+//! TimedOut   its own deadline passed while its batch was in flight; the peer may have carried it out
+//! Lost       the connection broke or hung; the peer may have carried it out
+//! ```
+//!
+//! Those are `ReplicaError`s. A `PeerError`, with similar names, is the failure of a whole request on the connection,
+//! and `deliver` translates it. In particular, `PeerError::TimedOut` (the connection hangs) becomes `Lost`.
+//!
+//! A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,8 +48,8 @@ use super::{ROUTE_OPS, ROUTE_REST, backoff};
 
 /// How often deadlines are checked while a batch is in flight or a connection is being made.
 pub(super) const TICK: Duration = Duration::from_millis(10);
-/// The node starts to use more worker threads when they report a *strain* near 1. A batch of reads reports a strain of
-/// 1 if it takes this long, beyond the distance.
+/// The time beyond the peer's distance at which a batch of reads reports a *strain* of 1. Strain is a measure of a
+/// worker thread's load, and the node starts to use more threads when it is near 1.
 ///
 /// One read from disk can hold up its whole batch, but not the batches of another thread. More threads would not help
 /// writes, which all wait for the same sync.
@@ -97,7 +104,7 @@ pub(super) enum CloseReason {
     Stale,
     /// The connection broke or hangs.
     Broken,
-    /// The peer refuses the requests. An immediate retry would be refused as well.
+    /// The peer has refused the request, or it could not be sent. An immediate retry would fail as well.
     Unwanted(PeerError),
 }
 
@@ -164,11 +171,14 @@ impl Channel {
 
         let sender =
             SenderState { epoch: self.network.identity().epoch(), disk: self.network.disk_state_for(self.node) };
+        // The version of the wire format that this connection uses.
         let wire = connection.connection.wire;
         let sent_at = Instant::now();
         // Lists the batch among those in flight, until `flight` is dropped.
         let flight = self.flights.begin(batch.frames_bytes(), sent_at);
 
+        // `late` has the reply callbacks of the expired operations. The header says how long the connection was idle
+        // since `last_response_at`, from which the peer works out how long the batch was in transit.
         let (mut sealed, late) = batch.seal(wire, sender, connection.last_response_at, sent_at);
         self.queue.fail(late, ReplicaError::NotSent);
         if sealed.ops.is_empty() {
@@ -178,9 +188,9 @@ impl Channel {
         let response =
             self.exchange(&mut connection.connection, ROUTE_OPS, &sealed.bytes, &mut sealed.ops, &flight).await;
 
-        // A connection that has worked before and cannot even send was closed by the peer while it was idle. The batch
-        // then goes back into the queue, unless its class keeps order and a later batch has already left on another
-        // connection: that batch's replies would arrive first (P7).
+        // Rare: a connection that has worked before cannot even send, so the peer has closed it while it was idle. The
+        // batch then goes back into the queue, provided that this cannot reorder replies (P7): either no later batch
+        // has left on another connection (`is_last`), or this class need not keep order.
         let may_be_resent = connection.has_carried_batch && (flight.is_last() || !self.keeps_order());
         if matches!(response, Err(PeerError::NotSent)) && may_be_resent {
             self.queue.restore(sealed.unseal());
@@ -192,7 +202,7 @@ impl Channel {
 
         let took = connection.last_response_at - sent_at;
         if response.is_ok() {
-            // The pace is how long this peer currently takes to respond.
+            // Feeds the estimate of how long this peer currently takes to respond.
             self.stats.note_pace(self.class, took);
         }
         self.note_read_strain(took);
@@ -200,18 +210,21 @@ impl Channel {
         self.stats.sent(self.class, sealed.ops.len(), sealed.bytes.len());
 
         let mut running = self.deliver(wire, sealed.ops, sealed.since, response)?;
+        // Usually `running` is empty. Otherwise it has the forwarded writes that the peer is still coordinating.
         while !running.is_empty() {
             let rest =
                 self.exchange(&mut connection.connection, ROUTE_REST, &Bytes::new(), &mut running, &flight).await;
             connection.last_response_at = Instant::now();
 
-            // The peer has begun these operations, so no error may be reported as `NotSent` (P2).
+            // The peer has begun these operations, so no error may be reported as `NotSent` (P2). `deliver` turns this
+            // one into `Lost`.
             let rest = rest.map_err(|_| PeerError::TimedOut);
             running = self.deliver(wire, running, sealed.since, rest)?;
         }
         Ok(())
     }
 
+    /// Reports slow reads as load on this worker thread. See `READS_HELD_UP`.
     fn note_read_strain(&self, took: Duration) {
         if self.class == TrafficClass::Read {
             let waited = took.saturating_sub(self.stats.distance());
@@ -220,6 +233,8 @@ impl Channel {
     }
 
     /// Shrinks later batches if this one has met a congested link, and otherwise lets them grow.
+    ///
+    /// The *window* is the limit on a batch's bytes. As in TCP, it halves on congestion, and otherwise grows.
     fn adapt_window(&self, bytes: usize, sent_at: Instant, took: Duration) {
         if self.is_link_congested(took) {
             let connections = self.queue.options().connections;
@@ -266,10 +281,11 @@ impl Channel {
         ops: &mut [Op],
         flight: &Flight<'_>,
     ) -> Result<Bytes, PeerError> {
-        // While `waiting` exists, the peer's statistics show how long the peer has kept this batch waiting. A long wait
-        // makes the peer suspect.
+        // While `waiting` exists, the peer's statistics show how long the peer has kept this batch waiting. If that
+        // gets long, the node suspects the peer of having failed.
         let mut waiting = InFlightBatch::new(&self.stats, self.class);
         let sent_at = Instant::now();
+        // `progress.last()` is when bytes last moved on the connection.
         let progress = connection.progress.clone();
 
         let has_response = AtomicBool::new(false);
@@ -298,7 +314,8 @@ impl Channel {
 
             // Silence is no failure if the response has arrived, and only waits for earlier batches.
             let is_overdue = silence >= silence_max && !has_response.load(Relaxed);
-            // If all other nodes are slow too, the peer gets more time: `tolerated_delay` is a multiple of their response time.
+            // The connection counts as hung only if the silence also reaches `tolerated_delay`, a multiple of the other
+            // nodes' response time. So the peer gets more time while all nodes are slow.
             if is_overdue && silence >= self.network.tolerated_delay(self.node, self.class) {
                 return Err(PeerError::TimedOut);
             }
@@ -308,12 +325,14 @@ impl Channel {
             if self.class == TrafficClass::Hint && silence <= 2 * TICK {
                 waiting = InFlightBatch::new(&self.stats, self.class);
             }
-            // The statistics hold only the oldest waiting batch. If that has ended, this one takes its place.
+            // For each class, the statistics hold only the start of the oldest waiting batch. If that batch has ended,
+            // this one takes its place.
             waiting.refresh();
 
             for op in ops.iter_mut().filter(|op| op.deadline <= now) {
                 self.queue.fail(op.reply.take(), ReplicaError::TimedOut);
             }
+            // Also fails the expired operations that still wait in the queue, with `NotSent`.
             self.queue.expire(now);
         }
     }
@@ -350,7 +369,7 @@ impl Channel {
         let took = since.elapsed();
         self.stats.answered(self.class, results.iter().flatten().count(), bytes, took);
         if results.iter().flatten().any(Result::is_ok) {
-            // This feeds `slow_writes`, if the channel carries writes.
+            // In a channel for writes, `slow_writes` uses this time to decide whether to open further connections.
             self.note_write_time(took);
         }
 
@@ -379,8 +398,9 @@ impl Channel {
             }
         };
 
-        // The peer's report can show that this node's disk is an older copy. The replies are then discarded, so that
-        // they cannot complete a quorum together with a stale read from that disk.
+        // Rare: `disk` includes how far the peer remembers this node's disk to have come, which can show that the node
+        // has started on an older copy. `on_disk_state` then returns false. The replies are discarded, so that they
+        // cannot complete a quorum together with a stale read from that disk.
         if !self.network.on_disk_state(self.node, &disk) {
             return None;
         }

@@ -1,9 +1,14 @@
 //! Supplies the inputs of the [row rules](crate::versions::row), the functions that apply a write to an object.
 //!
-//! The rules are pure functions, so the store has to look up what they need: the time, counters for new dots, the
-//! stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds the
-//! key's lock. The rules get the cheap values at once, as `WriteFacts`. They ask through the trait `LazyFacts` for
-//! those that need a lock or a clock.
+//! The rules are pure functions, so the store has to look up what they need. A write builds a [`KeyKnowledge`] for that
+//! while it holds the key's lock. The rules get their inputs in two ways:
+//!
+//! - `WriteFacts` has the cheap values, such as the time and the features that the cluster version allows.
+//! - The trait `LazyFacts` has those that need a lock or a clock, such as a counter for a new dot. The rules call it
+//!   only when they need one.
+//!
+//! Most of its methods only pass a question on. The exception is `removed_until_us`, which is about *receipts*: the
+//! records of recent writes in a key's row, by which the rules recognise a retry.
 //!
 //! If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
 
@@ -19,16 +24,20 @@ pub(super) struct KeyKnowledge<'a> {
     store: &'a StoreCore,
     serving: &'a ServingState,
     key: &'a Key,
-    /// The key's stable context. While this node copies or refills the partition, there is also an `expected` one: the
-    /// stable context that will hold once all rows have arrived.
+    /// The key's *stable context*, which has the writes that every replica has seen. While this node copies or refills
+    /// the partition, there is also an `expected` one: the stable context that will hold once all rows have arrived.
     contexts: KeyContexts,
 }
 
 impl<'a> KeyKnowledge<'a> {
     /// Looks up the key's contexts. Call it while the key is locked, and after its row was read.
     ///
-    /// If the row has been reaped, only the stable context still shows its writes (S7). A context from before the read
-    /// might be older than the reaping, and the key would look as if it had never been written.
+    /// Once a deleted row has been reaped, only the stable context still shows its writes (S7). So the other order
+    /// could go wrong:
+    ///
+    /// 1. The write looks up the stable context, which does not cover the key's tombstone yet.
+    /// 2. The stable context advances, and the row is reaped.
+    /// 3. The write finds no row. With its outdated context, the key looks as if it had never been written.
     pub(super) fn of(store: &'a StoreCore, key: &'a Key) -> Result<Self, StoreError> {
         let serving = store.serving()?;
         Ok(Self { store, serving, key, contexts: serving.stable.with_expected(key) })
@@ -36,9 +45,9 @@ impl<'a> KeyKnowledge<'a> {
 
     /// The facts for a write at this time.
     ///
-    /// `session.actor` is the storage instance for the write's dot. The row has all of that instance's writes with a
-    /// counter above `session.knows_after`. That is 0 on a replica, and higher on a fallback, which removes its writes
-    /// once it has delivered them.
+    /// `session.actor` is the *storage instance*, the random id under which this node numbers its writes. The row has
+    /// all of that instance's writes to the key with a counter above `session.knows_after`. That is 0 on a replica,
+    /// which keeps what it writes. It can be higher on a fallback, which removes its writes once it has delivered them.
     pub(super) fn facts(&self, session: Session, now_us: u64) -> WriteFacts<'_> {
         WriteFacts {
             now_us,
@@ -60,9 +69,9 @@ impl<'a> KeyKnowledge<'a> {
 impl LazyFacts for KeyKnowledge<'_> {
     /// A counter for a new dot, higher than `above` and than all earlier ones. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
-        // Note that this storage instance has written in the partition. If the partition's data is lost later, the node
-        // must take a new instance. Otherwise its next dot would cover the lost write, and so replace it on the other
-        // replicas (S2).
+        // Record that this storage instance has written in the partition, so that the node takes a new instance if it
+        // loses the partition's data (S2). Otherwise, say it writes counter 5, loses the row, and writes 9 to the same
+        // key. A context with 9 includes 5, so the other replicas would drop the first write as replaced.
         let partition = self.serving.trees.partitions().partition_of(self.key.token());
         self.serving.used_partitions.note(partition);
 
@@ -94,7 +103,12 @@ impl LazyFacts for KeyKnowledge<'_> {
     /// 3. Ann retries. If that were taken for a new request, the deleted value would be back. So this must return a
     ///    time after 10:00.
     ///
-    /// `reapable_us` is the caller's own bound: no receipt from that time or later can have been reaped on any replica.
+    /// The result is the latest of three times, one for each way to lose receipts: reaping, and the rare conversions of
+    /// the bucket to another mode (eventual or linearizable) or to a higher N. The earlier the result, the more retries
+    /// can go ahead.
+    ///
+    /// `reapable_us` is the caller's cautious bound for reaping: no receipt from that time or later can have been
+    /// reaped on any replica.
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
         // Whenever the store removes a row, it notes the time of the latest receipt in it.
         let removed_receipts = &self.store.writes.removed_receipts;
@@ -106,9 +120,10 @@ impl LazyFacts for KeyKnowledge<'_> {
         // `widened_us` is the time of that conversion.
         let widened_us = self.store.buckets.gate(self.key.bucket()).rule.widened_us;
 
-        // A node that has the whole partition knows what it has reaped, and can use the earlier of the two bounds. A
-        // node that is copying it, or has lost rows of it (`trusts_token` is false), cannot: the other replicas may have
-        // reaped a row that it does not know of.
+        // A node that has the whole partition knows what it has really reaped. If receipts up to 10:30 may have been
+        // reaped, but the last one reaped here is from 10:00, it can use 10:00. A node that is copying the partition,
+        // or has lost rows of it (`trusts_token` is false), must use 10:30: the other replicas may have reaped a row
+        // that it does not know of.
         let is_copying = self.contexts.expected.is_some();
         let has_whole_partition = !is_copying && self.store.recovery.eligibility.trusts_token(self.key.token());
         let reaped_us = if has_whole_partition { reaped_here_us.min(reapable_us) } else { reapable_us };
@@ -147,6 +162,7 @@ impl Counters {
             Refusal::Overtaken => StoreError::Overtaken,
             Refusal::Distrusted => StoreError::Distrusted,
             Refusal::Late => StoreError::Late,
+            // The counters in the row or in the client's context are so high that no dot is left above them.
             Refusal::NoDotLeft => StoreError::Damaged,
         }
     }

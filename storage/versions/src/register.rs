@@ -87,16 +87,20 @@ pub struct PastWrite {
 }
 
 impl PastWrite {
-    /// How many writes a register remembers, however old they are. After as many later writes, a retry can count as a
-    /// new request.
+    /// The list always keeps the last this many writes, however old they are. The retry of a write that has dropped out
+    /// of the list can count as a new request.
     pub const KEPT: usize = 16;
-    /// How many writes it remembers if they are not older than [`RECENT_MS`](Self::RECENT_MS). So this many requests
-    /// that were in flight when a leader failed are still recognised when they are retried.
+    /// The most writes that the list keeps. Those beyond `KEPT` stay only while they are no older than
+    /// [`RECENT_MS`](Self::RECENT_MS). So this many requests that were in flight when a leader failed are still
+    /// recognised when they are retried.
     pub const MAX: usize = 64;
-    /// The age up to which it remembers more writes, in ms.
+    /// The age up to which the list keeps writes beyond `KEPT`, in ms.
     pub const RECENT_MS: u64 = 10_000;
 
-    /// Adds a write, and forgets those that need not be remembered any more.
+    /// Returns the list `earlier`, which has the oldest write first, with `write` appended and old writes dropped.
+    ///
+    /// For example, with one write a minute, the list has the last 16. With 40 writes in the last 10 s, it has those
+    /// 40, and with 100, the last 64.
     pub(crate) fn remember(earlier: &[Self], write: Self) -> Vec<Self> {
         let is_recent = |past: &Self| past.at_ms.saturating_add(Self::RECENT_MS) >= write.at_ms;
         let recent_count = earlier.iter().rev().take_while(|past| is_recent(past)).count();
@@ -108,16 +112,16 @@ impl PastWrite {
         writes
     }
 
-    /// Whether the list may have forgotten a write with a higher counter than `after`. A list that is shorter than
-    /// `KEPT` has forgotten nothing, and a longer one only writes before its first.
+    /// Whether `remember` may have dropped a write with a higher counter than `after`. It has dropped nothing from a
+    /// list that is shorter than `KEPT`. From any other list, it has dropped only writes before the first one.
     pub(crate) fn may_be_forgotten(remembered: &[Self], after: u64) -> bool {
         remembered.len() >= Self::KEPT && remembered[0].counter > after
     }
 }
 
 impl Sibling {
-    /// The dot by which clients know the version. A leader may have to write the version of an earlier leader again, under
-    /// a new dot. Clients must not notice, so the first dot remains its name.
+    /// The dot by which clients know the version: the one under which it was first written. It differs from `self.dot`
+    /// only if a later leader has written the version again.
     pub fn name(&self) -> Dot {
         match self.metadata.past_writes.last() {
             Some(own_write) => Dot { actor: self.dot.actor, counter: own_write.counter },
@@ -135,9 +139,12 @@ pub struct Appearance {
 }
 
 impl Sibling {
-    /// Whether this is a placeholder that no client has written. A leader that refuses a request on an empty register
-    /// can write one. Its dot is higher than that of any earlier attempt of the request, so such an attempt cannot take
-    /// effect later from a replica that the leader has not heard from.
+    /// Whether this is a placeholder, a version that no client has written. A leader can write one when it refuses a
+    /// request on an empty register:
+    ///
+    /// 1. The leader of round 4 stores Ann's write as 4.1 on one replica, and fails.
+    /// 2. Ann retries. The leader of round 5 has not heard from that replica, and refuses the request.
+    /// 3. It writes the placeholder 5.1. That wins every merge with 4.1, so the refused write cannot appear later.
     fn is_unwritten(&self) -> bool {
         self.value.is_none() && self.metadata.past_writes.is_empty()
     }
@@ -178,13 +185,16 @@ impl Object {
         let highest_seen = seen.highest(ActorId::REGISTER);
         let version = self.register();
 
-        // The client has seen the present version. If its context has an even higher counter, the register has since
-        // been restored from a backup, which counts as a change.
+        // The usual case: the client has seen the present version. Take a version with the name 4.7 and the dot 5.1. A
+        // context that reaches 4.7 has seen it, although it was read before the new leader wrote it again. But a
+        // context that reaches 5.2 is beyond the dot. The register has then been restored from a backup since the
+        // client's read, which counts as a change.
         if version.is_some_and(|version| seen.contains(version.name()) && highest_seen <= version.dot.counter) {
             return true;
         }
 
-        // The register was never written, or was reaped. That matches a client that has seen no value.
+        // Otherwise the only match is a register that was never written or was reaped, with a client that has seen no
+        // value: no version at all (`highest_seen` is 0), or one without a value, such as a tombstone.
         let is_unwritten = version.is_none_or(Sibling::is_unwritten);
         let has_seen_no_value = highest_seen == 0 || seen.contains(NO_VALUE);
         is_unwritten && has_seen_no_value

@@ -13,10 +13,11 @@
 //! request 2:         delete a
 //! ```
 //!
-//! A key is identified here by its `token`, its hash on the ring. A *hedge* is a second attempt that is sent beside a
-//! slow one, which `request.may_overlap` allows. An *addition* increments a counter, and so must not be applied twice.
-//! Nodes recognise its retry by a *receipt*, a key's record of a recent write, but clusters of early releases keep
-//! none.
+//! The public methods all call `run_batch`, which splits the lines into requests. `send_with_retries` then runs the
+//! attempts of each request.
+//!
+//! A "key" in this file is the key of an object, identified by `line.token`, its hash on the ring. An *idempotency key*
+//! is something else: the id of a request, by which a node recognises its retry.
 
 mod slot;
 
@@ -52,7 +53,7 @@ pub(super) struct WrittenLine {
     /// Whether the node has marked the result as that of an earlier attempt.
     pub(super) is_replayed: bool,
 
-    /// Whether this call has retried or hedged the write.
+    /// Whether this call has sent the write more than once.
     pub(super) was_resent: bool,
 }
 
@@ -60,7 +61,7 @@ pub(super) struct WrittenLine {
 struct PreparedRequest {
     request: Request,
 
-    /// Whether the request is marked so that a cluster without receipts rejects it.
+    /// Whether the request is marked so that a cluster without receipts rejects it. See `prepare_request`.
     requires_receipts: bool,
 }
 
@@ -142,11 +143,12 @@ impl Client {
 
     /// Sends all lines, one request after another, and returns the slots with their results.
     async fn run_batch(&self, mut slots: Vec<Slot>, headers: &BatchHeaders) -> Result<Vec<Slot>> {
+        // A batch with headers is taken to have the caller's own idempotency key.
         let requests = if headers.is_empty() || slots.is_empty() {
             split_into_requests(&mut slots)
         } else {
-            // A node recognises a retried line by the request's idempotency key and the line's number. So a batch with
-            // the caller's own key must be one request.
+            // A node recognises a retried line by the request's idempotency key and the line's number. So such a batch
+            // must be one request.
             vec![slots.iter_mut().collect()]
         };
 
@@ -175,20 +177,24 @@ impl Client {
         }
     }
 
-    /// Sends one request, and retries its open lines. They stay open if they get no final result in time. Sets
-    /// `has_results` as soon as a node responds with results.
+    /// Sends one request, and retries its open lines. They stay open if they get no final result in time.
+    ///
+    /// The results go into `slots`. `Ok` means that a response has left no line open, although lines may have failed
+    /// for good. Sets `has_results` as soon as a node responds with results.
     async fn send_with_retries(
         &self,
         slots: &mut [&mut Slot],
         headers: &BatchHeaders,
         has_results: &mut bool,
     ) -> Result<()> {
-        // `Attempts` tracks the nodes to try and the time limit. It takes only the properties of this first request.
-        // `attempt` sends one request. `failed` moves on to the next node, or gives up with an error.
+        // `Attempts` tracks the nodes to try and the time limit. The request that it gets here is not sent, and only
+        // supplies properties such as `is_write`.
         let mut attempts = Attempts::new(self, &build_request(slots, headers));
 
         loop {
             let PreparedRequest { request, requires_receipts } = self.prepare_request(slots, headers);
+            // Sends the request to one node. If that is slow and `request.may_overlap` is set, this can also send a
+            // *hedge*: a second copy, which races the first.
             let result = attempts.attempt(&request).await;
             record_duplicate_attempts(slots, &attempts);
 
@@ -206,7 +212,8 @@ impl Client {
                     failure
                 }
 
-                // The cluster is too old for receipts. The client remembers that, so the next request does without.
+                // Rare: the cluster is of an early release, and has rejected the request for lack of receipts.
+                // `detect_missing_receipts` remembers that, so the next request does not require them.
                 Err(error) if requires_receipts && self.detect_missing_receipts(&error) => continue,
 
                 Err(error) => {
@@ -217,7 +224,8 @@ impl Client {
             };
 
             for slot in slots.iter_mut() {
-                // Without receipts, an addition that may have been applied is not retried.
+                // Closes an addition that may have been applied, unless this request has required receipts. All other
+                // lines are unaffected.
                 slot.close_if_unsafe_to_retry(requires_receipts);
             }
             give_up_overtaken(slots);
@@ -230,24 +238,29 @@ impl Client {
             if failure.problem_name() == Some("rate-limited") {
                 attempts.restart_time_limit();
             }
+            // Prepares the next attempt, or returns an error if it is time to give up.
             attempts.failed(failure).await?;
         }
     }
 
     /// Builds the request for the next attempt, so that no addition can count twice. This may close lines.
+    ///
+    /// An *addition* increments a counter. A node recognises its retry by a *receipt*, a key's record of a recent
+    /// write. Clusters below version 8 keep none, so a request with additions has a header that makes them reject it.
     fn prepare_request(&self, slots: &mut [&mut Slot], headers: &BatchHeaders) -> PreparedRequest {
         let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
         if !has_additions {
             return PreparedRequest { request: build_request(slots, headers), requires_receipts: false };
         }
 
-        // `None` if the client has learnt that the cluster has no receipts.
+        // The usual case. `requiring_receipts` adds that header, or returns `None` if the cluster has recently rejected
+        // it.
         if let Some(request) = self.requiring_receipts(&build_request(slots, headers)) {
             return PreparedRequest { request, requires_receipts: true };
         }
 
-        // Below cluster version 8, there are no receipts. An addition that may have been applied is then not retried,
-        // and the request is not hedged.
+        // The cluster has no receipts (the `false` below). An addition that may have been applied is then closed, and
+        // the request is never sent to two nodes at once.
         for slot in slots.iter_mut() {
             slot.close_if_unsafe_to_retry(false);
         }
@@ -267,7 +280,9 @@ fn count_open(slots: &[&mut Slot]) -> usize {
 }
 
 /// Closes each line that is followed by a finished line on the same key, because its retry would reverse their order.
-/// This can happen only in a batch with the caller's own idempotency key, which is not split into requests.
+///
+/// Say `put a` fails for now, and the `delete a` after it succeeds. A retry of the put would bring `a` back. This can
+/// happen only in a batch with the caller's own idempotency key, which is not split into requests.
 fn give_up_overtaken(slots: &mut [&mut Slot]) {
     let mut finished_keys = HashSet::new();
 
@@ -302,7 +317,8 @@ impl PlannedRequest<'_> {
 fn split_into_requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
     let mut requests: Vec<PlannedRequest<'_>> = Vec::new();
 
-    // The index of the first request that may still have room.
+    // Where the search for room begins. Once a line has not fitted into a request, that request and all before it count
+    // as full.
     let mut first_with_room = 0;
     // For each key, the index of the request after the one that has its latest line.
     let mut first_for_key = HashMap::new();
@@ -333,7 +349,8 @@ fn build_request(slots: &[&mut Slot], headers: &BatchHeaders) -> Request {
     request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
     request.keys = slots.len().max(1);
 
-    // A hedge is safe only if all keys differ. With several lines on one key, one attempt could overtake the other.
+    // `may_overlap` allows two attempts to run at once. That is safe only if all keys differ: with several lines on one
+    // key, an earlier line of the slower attempt could be applied after a later line of the faster one.
     let mut keys = HashSet::new();
     request.may_overlap = slots.iter().all(|slot| keys.insert(slot.line.token));
 
@@ -350,9 +367,9 @@ fn build_request(slots: &[&mut Slot], headers: &BatchHeaders) -> Request {
 
 /// Records in the open lines whether they were sent more than once, and what the loser of a hedge may have done.
 ///
-/// Of a request and its hedge, only the winner's response is used. If the loser may have written too, `loser_in_doubt`
-/// has an error that says so. The lines get it first, so that a failure in the winner's response still counts as
-/// possibly applied.
+/// A hedge is a second copy of a slow request. Only the first response, the winner's, is used. If the loser may have
+/// written too, `loser_in_doubt` has an error that says so. The lines get that error before their real results. A slot
+/// remembers that its line may have been applied, so a failure in the winner's response then says so too.
 fn record_duplicate_attempts(slots: &mut [&mut Slot], attempts: &Attempts) {
     for slot in slots.iter_mut().filter(|slot| slot.is_open) {
         slot.was_resent = attempts.has_resent();
@@ -363,14 +380,15 @@ fn record_duplicate_attempts(slots: &mut [&mut Slot], attempts: &Attempts) {
     }
 }
 
-/// Gives each open line the error of the whole request. The lines stay open only if the error is temporary.
+/// Gives each open line the error of the whole request. `Slot::record` closes the line, unless the error is temporary.
 fn fail_open_lines(slots: &mut [&mut Slot], error: &Error) {
     for slot in slots.iter_mut().filter(|slot| slot.is_open) {
         slot.record(Err(error.clone()), None);
     }
 }
 
-/// Gives the open lines their results from a response. If any line stays open, returns the failure of one.
+/// Gives the open lines their results from a response, which closes all but those with a temporary failure. If any line
+/// stays open, returns the failure of one.
 fn record_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
     let mut response_lines = body.split(|&byte| byte == b'\n');
 
@@ -380,6 +398,7 @@ fn record_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
             continue;
         }
 
+        // `Stored` is one parsed line of the response.
         let stored = serde_json::from_slice::<Stored>(response_line).ok();
 
         // A final rejection guarantees that no attempt of the line was applied.

@@ -4,8 +4,13 @@
 //! clocks and passes it to the store. If three members show 12:00:00, 12:00:01 and 15:00:00, the time is 12:00:01, also
 //! on the third.
 //!
-//! A time is first *confirmed* when this node knows the clocks of a majority, and all that could be the median agree. A
-//! node that has no confirmed time yet also asks the other members for theirs ([`Member::ask_for_time`]).
+//! The store gets two times from that:
+//!
+//! - The time to *follow*, as its own clock. It is first *confirmed* when this node knows the clocks of a majority, and
+//!   all that could be the median agree. A node without a confirmed time also asks the other members for theirs
+//!   ([`Member::ask_for_time`]).
+//! - The time that is *reached*, both by a majority and by this node. It is the more cautious one, and the store drops
+//!   only values that have expired by then.
 //!
 //! A clock is stored as its *origin*: the time that it showed when this node's monotonic clock was zero, in µs since
 //! 1970. A clock that shows 12:00:10 at monotonic second 10 has the origin 12:00:00. An origin stays constant while the
@@ -35,7 +40,8 @@ const ROUND_TRIP_US_MAX: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct MemberClocks {
     reported: BTreeMap<NodeId, ReportedClock>,
-    /// The origin on which a majority has agreed. This node has either seen that itself, or heard it from a member.
+    /// The origin of the confirmed time. This node has either seen a majority agree on it, or heard it from a member.
+    /// Once set, it stays set.
     confirmed_us: Option<u64>,
     next_ask: Duration,
 }
@@ -48,7 +54,7 @@ struct ReportedClock {
     set_back: Option<SetBack>,
 }
 
-/// An unbroken series of responses that have each proved an origin earlier than the one in use.
+/// An unbroken series of responses that have each shown the clock to be earlier than `ReportedClock::origin_us` says.
 #[derive(Debug)]
 struct SetBack {
     since: Duration,
@@ -79,8 +85,9 @@ impl MemberClocks {
         }
         let clock = self.reported.entry(from).or_default();
 
-        // The true origin is `heard_us` plus the message's delay. The report fits if it is no earlier than the known
-        // origin, or if the round trip explains the difference.
+        // The true origin is `heard_us` plus the message's delay. Usually the report fits: it is no earlier than the
+        // known origin, or the round trip explains the difference. A member's first report always fits, because the
+        // known origin is then 0.
         let heard_us = origin_us(wall_us, now);
         let fits_known_origin = heard_us.saturating_add(round_trip_us.unwrap_or(0)) >= clock.origin_us;
         if fits_known_origin {
@@ -131,8 +138,8 @@ impl MemberClocks {
             reached_us = Some(own_us.min(time_us(earliest, now)));
         }
 
-        // `Own` tells the store to use this machine's clock. `Between` has the earliest and the latest time that may be
-        // right.
+        // `Confirmed` is the usual case. A node without other members uses its machine's clock (`Own`). Until a time is
+        // confirmed, `Between` has the earliest and the latest time that may be right.
         let time = if others.is_empty() {
             ClusterTime::Own
         } else if let Some(confirmed_us) = self.confirmed_us {
@@ -145,17 +152,22 @@ impl MemberClocks {
         (time, reached_us)
     }
 
-    /// Moves the confirmed origin to the nearest of the `candidates`, which are the sorted origins that may be the
-    /// median of all clocks. So only a majority can move the confirmed time.
+    /// Confirms a time, or keeps the confirmed time up to date. `candidates` are the sorted origins that may be the
+    /// median of all clocks.
+    ///
+    /// The confirmed origin moves to the nearest candidate. Say 12:00:00 is confirmed, and of two known clocks in a
+    /// cluster of three, one jumps to 15:00:00. Both are candidates, and the time stays with the nearer one. It moves
+    /// to 15:00:00 only if all candidates are there, which takes a majority.
     fn update_confirmed(&mut self, candidates: &[u64]) {
         let earliest = candidates[0];
         let latest = candidates[candidates.len() - 1];
 
-        // A time is first confirmed when all candidates agree.
+        // Without a confirmed time, take the middle candidate, but only if all candidates agree.
         let mut target_us = self.confirmed_us;
         if target_us.is_none() && latest - earliest <= AGREEMENT_US {
             target_us = Some(candidates[(candidates.len() - 1) / 2]);
         }
+        // A deliberate defect, which only the simulator can turn on.
         if mutant("follows the earlier clock") {
             target_us = Some(earliest);
         }
@@ -184,7 +196,8 @@ impl Member {
         let store = &self.task.store;
 
         let (time, reached_us) = self.clocks.agree(&others, SystemClock.now_us(), now);
-        // The store drops only values that have expired by this time.
+        // The store's "agreed time" is the time that a majority and this node have reached. It drops only values that
+        // have expired by then.
         if let Some(reached_us) = reached_us {
             store.set_agreed_time(reached_us);
         }
@@ -193,8 +206,9 @@ impl Member {
         let slowest_us = self.clocks.origins().min().map(|origin_us| time_us(origin_us, now));
         store.clock().note_slowest(slowest_us.unwrap_or(u64::MAX));
 
-        // All members must find the same fastest clock. The others see this machine's uncorrected clock, so this node
-        // includes that clock too, even while it follows the confirmed time instead.
+        // All members must find the same fastest clock. The others see this machine's uncorrected clock
+        // (`SystemClock`), so this node includes that clock too, even while its store follows the confirmed time
+        // instead.
         let fastest_other_us = self.clocks.origins().max().map(|origin_us| time_us(origin_us, now));
         let fastest_us = fastest_other_us.unwrap_or(0).max(SystemClock.now_us());
         store.clock().note_fastest(fastest_us);
@@ -237,6 +251,7 @@ impl Member {
         if self.clocks.confirmed_us.is_none()
             && let Some(confirmed_us) = confirmed_us
         {
+            // Only counts the event for the simulator's coverage.
             reached("confirmed times taken over");
             self.clocks.confirmed_us = Some(origin_us(confirmed_us, now));
         }

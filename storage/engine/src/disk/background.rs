@@ -54,16 +54,18 @@ pub(super) fn flush_loop(core: &Core) {
         if !core.table_set.now().waiting().is_empty() {
             attempt_flush(core);
         }
-        // The manifest, the file that lists all tables, has a flag for a damaged commit log. If the store (the engine's
-        // user) has accepted that loss, this clears the flag, so that the next start does not report it again.
+        // This does something only after a start with a damaged commit log. The manifest, the file that lists all
+        // tables, then has a flag for the damage. Once the store (the engine's user) has accepted the loss, this clears
+        // the flag, so that the next start does not report it again.
         if let Err(error) = core.table_set.persist_given_up_log_damage() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
         release_log(core, &mut demand);
 
-        // Note whether the memtables are larger than the free space (an *overdraft*). If so, deletes are admitted more
-        // readily, because they make the flush smaller. This can be checked only between flushes, because a running
-        // flush has already taken a part of the space that it needs.
+        // Record whether the memtables are larger than the free space (an *overdraft*), which is rare. Deletes may then
+        // use the space that is set aside for the flush, because they make the flush smaller. This can be checked only
+        // between flushes: what a running flush has written would count twice, as used space and as part of the
+        // memtables.
         core.measure_space();
         core.space.check_overdraft();
     }
@@ -71,17 +73,21 @@ pub(super) fn flush_loop(core: &Core) {
 
 /// Flushes the waiting memtables, and tells the other threads how that has ended.
 fn attempt_flush(core: &Core) {
-    // Publish the lowest table id that this flush can use, or `u64::MAX` while none runs. The `Reclaimer` joins tables
-    // of large values with neighbouring ids, and must not join 7 and 9 while the flush still writes 8.
+    // Publish the lowest table id that this flush can use, or `u64::MAX` while none runs. The `Reclaimer` leaves tables
+    // from that id on alone. It joins tables of large values into one that stands for their whole range of ids, and
+    // rows find their values by those ids. If it joined 7 and 9 while this flush still writes 8, the new table would
+    // claim the values of 8 without having them.
     core.flushing_from.store(core.table_set.next_id(), Ordering::SeqCst);
     let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
     core.flushing_from.store(u64::MAX, Ordering::SeqCst);
 
     if is_flushed {
         core.counters.flushes.fetch_add(1, Ordering::Relaxed);
+        // Wakes the compaction threads for the new tables.
         core.signal.request();
     } else if would_fit_with_later_writes(core) {
-        // Asks the writer thread to add the active set to the waiting ones, so that the next attempt includes it.
+        // Rare: the flush has failed, and a smaller one would fit on the disk. This asks the writer thread to add the
+        // active set to the waiting ones, so that the next attempt includes its deletes.
         core.wants_smaller_flush.store(true, Ordering::Relaxed);
     }
 }
@@ -137,12 +143,15 @@ fn release_log(core: &Core, demand: &mut LogDemand) {
 fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.table_set.now().waiting().to_vec();
 
-    // Rows that are copied in bulk from another node may bypass the log. Their sequence numbers are then above the
-    // log's last one, and no later write is logged until they are flushed.
+    // Usually all rows are in the log too. But rows that are copied in bulk from another node may bypass it, and then
+    // have higher sequence numbers than the log's last row. No later write is logged until they are flushed, so that a
+    // crash cannot lose such a row and keep a later write.
     let has_unlogged_rows = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
     // `Gently` syncs the table in small pieces, so that it does not delay the syncs of the log. A flush of unlogged
     // rows has no such syncs to delay, and keeps writes waiting, so it runs at full speed.
     let write_back = if has_unlogged_rows { WriteBack::AtFullSpeed } else { WriteBack::Gently };
+    // Only tables that are likely to last are compressed. An ordinary flushed table is soon merged. Copied rows arrive
+    // in key order, so their tables move to deeper levels without being rewritten.
     let codec = if has_unlogged_rows { Codec::Lz4 } else { Codec::Plain };
 
     let mut new_tables = NewTables::new(core, write_back);
@@ -157,7 +166,8 @@ fn flush(core: &Core) -> Result<(), EngineError> {
     if let Some(observer) = core.observer.get() {
         observer.flushing();
     }
-    // `values` lists the new value tables.
+    // Replaces the waiting memtables with the new tables, for readers and in the manifest. `values` lists the new value
+    // tables.
     new_tables.commit(|values| core.table_set.commit_flush(waiting, tables, values))
 }
 
@@ -189,10 +199,12 @@ fn compact_once(core: &Core, keyspace: Keyspace, reclaimer: &mut Reclaimer<'_>) 
     // Only the holder of this lock may replace the keyspace's tables.
     let rewriting = core.rewriting[keyspace as usize].lock();
     let has_merged = merges::step(core, keyspace);
-    // A merge also removes dead rows. So just after one, the `Reclaimer` examines only the tables of large values.
+    // A merge also removes overwritten and deleted rows. So if one has just run, the `Reclaimer` examines only the
+    // tables of large values.
     let has_reclaimed = reclaimer.step(has_merged);
 
-    // A fair unlock hands the lock to an erasure that waits for it, before this thread can take it again.
+    // A fair unlock hands the lock to a waiting erasure, which rewrites tables on another thread, before this thread
+    // can take it again.
     MutexGuard::unlock_fair(rewriting);
     has_merged || has_reclaimed
 }

@@ -6,9 +6,18 @@
 //! plain JSON text.
 //!
 //! A document is stored as a list of *entries*, sorted by path and then by `Kind`. Each has the dot of the write that
-//! made it. `{"a":{"b":1}}` has an entry of the kind `Object` for `/a`, and a value for `/a/b`. Such entries, which
-//! make up the JSON, are *fields*. The others hold metadata and bookkeeping, such as the *head* that each write leaves,
-//! with the document's TTL and the time when that TTL was set. `Fields` is the body of a request in the same form.
+//! made it. A PUT of `{"a":{"b":1}}` leaves:
+//!
+//! ```text
+//! path   kind
+//! /      Head     bookkeeping: the document's TTL, and when that was set
+//! /      Object   a field
+//! /a     Object   a field
+//! /a/b   Value    a field, with the data 1
+//! ```
+//!
+//! The *fields* make up the JSON. The type `Fields` is the body of a request in the same form, in which a `null` of a
+//! merge patch has the kind `Removal`.
 
 use std::ops::Range;
 
@@ -74,14 +83,18 @@ impl Edit {
 
     /// Whether the edit could do harm, or be refused wrongly, if the other replicas have writes that the local copy
     /// `held` lacks.
+    ///
+    /// If so, the write is refused until its coordinator has read the other replicas. Most edits merge correctly with
+    /// concurrent writes, and need no such read.
     pub(crate) fn needs_other_replicas(&self, held: &Object, now_us: u64) -> bool {
-        // A document that has expired here may have been renewed there.
+        // A document that has expired here may have been renewed there. The edit would wrongly begin an empty document.
         let is_alive = held.live(now_us).next().is_some();
         if held.has_value() && !is_alive {
             return true;
         }
 
         match &self.action {
+            // There is no document to renew here, but another replica may have one.
             Action::Refresh => !is_alive,
             // The value here is not a number, but another replica may have replaced it with one.
             Action::Add(path, _) => shown::number_at(&held.entries().to_vec(), path).is_err(),
@@ -91,9 +104,13 @@ impl Edit {
 
     /// The time at which the edit counts as happening. That is usually `now_us`.
     ///
-    /// The exception is a document that expires at 10:00:00, when this node's clock shows 09:59:59, and a node with a
-    /// faster clock has already told the client that it has expired. The edit then counts as happening at 10:00:00.
-    /// Otherwise the client would start afresh, and find the old fields living on beside its new ones (D4).
+    /// The exception is rare (D4):
+    ///
+    /// 1. A document expires at 10:00:00. A node with a faster clock tells the client that it has expired, and notes
+    ///    that in the client's `seen_fields`.
+    /// 2. The client writes a new document through this node, whose clock shows 09:59:59.
+    /// 3. At that time the old fields are alive, and would live on beside the new ones. So the edit counts as happening
+    ///    at 10:00:00.
     pub(crate) fn time(&self, held: &Object, now_us: u64) -> u64 {
         let expires_us = held.siblings.first().map_or(0, |version| version.metadata.expires_us);
         let expires_soon = (now_us..=now_us.saturating_add(CLOCKS_APART_US_MAX)).contains(&expires_us);
@@ -103,8 +120,8 @@ impl Edit {
         now_us
     }
 
-    /// Whether another replica's copy, `other`, has something that this blind write should have replaced, but has not
-    /// seen. `written` is the object that the write has produced.
+    /// Whether another replica's copy, `other`, has something that this write should have replaced, but has not seen.
+    /// This is for a *blind* write, one without a context. `written` is the object that the write has produced.
     ///
     /// For example, a patch sets `/a`, and `other` has a value at `/a` that the coordinator lacked. That value would
     /// survive the merge as a concurrent one. An unseen value at `/b` does not matter.
@@ -124,6 +141,7 @@ impl Edit {
         // TTL with a later timestamp than its own, which a node with a faster clock may have set before this write
         // began.
         let own_set_at = written.entries().iter().find_map(|entry| ttl_set_at(&entry));
+        // An entry that is not a head gives `None`, which is never the greater.
         entries.iter().any(|entry| ttl_set_at(entry) > own_set_at && is_unseen(entry))
     }
 
@@ -198,6 +216,8 @@ impl Action {
     }
 
     /// The indexes of the entries that the action replaces if its client has seen them (D1).
+    ///
+    /// An increment and a renewal have no such targets, and a JSON Patch is applied only to plain text.
     pub(super) fn targets(&self, entries: &[Entry<'_>]) -> Vec<Range<usize>> {
         match self {
             Self::Replace(_) | Self::Delete => std::iter::once(0..entries.len()).collect(),
@@ -208,8 +228,12 @@ impl Action {
 }
 
 /// The indexes of the entries that one field of a merge patch replaces.
+///
+/// For example, the patch `{"a":{"b":2}}` has an `Object` field at `/a`, and a value at `/a/b`. The first replaces a
+/// stored `"a":7`, but leaves a stored `/a/c` alone. The second replaces everything at `/a/b` and below.
 fn patch_targets(field: Entry<'_>, entries: &[Entry<'_>]) -> Range<usize> {
     if field.kind == Kind::Object {
+        // A deliberate defect, which only the simulator can turn on.
         if mutant("keeps values above a field") {
             return 0..0;
         }
@@ -221,8 +245,8 @@ fn patch_targets(field: Entry<'_>, entries: &[Entry<'_>]) -> Range<usize> {
         return at_path.start + skipped..at_path.end;
     }
 
-    // A value or a `null` replaces everything at its path and below, except for the bookkeeping and metadata at the
-    // root. Those are the kinds up to `Meta`, which sort first.
+    // A value or a `null` replaces everything at its path and below. The exception is the bookkeeping and the user's
+    // metadata at the root: the kinds up to `Meta`, which sort first.
     let within = entries::range_within(entries, field.path);
     let skipped = entries[within.clone()].iter().take_while(|entry| entry.kind <= Kind::Meta).count();
     within.start + skipped..within.end

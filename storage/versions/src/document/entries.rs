@@ -1,8 +1,15 @@
 //! The entries of a document, and their encoding. Byte table: `docs/internals/formats.md`.
 //!
-//! A document is stored as a flat list of entries, sorted by path, then by kind, then by dot. A PUT of `{"price":3}`,
-//! for example, leaves a `Head` and an `Object` entry at the root, and a `Value` entry at `/price`. Concurrent writes
-//! to one field leave several entries at the same path.
+//! A document is stored as a flat list of entries, sorted by path, then by kind, then by dot. A PUT of `{"price":3}`
+//! leaves the first three of these. A concurrent write of the price 4 adds the last, and a head of its own:
+//!
+//! ```text
+//! path      kind     data
+//! (root)    Head     the TTL
+//! (root)    Object
+//! price\0   Value    3
+//! price\0   Value    4
+//! ```
 //!
 //! This file only stores, searches and encodes entries. The meaning of a kind matters here in just three ways: its
 //! place in the order, whether it must be at the root, and the shape of its data.
@@ -27,21 +34,27 @@ use crate::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 ///
 /// - `Head` to `Meta` describe a write or the whole document, and are always at the root.
 /// - `Object` to `Tally` are the *fields*, from which the JSON is made.
-/// - `Taken` to `Ending` correct the sum of a counter's tallies.
+/// - `Taken` to `Ending` occur only in counters. A counter's value is the sum of its tallies, and these correct it.
+/// - `ObjectRemoved` and `Overruled` are marks at the path of a field.
 ///
 /// A removed entry simply disappears. A *mark* is an entry that records what a write has done, so that a concurrent
 /// write or a merge can still tell.
+///
+/// Most entries are of the kinds `Head`, `Object` and `Value`. The others are for counters and for rare races.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// Stands for a whole write that no later write has seen, and holds the TTL ([`head`](super::head)).
+    /// Each write leaves a head, which holds the TTL ([`head`](super::head)). It stays until a later write has seen it,
+    /// so several heads mean concurrent writes.
     Head,
     /// The head of a write that has left no field.
     Deletion,
     /// Marks the write that has set a TTL. The TTL is in force until a later TTL or a delete removes this mark.
     TtlMark,
-    /// Marks a PUT with a context that has skipped the values which its client sent back unchanged.
+    /// Marks a PUT that has stored only the values which its client has changed since its read. A concurrent removal of
+    /// an object then knows that it would leave only those values behind, as a fragment.
     PartialPut,
-    /// Marks the last write that has removed a field.
+    /// Marks the last write that has removed any field. If a PUT's client has seen that write, a field in its body that
+    /// is not stored must be new, and not one that was removed after the client's read.
     FieldRemoved,
     /// The user's metadata.
     Meta,
@@ -52,7 +65,8 @@ pub(super) enum Kind {
     /// A value that may be stale, and so loses against any concurrent `Value`. It comes from a conditional restore of a
     /// backup (V17), or from a PUT whose client may only have sent back what it had read.
     Doubtful,
-    /// The sum of one storage instance's increments of a [counter](super::counter).
+    /// The sum of one storage instance's increments of a [counter](super::counter). A storage instance is the id under
+    /// which a node numbers its writes.
     Tally,
     /// How much of a tally a write has removed. If a counter is reset at 10 while its tally concurrently grows to 11,
     /// this entry says 10, and only 1 counts.
@@ -63,10 +77,12 @@ pub(super) enum Kind {
     Void,
     /// The sum of old tallies that were folded into one.
     Carry,
-    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired, so that a
-    /// replica that has missed the expiry cannot carry the old increments into the key's next document.
+    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired. Say a
+    /// counter expires at 10, and a replica that has missed the shorter TTL raises the tally to 11. The key's next
+    /// document then shows 1, not 11.
     Ending,
-    /// Marks the removal of a whole object.
+    /// Marks the removal of a whole object. A concurrent PUT that changes one member of the object then writes the
+    /// other members too, so that the object is whole again.
     ObjectRemoved,
     /// Marks a conflict as resolved: a client has sent the winning value back in a PUT. The data is the dot of a losing
     /// value, which is not reported as a conflict any more.
@@ -76,7 +92,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The index of a kind in this list is its stored byte.
+    /// The index of a kind in this list is its stored byte. This order is unrelated to the order of sorting.
     const STORED: [Self; 17] = [
         Self::Head,
         Self::Deletion,
@@ -129,7 +145,7 @@ pub(super) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// Orders concurrent entries by time. The later entry has the higher rank.
+    /// Orders concurrent entries by time, which a dot's counter follows. The later entry has the higher rank.
     pub(super) fn rank(&self) -> (u64, ActorId) {
         (self.dot.counter, self.dot.actor)
     }
@@ -148,6 +164,7 @@ impl Entry<'_> {
     /// Checks that the path and the data of a decoded entry are valid for its kind.
     fn check(&self) -> Result<(), EnvelopeError> {
         let belongs_at_root = self.kind <= Kind::Meta;
+        // The empty path, the root, suits every kind. Any other path must end with the zero byte of its last name.
         let is_valid = match self.path.last() {
             None => true,
             Some(0) => !belongs_at_root && self.path.len() <= PATH_BYTES_MAX,
@@ -367,7 +384,8 @@ impl Entries {
         let shared = usize::try_from(reader.varint()?).unwrap_or(usize::MAX);
         let suffix = reader.sized()?;
 
-        // The shared prefix must fit into the previous path, and must be as long as possible.
+        // The shared prefix must fit into the previous path, and must be as long as possible. After `price`, the path
+        // `print` must be written as 3 and `nt`. With 2 and `int`, both suffixes would begin with `i`.
         let is_longest_prefix = match self.bytes[previous_path.clone()].get(shared..) {
             Some(previous_suffix) => suffix.is_empty() || previous_suffix.first() != suffix.first(),
             None => false,

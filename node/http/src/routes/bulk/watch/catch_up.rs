@@ -12,8 +12,9 @@
 //! 4. The catch-up ends at 103, because writes went on meanwhile. The subscription has collected 101 to 103 too, so the
 //!    watcher remembers [what it has sent](RecentlySent) for a while, and drops those repeats.
 //!
-//! The response is a stream of server-sent events. `send_comment("")` sends a message with the current id and no event.
-//! `self.pieces` is the channel to the client. It holds one chunk, so a send waits while the client is not reading.
+//! The response is a stream of server-sent events. Between events, the watcher sends *comments* (`send_comment`):
+//! messages that carry only the current position. They show that the node is alive, and let the client save its
+//! progress.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ const SENT_KEPT: Duration = Duration::from_secs(60);
 /// How often a watcher whose client is not reading checks whether its turn is over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The turn in which a watcher is catching up.
+/// The turn in which a watcher is catching up. Dropping it lets the next watcher in the queue begin.
 pub(super) struct ActiveTurn {
     turn: CatchUpTurn,
     /// The watcher's position when the turn began.
@@ -74,17 +75,19 @@ impl Watcher {
 
             match result {
                 Ok(()) => break,
-                // The comment waits until the client reads. A stalled client therefore waits here, and does not take
-                // another turn that it could not use.
+                // Sending a comment blocks while the client is not reading. A stalled client therefore waits here,
+                // outside the queue, and does not take another turn that it could not use.
                 Err(Stopped::TurnIsOver) => self.send_comment("").await?,
                 Err(Stopped::Ended) => return Err(Stopped::Ended),
             }
         }
 
-        // If the catch-up has stopped short of `feed_id`, a replica was down, and the client may lack changes that only
-        // this replica has. A client that resumed from a later id would skip them. So while `id_held_until` is set,
-        // live events do not advance the client's id. Once the subscription has passed that id, the watcher catches up
-        // again.
+        // Usually the catch-up has reached `feed_id`, and this sets `None`. It stops short only if a replica is down:
+        //
+        // 1. The subscription is at 200, but the catch-up gets only to 100, because the replica that is down may have
+        //    later changes that the others lack. `id_held_until` becomes 200.
+        // 2. Live events are sent, but all with the id 100, so that a client that resumes does not skip those changes.
+        // 3. The replica returns, and the subscription passes 200. The watcher then calls this function again.
         self.id_held_until = feed_id.filter(|feed_id| *feed_id > self.position.id);
 
         // Send the id that the catch-up has reached, so that the client can save it at once.
@@ -110,7 +113,8 @@ impl Watcher {
                 () = sleep(COMMENT_INTERVAL) => {}
             }
 
-            // Send only if the channel has room. While a send blocks, a turn could be granted and go unused.
+            // `pieces`, the channel to the client, holds one chunk. Send only if it has room, because a turn could be
+            // granted and go unused while the send blocks.
             if self.pieces.capacity() > 0 {
                 self.send_comment("").await?;
             }
@@ -120,18 +124,21 @@ impl Watcher {
     /// Sends missed events until there are no more, or the turn is over.
     async fn send_in_turn(&mut self, live: &Subscription) -> Result<(), Stopped> {
         let state = self.reader.state.clone();
+        // A channel with the changes after `self.position`, to the keys with the watched prefix.
         let mut missed = state.service().watches().missed(live, &self.prefix, self.position);
 
         loop {
             match missed.recv().await.ok_or(Stopped::Ended)? {
+                // The usual case. `send_events` advances `self.position`, and can fail with `TurnIsOver`.
                 MissedChanges::Events(events) => self.send_events(events).await?,
-                // Writes up to the id `oldest` may be missing. The client is told so, and continues from there.
+                // Rare: writes up to the id `oldest` may be missing. The client gets a *gap* event that says so, and
+                // continues from there.
                 MissedChanges::Gap(oldest) => {
                     self.position = WatchPosition::of_id(oldest);
 
-                    // A key that is read for an event can show later writes too. `sent_ahead` lists those, so that
-                    // their own events are dropped. But after a gap a key may have lost writes and returned to an older
-                    // state, and the client needs that event.
+                    // When the watcher reads a key for event 50, it may find the write of event 60 too. `sent_ahead`
+                    // remembers that for each key, so that event 60 is dropped. But after a gap, a key may have lost
+                    // writes and returned to an older state, and the event that shows this must not be dropped.
                     self.reader.sent_ahead.clear();
                     self.send(text::gap(oldest)).await?;
                 }
@@ -161,11 +168,14 @@ impl Watcher {
         let Some(ActiveTurn { turn, began_at }) = &self.active_turn else { return Ok(()) };
 
         loop {
-            // A turn ends only after it has moved the position, or the next one would begin with the same events.
+            // `is_over`: the turn has had its minimum time, and another watcher is waiting. Even then it ends only once
+            // it has moved the position, or the next turn would begin with the same events.
             if turn.is_over() && self.position != *began_at {
                 return Err(Stopped::TurnIsOver);
             }
 
+            // `reserve` waits for room in the channel to the client. The room is not used here, but by the caller's
+            // next send.
             match timeout(CHECK_INTERVAL, self.pieces.reserve()).await {
                 Ok(Ok(_free_slot)) => return Ok(()),
                 Ok(Err(_client_is_gone)) => return Err(Stopped::Ended),
