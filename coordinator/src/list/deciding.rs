@@ -18,7 +18,16 @@
 //! The same code runs a *query* of a secondary index, so it speaks of *positions*. In a plain listing, a position is a
 //! key. In a query, it is the indexed value followed by the key, such as (20, `ann`). A stale replica may have the same
 //! key at (80, `ann`). So an index entry only *nominates* its key: the merged rows decide whether the key matches (is a
-//! *hit*), and at which position (X2, X3). Only a query has a `ranking`, which sorts its hits by their true positions.
+//! *hit*), and at which position (X2, X3).
+//!
+//! # State
+//!
+//! A position is a string. The type `Position` is a *point* between two of them, which `covers` all before it. Later
+//! points are greater, also in a descending listing. The fields of `List` that change here are:
+//!
+//! - `decided`: the point up to which all keys are decided. In the example, it ends just after `c`.
+//! - `found`: the answer so far.
+//! - `ranking`: `Some` only in a query. It holds the hits, sorted by their true positions, until the listing answers.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
@@ -43,25 +52,27 @@ impl List {
             if let Some(position) = self.next_position()
                 && decidable.covers(&position)
             {
+                // Only in a query: the key was already decided at another position, so skip this one.
                 if self.has_evaluated(&position) {
                     self.mark_decided(Position::after(position, self.request.selection.order));
                 } else if self.needs_clarifying(&position) {
-                    // The listing will ask for the unclear keys. Those replicas do not vote until they have replied, so
-                    // the point may move back.
+                    // Some replica may hold a tombstone that its page has left out. The listing will ask it for the key
+                    // by name. It does not vote until it has replied, so `decidable` may move back.
                     self.note_unclear_keys();
                     decidable = self.decidable();
                 } else {
+                    // The usual case.
                     self.decide_at(position);
                 }
                 continue;
             }
 
-            // No stream has another row up to that point.
+            // No stream has another row up to `decidable`, so there is no further key before it.
             self.mark_decided(decidable);
 
-            // With a delimiter, keys that share a prefix are shown as one *folder*. A replica sends only the first key
-            // of a folder, and votes no further until the folder is decided. If that has just happened, the point moves
-            // on.
+            // With a delimiter, the keys `x/1` and `x/2` are shown as one *folder* `x/`. A replica sends only `x/1`,
+            // and votes no further until the folder is decided. If `mark_decided` has just passed such a folder, the
+            // replica's later rows count, so `decidable` can be greater than before.
             decidable = self.decidable();
             if decidable <= self.decided {
                 return;
@@ -73,12 +84,14 @@ impl List {
     pub(super) fn is_full(&self) -> bool {
         // A plain listing is full once `add_key` has had no room for a key.
         let Some(ranking) = &self.ranking else { return self.has_surplus };
-        // `reached` counts the hits up to `through`, the position up to which the ranking is complete.
+        // `ranking.through()` is the point up to which no hit can be missing, and `ranking.reached()` is the number of
+        // hits before it. Hits whose true position is beyond that point have to wait.
         if ranking.reached() > self.request.limit {
             return true;
         }
 
-        // Large values end the answer of a query early, but only once it has made some progress.
+        // Large values end the answer of a query early, but only once it has moved past its beginning. Otherwise the
+        // client's next request would begin at the same point.
         self.envelopes_bytes >= ENVELOPES_BYTES_MAX && *ranking.through() > self.request.beginning()
     }
 
@@ -131,17 +144,20 @@ impl List {
         }
 
         if rows.iter().any(|row| row.summary.intent().is_some()) {
-            // The caller is told, because the transaction may yet give the key a value.
+            // An *intent* is the pending write of a transaction, which may yet give the key a value. So the caller is
+            // told, even if the key is not shown.
             self.found.locked = Some(position.clone());
         }
 
         let envelope = self.agreed_envelope(&rows, fallbacks_without_hint);
+        // A *summary* is a replica's object without its values. An *envelope* is the whole object, encoded.
         let summaries = rows.into_iter().map(|row| row.summary).collect();
 
         let last_decided = if self.ranking.is_some() {
             self.add_hit(&position, summaries, envelope);
             position
         } else {
+            // This merges the summaries. `None` means that the key is not shown, for example because it is deleted.
             match self.request.evaluate_key(&position, summaries) {
                 Some(item) => self.add_key(item, envelope),
                 None => position,
@@ -160,6 +176,7 @@ impl List {
         let envelope = first.envelope.as_ref()?;
 
         let is_agreed = rows.iter().all(|row| row.envelope == first.envelope);
+        // The votes needed are R, and at least a majority for a linearizable key.
         let has_quorum = rows.len() + fallbacks_without_hint >= self.cover.votes_needed_for(&first.summary);
         if is_agreed && has_quorum { Some(envelope.clone()) } else { None }
     }
@@ -219,7 +236,8 @@ impl List {
         }
     }
 
-    /// Notes that every key up to a position is decided.
+    /// Notes that every key up to a point is decided. The streams drop their rows up to there, and a query's hits up to
+    /// there become ready for the answer.
     fn mark_decided(&mut self, through: Position) {
         if through <= self.decided {
             return;
@@ -248,6 +266,7 @@ impl List {
         // A plain listing asks only if some stream has a live value of the key. Otherwise the key is not shown,
         // whatever the other replicas hold.
         let now_us = self.request.now_us;
+        // No stream has a row before `position`, so one that has a live value there has it as its first live key.
         self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(position))
     }
 
@@ -279,6 +298,8 @@ impl List {
         if stream.is_fallback && selection.search.is_none() {
             return false;
         }
+        // This is true if the stream covers the key's partition and has passed the position without a row, and the
+        // replica was not asked for the key by name yet.
         stream.may_have_deleted(position, selection.token_of(bucket, position))
     }
 
@@ -302,15 +323,18 @@ impl List {
 
     /// Returns the point up to which R replicas of every partition have reported.
     ///
-    /// The `cover` groups partitions with the same replicas into *sections*, and each section needs its own quorum. The
-    /// streams vote one after another, beginning with the one that has come furthest. The stream whose vote completes
-    /// the last quorum sets the point. With one section, R = 2 and streams at "t", "m" and "c", the point is "m".
+    /// `self.cover` says which replicas are asked for which partitions. It groups partitions with the same replicas
+    /// into *sections*, and each section needs its own quorum. The streams vote one after another, beginning with the
+    /// one that has come furthest. The stream whose vote completes the last quorum sets the point. With one section, R
+    /// = 2 and streams at "t", "m" and "c", the point is "m".
     fn decidable(&self) -> Position {
         // A section's tally is `None` once it needs no more votes.
         let mut tallies: Vec<Option<Quorum>> = (0..self.cover.len()).map(|section| self.cover.tally(section)).collect();
         let mut has_replica_vote = vec![false; tallies.len()];
         let mut sections_left = tallies.iter().flatten().count();
 
+        // A stream votes up to the end of its last page. An undecided folder stops it earlier, and with unclear keys it
+        // votes no further than `decided`.
         let alive = self.streams.iter().filter(|stream| stream.is_alive());
         let mut furthest_first: Vec<_> = alive.map(|stream| (stream.votes_through(&self.decided), stream)).collect();
         furthest_first.sort_by(|(one, _), (other, _)| other.cmp(one));

@@ -1,8 +1,13 @@
 //! Finds out whether a transaction has already committed, so that it commits only once (N8).
 //!
-//! A commit leaves a receipt on every written key. A key keeps only its latest receipts, so the lack of one proves
-//! nothing by itself. Suppose that a client retries a transaction that writes a busy key `stock` and a quiet key
-//! `order`:
+//! A transaction first locks each key that it writes with an *intent*, which holds the new value. One intent, the
+//! *primary*, records whether the transaction has committed. The others are *secondaries*. Any request that meets an
+//! intent may finish the transaction: it applies the secondaries if the primary is committed, or else aborts it. Either
+//! way it removes the primary, so a primary that is gone does not show what has happened.
+//!
+//! Only *receipts* show that. A commit leaves one on every written key, with the request's `write_id` and its result. A
+//! key keeps only its latest receipts, so the lack of one proves nothing by itself. Suppose that a client retries a
+//! transaction that writes a busy key `stock` and a quiet key `order`:
 //!
 //! - `stock` has no receipt, but has discarded some since the first attempt. It fails with `OutcomeForgotten`.
 //! - `order` remembers far enough back, so it decides. It replies `Repeated` if it has the receipt, and otherwise
@@ -11,16 +16,19 @@
 //! So every written key is asked. After `Repeated`, the results are *recalled* from the receipts, and the client gets
 //! them again. After `New`, the request may commit. If all keys may have forgotten, the outcome is unknown.
 //!
-//! The question comes up in two situations:
+//! Three kinds of call look at a receipt:
 //!
-//! - The client may be retrying. A key then replies when it takes its *intent*, the lock that holds its new value. If a
-//!   failed condition leaves some keys without an intent, those get a `receipt_call`.
-//! - This coordinator has sent its commit, and cannot learn the outcome. The *primary*, the intent that records the
-//!   decision, is gone, and its key may have forgotten the receipt (`look_for_commit_receipts`).
+//! | call | question | when |
+//! |---|---|---|
+//! | `receipt_call` | Has an earlier request committed? | The client may be retrying, and a condition has failed. |
+//! | `commit_receipt_call` | Has this coordinator committed? | Rarely: the primary is gone, and its key cannot tell. |
+//! | `recall_call` | What was the result of the write? | A commit is certain. |
 //!
-//! An *entry* is one line of the transaction, and is named by its index in `entries`. The other intents are
-//! *secondaries*. A `TransactionStep` has the calls that the driver makes next, and the `on_` methods take their
-//! replies. A call with `waits` waits if another transaction has locked its key.
+//! Usually none is needed, because a key also answers the first question when it takes its intent.
+//!
+//! An *entry* is one operation of the transaction, and is named by its index in `entries`, which are sorted by key. A
+//! `TransactionStep` has the calls that the driver makes next. `call_each` returns a step with one call for each entry,
+//! and sets the phase, which selects the `on_` method that gets the replies.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
@@ -38,7 +46,7 @@ use crate::register::RegisterAnswer;
 /// Who has committed a transaction whose results come from the receipts.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Committer {
-    /// This coordinator, as far as it can tell. Another node has completed the transaction.
+    /// This coordinator, as far as it can tell. Another request has finished the transaction for it.
     This,
     /// An earlier attempt of the client.
     Earlier,
@@ -83,7 +91,10 @@ impl Transaction {
         self.failure(first, Err(Failure::OutcomeForgotten), Outcome::Unknown)
     }
 
-    /// The call that asks a written key whether the request has committed since `attempt.since_us`.
+    /// The call that asks a written key whether the request has committed since `attempt.since_us`. The key replies
+    /// `Repeated` or `New`, or fails with `OutcomeForgotten` if its receipts do not reach back that far.
+    ///
+    /// `attempt` describes the client's retrying: whether this is a retry, and since when the client has been trying.
     pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> RegisterCall {
         // The question is sent as a `Prepare` with the purpose `Recall`, which lays no intent. Its line is an empty
         // check, which only carries the write id and the times in `attempt`.
@@ -92,9 +103,11 @@ impl Transaction {
         change.metadata.write_id = self.write_id;
         change.attempt = attempt;
 
-        // `self.attempt` is something else than the argument: the number that this coordinator's intents carry.
+        // `self.attempt` is unrelated to the argument. It is the random number that identifies this coordinator's
+        // intents.
         let recall = Prepare { line, attempt: self.attempt, primary: None, purpose: PreparePurpose::Recall };
         RegisterCall {
+            // If another transaction has locked the key, the driver waits instead of failing the call.
             waits: true,
             ..RegisterCall::new(&self.entries[entry].key, Operation::Prepare(Box::new(recall)))
         }
@@ -123,6 +136,7 @@ impl Transaction {
         let attempt = Attempt { is_retry: true, since_us: own.asked_us, ..own.clone() };
 
         let mut call = self.receipt_call(entry, attempt);
+        // The commit may have taken effect, so a failure of this call must not be reported as "not applied".
         call.was_attempted = true;
 
         // The call names the generation in which the intent was laid. If the bucket's mode has changed since, the
@@ -131,8 +145,10 @@ impl Transaction {
         call
     }
 
-    /// Handles what the written keys know of the commit. The primary is gone, so any intent that is left does not
-    /// count, and is removed in every case.
+    /// Handles the replies to the `commit_receipt_call`s.
+    ///
+    /// The secondaries are removed first in every case. After a commit they are already applied, and the removal does
+    /// nothing. After an abort they are leftovers. `AfterRemoval` says what follows the removal.
     pub(super) fn on_commit_receipts(
         &mut self,
         replies: &[(usize, Reply)],
@@ -149,7 +165,8 @@ impl Transaction {
         }
     }
 
-    /// Collects the results of a transaction that has committed. Each key replies once its line is applied (N5).
+    /// Collects the results of a transaction that has committed. Each key replies only once it has its new value,
+    /// because the client must not be answered before that (N5).
     pub(super) fn recall(&mut self, committer: Committer) -> TransactionStep {
         let writes = self.entries_where(Entry::writes);
         if writes.is_empty() {
@@ -161,7 +178,8 @@ impl Transaction {
 
     /// The call that fetches the result of an entry's write from its receipt.
     fn recall_call(&self, entry: usize) -> RegisterCall {
-        // The call is about a receipt, so it names no real intent.
+        // `on_intent` needs the id of an intent, but this call is about a receipt. So the id is a placeholder, and
+        // `generation: None` keeps the driver from checking it against the bucket's generation.
         let id = IntentId { key: self.entries[entry].key.clone(), serial: IntentSerial::default() };
         RegisterCall { generation: None, waits: true, ..RegisterCall::on_intent(&id, self.write_id, Action::Recall) }
     }
@@ -175,6 +193,7 @@ impl Transaction {
                 let failure = self.failure(entry, reply, Outcome::Unknown);
                 return TransactionStep::last(Err(failure));
             }
+            // This stores the result in the entry, from which `results` builds the answer.
             self.note_result(entry, reply);
         }
 

@@ -72,31 +72,42 @@ pub struct Attempts {
     /// The access token of the current attempt, if the client has a token file.
     file_token: Option<String>,
 
-    /// The *series* that this write has borrowed from the client, and gives back on drop. The writes of a series are
-    /// numbered and sent one at a time. The header `Idempotency-Series: NAME:12` tells the nodes that writes 1 to 11
-    /// will not be retried, so that they can forget them. A retry or a hedge [ends](Series::end) the series, because
-    /// replicas that have applied different attempts must remember this write in order to see that those are the same.
+    /// The *series* that this write has borrowed from the client, and gives back on drop.
+    ///
+    /// Replicas remember each write in order to recognise its retries, and a series lets them forget early. Its writes
+    /// are numbered and sent one at a time, so the header `Idempotency-Series: NAME:12` says that writes 1 to 11 will
+    /// not be retried.
+    ///
+    /// A retry or a hedge of write 12 [ends](Series::end) the series, so that there is no write 13. Two replicas may
+    /// each have applied another attempt, and must still remember write 12 when they merge, to see that both are one
+    /// write.
     series: Mutex<Option<Series>>,
 
     /// The failure of the first attempt that is in doubt.
     in_doubt: Option<Error>,
 
-    /// When the attempt in doubt began, or else the latest attempt. A retry has the time since then in its header
-    /// `Idempotency-Age`.
+    /// When the first attempt in doubt began. If none is in doubt, when the latest attempt began. A retry has the time
+    /// since then in its header `Idempotency-Age`, which tells the node how far back it must remember writes to
+    /// recognise the retry.
     age_counts_from: Instant,
 
-    /// Whether another attempt may follow one that is in doubt.
+    /// Whether another attempt may follow one that is in doubt. It is false only under `RetryPolicy::Once`, for a
+    /// request other than a PUT, PATCH or DELETE of one key.
     is_idempotent: bool,
 
-    /// The farthest that any attempt has got. It starts at the lowest value, `Distrusted` (the node's certificate was
-    /// rejected), and rises up to `Sent`.
+    /// The farthest that any attempt has got. In ascending order: `Distrusted` (the node's certificate was rejected),
+    /// `NotConnected`, `Silent` (no response in time) and `Sent`.
+    ///
+    /// It starts at the lowest value, so it stays `Distrusted` only if every attempt fails on a certificate. When the
+    /// request gives up, it decides whether the error says "unreachable" or "unavailable".
     best_delivery: Delivery,
 
     /// The last failure for which a node sent an error response. It is reported in preference to a later timeout.
     described_failure: Option<Error>,
 
-    /// Set if the last attempt was hedged, and the loser may have written something that the winner's response does not
-    /// show. A batch gives this error to its lines that have no final result.
+    /// Set if the last attempt was hedged, and the loser of the race may have written something that the winner's
+    /// response does not show. This matters for a batch, whose response has a result for each operation: one that has
+    /// failed at the winner may have been applied by the loser. Unless its result is final, it gets this error.
     pub(crate) loser_in_doubt: Option<Error>,
 
     /// Whether an attempt was marked as a retry.
@@ -123,12 +134,14 @@ struct Candidate {
 
     backoff: JitteredBackoff,
 
-    /// Whether the node has responded to the check of [`Client::checking`].
+    /// Whether the node has responded to the optional check of [`Client::checking`], which reads its view of the ring
+    /// before it gets the request.
     is_checked: bool,
 
     last_failure: Option<Error>,
 
-    /// For an endpoint whose pooled connections may be dead, the connection that this request uses instead.
+    /// A fresh connection for this request, set after the node has been silent. The pooled connections of an endpoint
+    /// may all lead to the same silent node behind a load balancer.
     connection: Option<Arc<Transport>>,
 }
 
@@ -184,7 +197,7 @@ impl Attempts {
 
         let mut attempts = Self::with_members(client, replicas, spares);
 
-        // Begin at the first node that has not recently lost a race.
+        // Begin at the first node that has not recently been slower than the other attempt of a hedged request.
         let hedging = client.shared.hedging.lock();
         let is_healthy = |&node: &usize| !hedging.is_avoided(attempts.endpoint(node), attempts.began);
         attempts.current = (0..attempts.nodes.len()).find(is_healthy).unwrap_or(0);
@@ -200,8 +213,9 @@ impl Attempts {
         // Only for a write that sets or deletes a key does the `Idempotency-Key` make a retry harmless.
         attempts.is_idempotent = request.sets_key;
 
-        // If one attempt of a hedged write is rejected, the other may still be applied. The caller gets the rejection
-        // as a raw `Answer`, which has no `maybe_applied`. So `needs_certainty` makes the race wait for the other.
+        // Say a write is hedged, and n2 rejects it while n1 is still working on it. Other calls can return an error
+        // with `maybe_applied`. Here the caller gets the rejection as a raw `Answer`, which has no such flag, and would
+        // conclude that nothing was written. So `needs_certainty` makes the client wait for n1 too.
         attempts.settings.needs_certainty |= request.is_write;
 
         attempts
@@ -237,6 +251,8 @@ impl Attempts {
 
     /// Sends a request to the current node. A response is returned as an error if its status says that another attempt
     /// may succeed.
+    ///
+    /// After an error, call `failed`, which moves to the next node and pauses, or gives up.
     pub async fn attempt(&mut self, request: &Request) -> Result<Answer> {
         let (answer, _) = self.try_current_node(request, BodyMode::Whole).await?;
         Ok(answer)
@@ -303,6 +319,7 @@ impl Attempts {
                 Ok(response) => return Ok(response),
                 Err(error) => {
                     report(&error);
+                    // This moves to the next node and pauses. It returns an error if the request must give up.
                     self.failed(error).await?;
                 }
             }
@@ -311,6 +328,7 @@ impl Attempts {
 
     /// Makes one attempt, including its check, its hedge, and further access tokens after a 401.
     async fn try_current_node(&mut self, request: &Request, body_mode: BodyMode) -> Result<(Answer, Lines)> {
+        // `failed` gives up when such a request is in doubt, so no further attempt gets here.
         assert!(self.is_idempotent || !self.maybe_applied(), "this request must not be applied twice");
 
         if request.is_write && self.idempotency_key.is_none() {
@@ -319,10 +337,12 @@ impl Attempts {
         self.file_token = self.client.token_file().map(TokenFile::current);
         self.loser_in_doubt = None;
 
+        // If the client checks nodes, this can change `current` to one that responds and sees most members.
         self.check_node().await?;
 
         let mut rejected_tokens = Vec::new();
         loop {
+            // Once an attempt is in doubt, the age must keep counting from that attempt.
             if !self.maybe_applied() {
                 self.age_counts_from = Instant::now();
             }
@@ -333,7 +353,8 @@ impl Attempts {
             let (answer, lines) = self.race(request, hedged_kind, self.settings.attempt_timeout, body_mode).await?;
             self.best_delivery = Delivery::Sent;
 
-            // The node guarantees that no attempt of this write was applied, and that none will be.
+            // With the header `Idempotency-Final`, the node guarantees that no attempt of this write was applied, and
+            // that none will be.
             if answer.is_final_rejection() {
                 self.in_doubt = None;
             }

@@ -13,6 +13,9 @@
 //! 3. `us` lacks the data, and `eu` could continue alone only if the move were cancelled. But that takes a decision of
 //!    the voters, which cannot reach `eu`. So neither region accepts writes.
 //!
+//! So such a move calls `choose_voters` twice. When the slots change, it keeps the voters in `eu`. When the last
+//! partition has arrived, `should_voters_move` becomes true, and the second call picks the final voters in `us`.
+//!
 //! `self.places` holds the number of replica slots of each region, in order, such as `eu=3 us=2`. It is empty in a
 //! cluster without regions. `FAULT_TOLERANT` is 3: the fewest voters or regions that keep a majority after one fails.
 
@@ -37,15 +40,19 @@ struct VoterRank {
 }
 
 impl Topology {
-    /// Sets `self.voters` to the final voters, unless the voters must stay behind. In that case it chooses among the
-    /// members of their present regions, provided that enough remain there. `down` has the members that are down.
+    /// Sets `self.voters`. `down` has the members that are down.
+    ///
+    /// Usually these are the final voters: the best choice in the regions with replica slots. But while data moves
+    /// between regions, or most of the final voters are down, the voters are chosen within the regions that have voters
+    /// now, provided that enough members remain there.
     pub(super) fn choose_voters(&mut self, down: &BTreeSet<NodeId>) {
         let voter_regions = BTreeSet::from_iter(self.voters.iter().map(|voter| self.region(*voter)));
         let in_voter_regions = Vec::from_iter(
             self.members.iter().filter(|member| member.is_normal() && voter_regions.contains(&member.region())),
         );
-        // Staying needs one normal member in these regions if there is one voter now, and three if there are three or
-        // five. At bootstrap there are no voters and so no such members, and the lower bound of 1 makes this false.
+        // The voters stay in their regions only if that leaves them tolerant of a failure, in case they are so now. One
+        // voter needs one normal member there, and three or five voters need three. At bootstrap there are no voters,
+        // so the list is empty, and the lower bound of 1 makes `can_stay` false.
         let can_stay = in_voter_regions.len() >= self.voters.len().clamp(1, FAULT_TOLERANT);
 
         self.voters = if can_stay && !self.may_voters_move(down) {
@@ -73,9 +80,11 @@ impl Topology {
         regions
     }
 
-    /// Whether no data is moving between regions, and a majority of the final voters is up.
+    /// Whether the final voters may take over: no data is moving between regions, and a majority of them is up. Without
+    /// that majority, they could not decide any further topology.
     fn may_voters_move(&self, down: &BTreeSet<NodeId>) -> bool {
-        // `next` is the layout to which partitions are moving, if any are.
+        // `next` is the layout to which partitions are moving, if any are. `changes_regions` is true if the regions of
+        // a partition's old and new replicas differ.
         let is_data_moving = self.next.is_some() && self.partitions().any(|partition| self.changes_regions(partition));
         !is_data_moving && self.are_final_voters_up(down)
     }
@@ -93,8 +102,12 @@ impl Topology {
 
     /// Picks 1, 3 or 5 of the candidates, one at a time by their [rank](VoterRank). The result is sorted by id.
     ///
-    /// With three candidates in each of `eu`, `us` and `ap`, the picks are from `eu`, `us`, `ap`, `eu`, `us`. If `us`
-    /// and `ap` have only one each, they are from `eu`, `us`, `ap`, `eu`, `eu`, and the last two are dropped again.
+    /// Two examples with three regions:
+    ///
+    /// | candidates in `eu`, `us`, `ap` | picks | result |
+    /// |---|---|---|
+    /// | 3, 3, 3 | `eu us ap eu us` | All five vote. |
+    /// | 3, 1, 1 | `eu us ap eu eu` | Only the first three vote, because losing `eu` would leave two of five. |
     fn voters_among(&self, candidates: &[&TopologyMember], down: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let mut chosen: Vec<&TopologyMember> = Vec::new();
         for _ in 0..voter_count(candidates.len()) {
@@ -128,9 +141,10 @@ impl Topology {
 
     /// The members among which the final voters are chosen: the normal members of regions that have replica slots.
     fn final_voter_candidates(&self) -> Vec<&TopologyMember> {
-        // With fewer than three regions, the first gets all voters if it has three normal members. One region has the
-        // majority anyway, and a split only weakens it: with 3 + 2 voters, a cut link and one failure among the 3 would
-        // stop all decisions.
+        // With one or two regions that have slots, the first gets all voters if it has three normal members. One region
+        // has the majority anyway, and a split only weakens it: with 3 + 2 voters, a cut link and one failure among the
+        // 3 would stop all decisions. Without regions, `places.first()` is `None`, which selects the members that have
+        // no region.
         let in_first_region = Vec::from_iter(self.normal_members_in(self.places.first()));
         if !self.can_survive_loss_of_region() && in_first_region.len() >= FAULT_TOLERANT {
             return in_first_region;

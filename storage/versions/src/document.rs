@@ -29,9 +29,15 @@
 //! - A *mark* only records what a write has done, such as removing an object. A *TTL mark* keeps a TTL in force, until
 //!   a write sets another TTL or deletes the document.
 //!
-//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Readers get
-//! only the last life. The earlier ones have *ended*, but their entries stay for a while, because another replica may
-//! have renewed the TTL in time. `life.has` is true for the entries of the last life, and `life.shows` for its fields.
+//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*:
+//!
+//! 1. At 10:00, Ann creates `{"a":1}` with a TTL of a minute.
+//! 2. At 10:05, Bob patches in `{"b":2}`. That begins a second life. Readers get only the last life, so they get
+//!    `{"b":2}`.
+//! 3. Ann's life has *ended*, but its entries stay until all replicas agree on that. If one of them has renewed the TTL
+//!    before 10:01, there is one life after all, and readers get `{"a":1,"b":2}`.
+//!
+//! Lives are not stored. `Life::of` derives the last one from the heads. Most documents have only one.
 //!
 //! The submodules define their own further terms. In their examples, Ann and Bob are clients.
 
@@ -152,8 +158,11 @@ impl Document {
     /// Derives the one sibling that stands for the document from its last `life`, ignoring the `redundant` heads.
     /// `None` without entries.
     ///
-    /// A head is *redundant* if it adds only a second attempt of a request that another head includes. Such a head is
-    /// left out so that a retry does not change the ETag.
+    /// Each concurrent write has left a *head*, an entry with its time and id. `life.heads` are those of the last life,
+    /// and `life.span` is when that life began and expires.
+    ///
+    /// Rarely, a head is *redundant*: two replicas have applied the same request, and it adds only the second attempt.
+    /// Such a head is left out so that a retry does not change the ETag.
     fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
         let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
         // `combined_dot` hashes the heads in this order, which is the same on every replica.
@@ -172,16 +181,16 @@ impl Document {
 
         let value = self.placeholder_value(life);
         if value.is_some() {
-            // The user's metadata comes from the latest write that has any, among those of the last life (`life.has`).
-            // `rank` orders entries by time.
+            // The user's metadata is in entries of `Kind::Meta` at the empty path, which sorts first. It comes from the
+            // latest write that has any, among those of the last life (`life.has`). `rank` orders entries by time.
             let at_root = self.entries.iter().take_while(|entry| entry.path.is_empty());
             let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
             metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
             metadata.content_type = JSON_TYPE;
             metadata.expires_us = life.span.expires_us;
         } else if !life.heads.iter().any(|head| head.is_deletion) {
-            // The document was not deleted: `shrink_document` has dropped its fields. Like a plain value that was
-            // dropped, it keeps its expiry time, so that a watch can still tell when it expired.
+            // There is no field, although no write has deleted the document. So it has expired, and `shrink_document`
+            // has dropped its fields. It keeps its expiry time, so that a watch can still tell when it expired.
             metadata.expires_us = life.span.expires_us;
         }
 
@@ -189,7 +198,7 @@ impl Document {
     }
 
     /// The sibling's value before rendering: empty, or the length of the JSON in a summary. It is `None` only if the
-    /// document has no field. Expired fields count.
+    /// last life has no field (`life.shows`). Whether that life has expired makes no difference here.
     fn placeholder_value(&self, life: &Life) -> Option<Bytes> {
         match self.summarized {
             Some(0) => None,
@@ -258,6 +267,7 @@ impl Object {
         }
 
         let mut json = Vec::with_capacity(document.entries.bytes());
+        // `nodes` works out from the entries what readers get at each path, and `render` writes that as JSON.
         shown::render(&shown::nodes(&self.entries().to_vec()), &mut json);
         self.siblings[0].value = Some(json.into());
     }
@@ -281,8 +291,9 @@ impl Object {
     pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
         let Some(sibling) = self.document_sibling() else { return Vec::new() };
 
-        // `seen` may also cover the entries of ended lives, which the client was not shown. Its PUT must not replace
-        // those. So the seen fields then carry the context of only the last life, and the PUT uses that instead.
+        // Rare: the key has expired and was written again, and `seen` also covers the writes from before the expiry,
+        // which the client was not shown. Its PUT must not replace those. So the seen fields then carry the context of
+        // only the later writes, and the PUT uses that instead of `seen`.
         let last_life = self.context_of_last_life().filter(|last_life| !last_life.covers(seen));
         let budget = HashBudget::for_response(version, seen, &sibling.metadata);
         seen_fields::of_entries(&self.entries().to_vec(), last_life.as_ref(), budget)
@@ -330,6 +341,7 @@ impl Object {
         shown::render(&shown::nodes(&self.entries().to_vec()), &mut json_length);
         let json_length = u32::try_from(json_length.0).unwrap_or(u32::MAX);
 
+        // Heads that only repeat a retried request are left out, as they are for the ETag of the whole document.
         let redundant = self.redundant_heads(document, &Life::of(document.entries.iter()));
         // `is_summarized` is true for heads and TTL marks, which sort before all other entries.
         let heads_and_marks = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
@@ -341,11 +353,13 @@ impl Object {
     /// Reduces a deleted or expired document to a tombstone: its heads and TTL marks. Returns whether it had more.
     pub(crate) fn shrink_document(&mut self) -> bool {
         let held = &self.as_document().entries;
-        // This is called only for a deleted or expired document. A deleted one has no value.
+        // The document is either deleted or expired. A deleted one has no fields, so one that still has a value is
+        // expired.
         let has_expired = self.has_value();
 
-        // Heads and TTL marks stay (`is_summarized`). The exception is the head of a concurrent delete, which would
-        // make an expired document look deleted.
+        // Heads and TTL marks stay (`is_summarized`), with one exception. A document can have had a value in spite of a
+        // concurrent delete, whose head is of `Kind::Deletion`. Without its fields, `version` would take it for deleted
+        // because of that head, and drop its expiry time.
         let stays = |entry: &Entry<'_>| entry.kind.is_summarized() && !(has_expired && entry.kind == Kind::Deletion);
         let entries: Entries = held.iter().filter(stays).collect();
 
@@ -356,10 +370,11 @@ impl Object {
         has_shrunk
     }
 
-    /// The context of a document without the writes of its ended lives. `None` if it has no ended life.
+    /// The context of only the writes since the document last expired and was created again, which are its *last life*.
+    /// `None` in the usual case that it has no earlier life.
     ///
-    /// A reader was not shown those writes, so its own write must not replace them. They become visible again if it
-    /// turns out that another replica has renewed the TTL.
+    /// A reader was not shown the earlier writes, so its own write must not replace them. They become visible again if
+    /// it turns out that another replica has renewed the TTL.
     pub(crate) fn context_of_last_life(&self) -> Option<CausalContext> {
         let entries = &self.document.as_ref()?.entries;
         let life = Life::of(entries.iter());
@@ -369,9 +384,9 @@ impl Object {
 
         let mut context = life.writes_in(&self.context);
 
-        // The context must also cover the heads, and the marks of objects that were removed in this life. Otherwise a
-        // PUT with this context would conclude that such an object was removed after its client's read. (`is_from_ended_life`
-        // is true for the writes of ended lives.)
+        // The context must also cover the heads, and the marks that a nested object was removed in this life. A PUT
+        // compares such a mark with its context to learn whether the removal came before its client's read. If the mark
+        // were missing from the context, the PUT would take an earlier removal for a concurrent one.
         let removals =
             entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.is_from_ended_life(entry.dot));
         let head_dots = life.heads.iter().map(|head| head.dot);
@@ -406,10 +421,13 @@ impl Object {
     /// A counter has one *tally* for each storage instance: the sum of the increments that it has made. Two kinds of
     /// increments in a tally must not count, and each gets an entry that subtracts them:
     ///
-    /// - Those that have expired with an earlier life. A write that shortens the TTL notes each tally's total in an
-    ///   entry of `Kind::Ending`. Once that life has expired, this total is *taken* from the tally.
-    /// - Those that the receipts show to be duplicates, because two instances have carried out the same request. The
-    ///   increment is then *void* in one of the tallies. The derived void entries get the argument `dot`.
+    /// - Increments from before an expiry. n1's tally is 10 when Ann shortens the TTL at n2, and her write notes that
+    ///   total in an entry of `Kind::Ending`. The document expires. n1 has missed the TTL, and adds 1. The noted 10 is
+    ///   *taken* from its tally of 11, so that the new document shows 1.
+    /// - Duplicates. n1 adds 5, the response is lost, and the retry adds 5 at n2. The receipts show that both are one
+    ///   request, so the increment is *void* in one of the tallies. The derived void entries get the argument `dot`.
+    ///
+    /// Both are rare, so the result is usually the stored entries.
     fn entries_with_derived(&self, dot: Dot) -> Cow<'_, Entries> {
         let stored = &self.as_document().entries;
         let may_imply_more = |entry: Entry<'_>| match entry.kind {

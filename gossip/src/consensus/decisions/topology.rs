@@ -2,14 +2,17 @@
 //! start.
 //!
 //! `Decisions` is one node's Paxos state machine. Each topology is a separate decision, and `known()` is the latest
-//! decided one that the node has. The *driver* is the voter that proposes changes: the live one with the smallest id.
+//! decided one that the node has. Normally only one node proposes changes: the live voter with the smallest id. It is
+//! called the *driver* here, which has nothing to do with the code that does a state machine's I/O.
 //!
 //! A node that starts may have been restored from an old copy of its disk, and so may have forgotten votes. Voting
 //! again could contradict them, so it abstains until one of two things happens (G14):
 //!
-//! - The other members remember nothing of its disk that the disk lacks, so no vote is forgotten (`assess_disk`).
-//! - A topology is decided after the start. Say the node may have voted on topology 8. Once 8 is decided, that vote no
-//!   longer matters, and the node cannot have voted on 9 before it started. `renew` brings such a decision about.
+//! - The disk is confirmed, which is the usual case (`assess_disk`). A disk has a history of the node's starts, and the
+//!   other members remember those starts too. If they know of none that the disk lacks, it is not an old copy.
+//! - A topology is decided after the start (`renew`). Say the node proposes topology 8, and finds that nothing was
+//!   decided after 7 yet. Then no vote on 9 has begun, so any forgotten vote is on 8 or earlier. Once the other voters
+//!   have decided 8, those votes no longer matter, and the node may vote on 9.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +46,12 @@ impl Decided for Topology {
 impl AcceptorState<Topology> {
     /// The cluster version that a release must support to run with this node's stored Paxos state.
     ///
-    /// It is the highest of three: that of the known topology, that of an accepted one, which may already be decided,
-    /// and the *pledge*. Before the version rises, each member pledges not to be downgraded to a release that lacks it.
+    /// It is the highest of three versions:
+    ///
+    /// - That of the known topology.
+    /// - That of a proposal that this node has voted for (`accepted`). It may have been decided without the node's
+    ///   knowledge.
+    /// - The *pledge*. Before the version rises, each member promises not to be downgraded to a release that lacks it.
     pub fn version_needed(&self) -> ClusterVersion {
         let mut needed = self.known.cluster_version();
         if let Some((_, accepted)) = &self.accepted {
@@ -81,8 +88,10 @@ impl Decisions<Topology> {
         driver(self.known().voters(), |voter| !down.contains(&voter))
     }
 
-    /// Proposes an unchanged topology if this node is a member and abstains. Once that topology is decided, the node
-    /// votes again (G14). Members that are not voters do so too, because the next change can make them voters.
+    /// Proposes an unchanged topology with the next epoch, if this node is a member and still abstains after its start.
+    ///
+    /// Once that topology is decided, the node votes again (G14). Members that are not voters do so too, because the
+    /// next change can make them voters.
     pub fn renew(&mut self) {
         if self.votes() || self.is_proposing() || self.known().member(self.this).is_none() {
             return;
@@ -93,10 +102,12 @@ impl Decisions<Topology> {
         }
     }
 
-    /// Confirms this node's disk once enough members have vouched for it.
+    /// Confirms that this node's disk is the one that it last wrote, once enough members have reported on it. The node
+    /// then stops abstaining.
     ///
-    /// Each member tells a starting node what it remembers of that node's disk. `reported` are the members that
-    /// remember nothing newer than what the disk has.
+    /// Each member tells a starting node which of its starts it remembers. `reported` are the members that have done
+    /// so. The caller compares their reports with the disk. If that shows an old copy, it calls `distrust_disk`, and
+    /// the node abstains until the next decision even if its disk is confirmed here.
     pub fn assess_disk(&mut self, reported: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) {
         if self.have_enough_reported(reported, down) {
             self.confirm_disk();

@@ -8,6 +8,10 @@
 //!    submodules contribute one kind of problem.
 //! 2. It derives the health from the replicas that each partition has left, and from that list.
 //! 3. It turns the problems into text (`health/advice.rs`).
+//!
+//! For example, take three members, N = 3 and strict quorums of 2. With n3 down, every partition lacks a replica but
+//! has a quorum, so the cluster is `degraded`. If the disk of n2 then fills up, only n1 can store a write, and the
+//! cluster is `unavailable`.
 
 mod absence;
 mod advice;
@@ -58,8 +62,9 @@ enum Health {
     Healthy,
     /// A partition lacks a replica, or there is a problem that [degrades](Problem::degrades) the cluster.
     Degraded,
-    /// A partition is below its quorum. A replica that waits for a refill does not count for reads, and a replica that
-    /// can store nothing does not count for writes.
+    /// In some partition, requests with the default R and W fail, and so do those of a bucket that is in use. A replica
+    /// that waits for a refill does not count for reads, and a replica that can store nothing does not count for
+    /// writes.
     Unavailable,
 }
 
@@ -80,7 +85,7 @@ pub struct Observer<'a> {
     pub(crate) buckets: &'a Buckets,
     /// Knows which members fail this node's requests.
     pub(crate) driver: &'a Driver,
-    /// Knows which buckets have data.
+    /// Collects the members' reports of which buckets have data. The quorums of a bucket with data count as in use.
     pub(crate) regions: &'a RegionWatch,
     /// Knows which members delay reaping.
     pub(crate) reaping: &'a StabilityDriver,
@@ -95,6 +100,7 @@ pub struct Observer<'a> {
 struct Observations {
     /// Which regions can reach each other.
     links: RegionLinks,
+    /// How many partitions have all their replicas, only a quorum, or less than a quorum.
     partitions: Partitions,
     /// Which buckets have requests that fail.
     quorums: QuorumAssessment,
@@ -114,8 +120,9 @@ impl Observer<'_> {
         let observed = self.observe(&view, &findings);
         let mut problems = self.problems(&view, &findings, &observed);
 
-        // Two things make the cluster unavailable. This is the first: requests with the default R and W fail, and so do
-        // those of a bucket that is in use. `health` checks the second, a partition that is below its quorum.
+        // The cluster is unavailable if requests with the default R and W fail, and so do those of a bucket that is in
+        // use. `observed.quorums` judges that from the complete findings. The partition counts, on which `health`
+        // relies, leave out refills and members that have not sent their findings, so they alone could miss it.
         let is_unavailable = observed.quorums.is_unavailable();
         let health = if is_unavailable { Health::Unavailable } else { health(observed.partitions, &problems) };
         reconcile(&mut problems, health);
@@ -191,12 +198,14 @@ impl Observer<'_> {
         problems.extend(observed.quorums.problems.iter().cloned());
         // These are linearizable buckets that have lost a majority of some key's replicas in a recovery.
         problems.extend(losses::problems(self.buckets, view));
+        // A *conversion* rewrites a bucket's keys to change its kind, for example from eventual to linearizable.
         problems.extend(conversions::problems(self.buckets));
 
         // What the members report.
         problems.extend(findings.values().flat_map(|found| found.problems.iter().cloned()));
         problems.extend(observed.backlogs.values().map(|backlog| behind::problem(view, backlog)));
         if observed.quorums.is_unavailable() {
+            // A member that waits for a refill does not count for reads, so it may be the cause.
             problems.extend(members_check::awaiting_refill(view, findings));
         }
 
@@ -252,7 +261,9 @@ fn count_partitions(
     findings: &BTreeMap<NodeId, OwnFindings>,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> Partitions {
-    // Keep only the problems and backlogs of each member's findings. Above all, this clears two fields:
+    // The counts use two parts of each member's findings: `problems`, which show whether it can store writes, and
+    // `backlogs`, which name the replicas that lack writes and so keep a partition from counting as complete. The other
+    // fields are cleared, of which two would change the counts:
     //
     // - `is_silent`, which says that the member has not sent its findings. One late response must not change the
     //   health.

@@ -54,17 +54,20 @@ pub(super) fn write(
 ) -> Result<Updated, Refusal> {
     let now_us = facts.now_us;
 
-    // The write replaces the versions that its client counts as having seen (`seen`), and some expired ones.
+    // `seen` has the versions that the client counts as having seen, and becomes the basis of the context in the
+    // response. `replaced` has the versions that the write removes from the row: the same, plus some expired ones.
     let mut seen = seen_by(change, row);
     if let Some(history) = &mut history {
         keep_cited(history, row, change, &mut seen, facts);
     }
     let replaced = with_expired(seen.clone(), row, change, facts)?;
 
-    // This also reserves the counters just below the new dot, one for each version beside the write's own.
+    // The new dot. For the rare write with `further_versions`, this also reserves one counter for each of them, just
+    // below the dot.
     let dot = facts.fresh_dot_after(count_beside(change), row, &seen)?;
     let expires_us = facts.expires_us(change.expiration());
 
+    // A renewal only sets a new TTL on the existing version. It adds no sibling, so no limit applies.
     if change.renews() {
         let renewed = renew(row, change, dot, expires_us, facts);
         leave_receipt(row, change, dot, &mut history);
@@ -75,11 +78,15 @@ pub(super) fn write(
 
     // Keep the context for the response compact. A storage instance has one counter for all keys, so its dots in this
     // key may be 10 and then 25. No version of the key has the dots in between, so the context can cover 11 to 25 as
-    // one range. A fallback may have forgotten its writes up to the counter `knows_after`, so there the range begins no
-    // lower. On a replica, `knows_after` is 0.
+    // one range.
+    //
+    // That needs a row with all of the instance's writes of this key. A replica has them, and its `knows_after` is 0. A
+    // fallback removes the writes that it has delivered, so it only knows those above the counter `knows_after`, and
+    // the range begins no lower.
     let previous_counter = row.context.highest(dot.actor).max(facts.knows_after);
     seen.insert_range(previous_counter, dot);
 
+    // This is 0, except in the rare case that an overwrite is written a second time.
     let first_counter = first_counter(row, change, facts);
     let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
     let version = Sibling { dot, value: change.value.clone(), metadata };
@@ -149,8 +156,9 @@ pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
         // The usual case: the write replaces exactly what its client has read.
         (Some(context), Conflict::Siblings | Conflict::Merge) if change.further_versions.is_none() => context.clone(),
 
-        // An overwrite is written a second time, to replace versions that it had missed. It must not replace what has
-        // arrived since its first round, which may be the write of a client that has read that round.
+        // Rare: the coordinator writes an overwrite a second time, with a context of the versions that it had missed.
+        // It must not replace what has arrived since the first time, which may be the write of a client that has
+        // already read the overwrite.
         (Some(context), Conflict::Lww) if change.findings.first_round.is_some() => context.clone(),
 
         // A last-writer-wins write, or a write of several versions, also replaces all that this replica has.
@@ -171,7 +179,8 @@ pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
     seen
 }
 
-/// Whether a write without a context replaces nothing, and so becomes a sibling of all versions.
+/// Whether a write without a context replaces nothing, and so becomes a sibling of all versions. That takes a bucket
+/// whose property `blind_put` (`change.blind`) is `sibling`.
 fn adds_sibling(change: &Change) -> bool {
     if change.further_versions.is_some() || change.blind == BlindPut::Overwrite {
         return false;
@@ -188,7 +197,10 @@ fn adds_sibling(change: &Change) -> bool {
 
 /// Whether a client retries a request at a replica that may lack the receipt of its first attempt.
 fn may_miss_first_attempt(change: &Change) -> bool {
+    // Only a request with an `Idempotency-Key` has the same write id in each attempt.
     let client_retries = change.attempt.is_retry && Metadata::is_chosen_by_client(change.metadata.write_id);
+    // `is_weak` means that the coordinator has gone on without reading a majority, as it may with W = 1. A conditional
+    // write always reads its quorum first.
     let has_read_majority = !change.findings.is_weak || change.condition.is_some();
     client_retries && !has_read_majority
 }
@@ -200,6 +212,8 @@ fn may_miss_first_attempt(change: &Change) -> bool {
 /// 3. Ann retries at n2.
 /// 4. n1 and n2 meet. Bob has replaced one attempt of Ann's request, so the merge removes both. If her retry had
 ///    replaced `b`, no value would be left.
+///
+/// So `b` is spared. It is newer than `since_us`, the time at which Ann began to try, and she has not read it.
 fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change) {
     for version in &row.siblings {
         let is_later = version.metadata.modified_us > change.attempt.since_us;
@@ -244,10 +258,10 @@ fn keep_cited(
             seen.insert(duplicate.dot);
         }
 
-        // A receipt implies that its attempt has replaced the earlier attempts of the same storage instance, down to
-        // the counter `knows_after`. That is wrong for a fallback, which may have forgotten them, and a citation does
-        // not say whether a fallback made the attempt. So this receipt is set to imply nothing. `has_fallback_receipts`
-        // is true from cluster version 11 on, where receipts store the field.
+        // The receipt of a write with the dot n1:25 normally implies that n1 still had all its earlier writes of the
+        // key, those with a counter above `knows_after`. If n1 was a fallback, it may have removed some, and a citation
+        // does not say whether it was. So `knows_after` is set to 24, which implies nothing. Receipts store that field
+        // from cluster version 11 on (`has_fallback_receipts`).
         if facts.has_fallback_receipts {
             cited.knows_after = cited.dot.counter.saturating_sub(1);
         }
@@ -286,7 +300,8 @@ fn with_expired(
             continue;
         }
 
-        // The write needs the room, so the coordinator must ask the other replicas whether the version was renewed.
+        // The write needs the room, so `Behind` makes the coordinator read the other replicas, which may have renewed
+        // the version, and call again. If it will read no more (`is_final`), the version stays.
         let is_in_the_way = needs_room && !replaced.contains(version.dot);
         if is_in_the_way && !change.findings.is_final {
             return Err(Refusal::Behind(CausalContext::default()));
@@ -307,6 +322,7 @@ fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &W
 
     let shown = row.shown(facts.now_us, change.conflict).next().map(|version| version.dot);
     let renewed = shown.and_then(|shown| row.renew(shown, (facts.knows_after, dot), renewed_us_min, expires_us));
+    // A renewal has the condition that the key has a value, and the caller has checked it.
     renewed.expect("invariant: the condition holds, so a version is shown").clone()
 }
 
@@ -334,8 +350,8 @@ fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, history: &mut Opti
 }
 
 /// The size of a key's values up to which a write may add a sibling. It is the lower of two limits: one from the
-/// bucket's limit on siblings, and one from the node's memory. Until the write knows what a quorum has, the first is
-/// only `ALONE_BYTES_MAX`.
+/// bucket's limit on siblings, and one from the node's memory. Until the coordinator has read a quorum, the first is
+/// only `ALONE_BYTES_MAX` (16 MiB).
 fn values_bytes_max(change: &Change, facts: &WriteFacts<'_>) -> usize {
     let of_bucket = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
     let of_node = facts.node.siblings_bytes_max();
@@ -394,10 +410,13 @@ impl SizeBeforeWrite {
             return Err(Refusal::Behind(CausalContext::default()));
         }
 
+        // The usual case: `measure` has found the row far enough below both limits.
         let Some((context, citations)) = self.resolving else { return Ok(()) };
 
         let max = usize::from(change.siblings_max);
         let stored = row.siblings.len();
+        // Readers may get `max` siblings. The row may store more, because expired versions stay until the replicas
+        // agree on their expiry. In both counts, a row that was already over the limit only must not grow.
         let shows_too_many = shown > max.max(self.shown);
         let stores_too_many = stored > (max + EXPIRED_MAX).max(self.stored);
         if is_too_large || shows_too_many || stores_too_many {
