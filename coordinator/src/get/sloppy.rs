@@ -11,9 +11,14 @@
 //! replicas down, two fallbacks are asked. If one has a hint, the read returns that value. If neither has, the read
 //! fails as unavailable.
 //!
-//! `self.replicas` has the state of the replicas, and of the fallbacks that were asked. `self.merged` is the merge of
-//! their replies, and `self.plan.quorum` is the tally of votes. `merged.accounts_for` tells whether a node's reply can
-//! count: its copy is in the merge, or it holds nothing.
+//! The methods use these fields of `Read`:
+//!
+//! - `replicas` has the state of each replica, and also of each fallback that was asked (`is_fallback`). A state's
+//!   `holds` is what that node has reported: no reply yet, nothing, the digest of a copy, or a failure.
+//! - `merged` is the merge of the copies received. `merged.accounts_for(holds)` is true if the node's copy is part of
+//!   that merge, or if the node holds nothing. Such a node *votes*.
+//! - `plan.quorum` counts the votes. It is `Satisfied` with R of them, `Impossible` if the nodes that have not failed
+//!   are too few, and otherwise `Undecided`.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
@@ -25,17 +30,20 @@ use crate::{Actions, Now};
 
 impl Read {
     /// Returns true if only fallbacks have voted, and none has anything of the key. The read then does not know what
-    /// the replicas hold.
+    /// the replicas hold, so it fails as unavailable even with R votes.
     pub(super) fn has_only_empty_fallbacks(&self) -> bool {
         self.plan.quorum.counts_fallbacks() && self.plan.quorum.acked_by_replicas() == 0 && self.merged.is_empty()
     }
 
-    /// Whether the replies contain every write that the client has seen, or a write that has replaced it. `at_least` is
-    /// the client's context, and `unsettled` is the part of it that not every replica is known to have seen.
+    /// Whether the replies contain every write that the client has seen, or a write that has replaced it. If not, the
+    /// read asks further nodes even with R votes.
+    ///
+    /// `at_least` is the context that the client may send with a read. `unsettled` is that context without the writes
+    /// that every replica is known to have seen.
     pub(super) fn covers_client_context(&self) -> bool {
         let Some(context) = &self.request.at_least else { return true };
 
-        // Writes that every replica has seen need no check, but only if a replica has replied:
+        // Writes that every replica has seen need no check, but only if a real replica has replied. Otherwise:
         //
         // 1. Ann reads a value that all replicas have.
         // 2. The replicas are cut off, and a fallback takes Bob's write.
@@ -64,12 +72,14 @@ impl Read {
             }
 
             let ReplicaState { node, is_fallback, .. } = self.replicas[index];
-            // `counts` is false for a replica outside the site of a local quorum.
+            // A local quorum counts only the replicas in this node's region or zone. The others need no fallback.
             let needs_fallback = !is_fallback && self.plan.quorum.has_failed(node) && self.plan.quorum.counts(node);
             if !needs_fallback {
                 continue;
             }
 
+            // `assign` picks an unused fallback, and enters it in the quorum in place of `node`. So the decision can
+            // change.
             let Some(fallback) = self.fallbacks.assign(node, &mut self.plan.quorum) else { break };
             self.ask_fallback(fallback, now, actions);
         }
@@ -106,9 +116,13 @@ impl Read {
 
     /// Asks further nodes if a sloppy read still lacks votes when its timer (`pass_over_at`) fires.
     ///
-    /// It first asks all remaining replicas, regardless of the budget that limits extra requests (*hedges*) in ordinary
-    /// reads, and sets the timer again. Once none is left to ask and the read has lasted for `forward_timeout`, each
-    /// call asks one more fallback for each silent replica.
+    /// To *pass over* a silent replica is to ask a fallback in its place. With T as `forward_timeout`, the usual
+    /// schedule is:
+    ///
+    /// 1. At T/2, ask all remaining replicas, regardless of the budget for extra requests (*hedges*) in ordinary reads.
+    /// 2. At T, if no replica is left to ask, ask a fallback for each silent replica.
+    /// 3. After each further `fallback_patience`, ask one more fallback for each replica that still has no reply, from
+    ///    itself or from a fallback. The timer stops when there is no fallback to add.
     pub(super) fn pass_over_silent(&mut self, now: Now, actions: &mut Actions) {
         let is_due = self.pass_over_at.is_some_and(|pass_over_at| now >= pass_over_at);
         if !is_due {
@@ -120,6 +134,7 @@ impl Read {
         }
 
         let actions_before = actions.len();
+        // Step 1. `ask_one_more` does nothing once every useful replica has been asked.
         for _ in 0..self.replicas.len() {
             self.ask_one_more(now, actions);
         }
@@ -134,6 +149,7 @@ impl Read {
             return;
         }
 
+        // Steps 2 and 3. `read_set` has the real replicas only.
         let replicas = self.plan.read_set.iter().map(|replica| replica.node);
         let silent = replicas.filter(|&replica| !self.has_reply_for(replica)).collect();
         // `pass_over` assigns one more fallback to each silent replica, up to a limit.

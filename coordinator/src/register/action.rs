@@ -3,7 +3,20 @@
 //! A request on a linearizable key is a state machine without I/O. The driver in `node/server` carries out its actions.
 //!
 //! One replica *leads* the key for a *round* (a Paxos ballot). A replica that has promised a higher round refuses that
-//! leader, or *outvotes* it. A *step* number ties an event to the action that caused it.
+//! leader, or *outvotes* it. "Here" in a name means this node's own store. A typical write on the leader goes like
+//! this:
+//!
+//! ```text
+//! action                        event
+//! Elect, unless already leader  Elected
+//! ProposeHere                   Proposed   the store has evaluated the request, and made a new version
+//!                               Durable    that version is on this node's disk
+//! Send, to the other replicas   Reply      a replica has stored it
+//! NoteVersion, Answer                      once a majority has it
+//! ```
+//!
+//! The request's *step* number rises whenever it enters another phase. An event comes with the number of its action, so
+//! the request can ignore the late results of an earlier phase.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -36,10 +49,12 @@ pub enum RegisterAction {
         /// The latest time to begin. After it the request is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },
-    /// Make this node the leader, if necessary by an [`Election`](super::Election) for a round higher than `above`. The
-    /// election covers all keys of the partition in buckets with this N, and their requests share it.
+    /// Make this node the leader. Leadership covers all keys of the partition whose buckets have the same N as this
+    /// key's, so their requests share one [`Election`](super::Election).
     ///
-    /// No election is needed if this node already leads a round that is at least `above` and higher than `failed_in`.
+    /// - If this node already leads a round that is at least `above` and higher than `failed_in`, that round is used.
+    /// - Otherwise the driver holds an election for a round higher than `above`.
+    ///
     /// Say the request was tried in round 4, and was outvoted by round 5, which this node itself has won for another
     /// request. Then `above` is 5 and `failed_in` is 4. The request can use round 5, whereas an election for round 6
     /// would outvote the other request in turn.
@@ -53,14 +68,18 @@ pub enum RegisterAction {
     },
     /// Tell this node's store that a majority has this version, or a later one. No event follows. See
     /// [`Registers::note_version`](rondo_storage::store::Registers::note_version).
+    ///
+    /// The store's own row does not show that, because it may hold a write that no majority ever accepts. The note lets
+    /// a leader serve later reads without the other replicas, while no other leader can be elected.
     NoteVersion {
-        /// The version.
+        /// The ID of the version.
         dot: Dot,
         /// The round in which the leader has confirmed with a majority that this is the latest version, or 0 if there
         /// was no such confirmation.
         confirmed_in: Round,
     },
-    /// Store a version here that a majority has. No event follows.
+    /// Store this encoded object, whose version a majority has. It is the read repair of this node's own copy. No event
+    /// follows.
     LearnHere(Bytes),
     /// Send one request to another node.
     Send {
@@ -83,7 +102,8 @@ pub enum RegisterAction {
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
 pub enum RegisterEvent {
-    /// `ReadHere` finished. `None`: the disk is slow, or the partition has moved.
+    /// `ReadHere` finished. `None` means that the read failed, because the disk is slow or the partition has moved. It
+    /// does not mean that the key is absent.
     ReadHere(Option<StoredKey>),
     /// The store has evaluated the request, or refused it.
     Proposed(Result<LeaderResponse, StoreError>),

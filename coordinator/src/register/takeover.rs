@@ -9,8 +9,12 @@
 //! 3. B does not run for round 7 at once. It pauses, and then looks for the leader again, so that A can carry out the
 //!    request.
 //!
-//! The methods belong to `Register`, the state machine of one request. `pause(now, k)` waits 10 ms + k × 10 ms, and
-//! then plans the request anew with the newest view. So a replica with a later rank waits longer.
+//! The methods belong to `Register`, the state machine of one request. The main path is `elect_or_pause`, the driver's
+//! election, and `on_elected`. There are two other ways out:
+//!
+//! - `pause(now, k)` waits 10 ms + k × 10 ms, and then plans the request anew with the newest view of the cluster. That
+//!   may forward it to another replica, or lead back here.
+//! - `fail` ends the request on this node, with an error.
 
 use std::sync::Arc;
 
@@ -24,6 +28,7 @@ use crate::answer::Failure;
 impl Register {
     /// Starts an election for this node, unless the request should wait or fail instead.
     pub(super) fn elect_or_pause(&mut self, now: Now, actions: &mut RegisterActions) {
+        // This node's position in the order of leaders: 0 for A, 1 for B and 2 for C. It also scales the pause.
         let rank = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
         let is_later_replica = rank > 0;
 
@@ -31,28 +36,32 @@ impl Register {
         // highest for which it has already paused. So a later replica pauses once for each new rival. The first replica
         // never does.
         let yields = is_later_replica && self.outvoted_by > self.yielded_to;
-        // With `has_moved`, a replica has reported that the partition has other replicas, so the request needs a new
-        // plan.
+        // `has_moved` is rare: a replica has reported that the partition has other replicas, so the request needs a new
+        // plan. `pause` clears the flag.
         if self.has_moved || yields {
             self.yielded_to = self.outvoted_by;
             return self.pause(now, rank as u32, actions);
         }
 
-        // A later replica takes over only once for a forwarded request. Otherwise one old request would depose the
-        // first replica again and again. After this failure, the sender can try the first replica again.
+        // A later replica takes over only once for a request that another node has forwarded to it. (`has_taken_over`
+        // means that it has already won an election for this request.) Otherwise one old request would depose the first
+        // replica again and again. The failure goes to the forwarding node, which can try the first replica again.
         let has_had_its_turn = is_later_replica && self.has_taken_over && !self.is_from_client();
         let never_gives_up = mutant("takes over again and again");
         if has_had_its_turn && !never_gives_up {
             return self.fail(now, actions);
         }
 
+        // `enter` also advances `self.step`, so that the results of earlier actions are ignored.
         self.enter(RegisterPhase::Leading(LeaderPhase::Electing));
         self.ask_for_election(actions);
         self.watch_own_disk(now, actions);
     }
 
-    /// Asks the driver to make this node the leader of a round above `outvoted_by`. `tried_in` is the highest round in
-    /// which this node has already tried the request.
+    /// Asks the driver to make this node the leader. The driver responds with the result that `on_elected` handles.
+    ///
+    /// It holds an election for a round above `outvoted_by`, unless this node already leads a usable round: one that is
+    /// at least `outvoted_by`, and higher than `tried_in`, the last round in which this node has tried the request.
     pub(super) fn ask_for_election(&self, actions: &mut RegisterActions) {
         actions.push(RegisterAction::Elect { step: self.step, above: self.outvoted_by, failed_in: self.tried_in });
     }
@@ -93,8 +102,11 @@ impl Register {
             Ok(()) => {
                 self.has_taken_over = true;
                 self.plan = majority_plan(&self.request, view);
-                // In the newest view, this node may no longer be a replica that serves reads (`owns`). `None` means
-                // that the key has not been read from a majority yet.
+                // The partition may have moved during the election. `owns` is true if this node is still one of the
+                // replicas that serve its reads.
+                //
+                // `propose` has the store carry out the request. Its `None` means that the key has not been read from a
+                // majority yet.
                 if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
             }
             Err(Failure::Moved(_)) => {

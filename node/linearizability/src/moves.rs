@@ -9,23 +9,22 @@
 //! calls [`successors`] when it reaches the end of a step that has not happened yet, the *ending step*. That step must
 //! happen now, but other open steps may have to come before it. A *move* lets one open step with an effect happen.
 //!
+//! For example, `write a` and `write b` are open, and `read b` ends. The read needs the state b, so the search calls
+//! `successors`, gets the configuration after `write b`, and continues from there.
+//!
 //! Trying every move would take exponential time. These rules skip the moves that cannot lead to anything new (the
 //! search has a rule M5 too, which is not applied here):
 //!
 //! - M1: A witness happens as soon as the key has its state, because it changes nothing for the others.
 //! - M2: Of two steps that lead from here to the same state, only the one that ends first is tried, if the other can
 //!   take its place later.
-//! - M3: A write is *finished* if no step that begins later depends on its value. It needs no move of its own, unless
-//!   the ending step needs it. It *rides along* with the next write without a guard: it happens, with its witnesses,
-//!   directly before that write, which hides its value.
+//! - M3: A write whose value no later step depends on gets no move of its own. It is hidden behind another write
+//!   (see `done_with_riders`).
 //! - M4: An optional step is tried only if some step's guard accepts its result. Otherwise it makes no difference.
 //! - M6: A move is dropped if it leaves a state that a certain step still requires, and to which no step leads back.
 //!
-//! For example, `write a`, `read a` and `write b` are open, nothing later reads a, and `write b` ends. The only move is
-//! `write b`. The finished `write a` and its witness ride along, so all three are done, and the state is b.
-//!
-//! `Lookahead` has precomputed facts about the steps that begin later. Among them is a write's *chain*: the write and
-//! the steps that must directly follow it in every order, such as `write a` and the only `compare-and-set a to c`.
+//! Steps that have not begun yet are called *later* steps. `Lookahead` answers questions about them from tables that
+//! were computed before the search.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +66,8 @@ struct WaitingStep<'a> {
 
     step: &'a Step,
 
-    /// Whether it is a *finished write* (M3): it has no guard, every step that can see its value has begun, and no step
-    /// with a guard can replace that value, apart from those in its chain.
+    /// Whether it is a *finished write* (M3): a certain write without a guard, on whose value no later step can depend.
+    /// Such a write can *ride along* with another write, as `done_with_riders` explains.
     is_finished_write: bool,
 }
 
@@ -136,8 +135,16 @@ impl<'a> Moves<'a> {
         moves
     }
 
-    /// Returns the steps that are done once the finished writes, except `not_riding`, have ridden along (M3). Each
-    /// takes along its chain, the steps that must directly follow it, and the witnesses of their states.
+    /// Returns the steps that are done once the finished writes, except `not_riding`, have ridden along (M3).
+    ///
+    /// A finished write *rides along* with a write that has no guard: it happens directly before that write, which
+    /// hides its value. Say `write a`, `read a` and `write b` are open, and no later step reads a. The single move
+    /// `write b` then stands for the order `write a`, `read a`, `write b`. All three are done, and the state is b.
+    ///
+    /// A write takes along its *chain*: the write itself, and the steps with an effect that must directly follow it in
+    /// every order. If only `write a` writes a, and only `compare-and-set a to c` replaces a, these two form a chain.
+    /// The witnesses of a and of c ride too. A write counts as finished only once all these steps have begun, and only
+    /// if no other step with a guard can replace a or c.
     fn done_with_riders(&self, not_riding: Option<usize>) -> Slots {
         let mut done = self.from.done.clone();
 
@@ -191,6 +198,9 @@ impl<'a> Moves<'a> {
     }
 
     /// Returns true if `other` should happen now instead of `step`, which can take its place later (M2).
+    ///
+    /// Say two steps `write a` are open, and end at the moments 5 and 9. Any order that has the second now and the
+    /// first later also works with the two swapped. So only the first is tried now.
     fn comes_first(&self, other: &WaitingStep<'_>, step: &Step) -> bool {
         // A finished write falls under M3 instead.
         if other.is_finished_write {
@@ -213,7 +223,8 @@ impl<'a> Moves<'a> {
         }
 
         // If `other` accepts only the current state, the key must have that state wherever `other` would happen later.
-        // So `step` can happen there instead, provided that both lead to the same state.
+        // So `step` can happen there instead, provided that both lead to the same state. For example, in the state a,
+        // `compare-and-set a to b` comes before a `write b` that ends later.
         let state = self.from.state;
         other.step.guard == Guard::Is(state) && other.step.apply(state) == step.apply(state)
     }
@@ -227,7 +238,8 @@ impl<'a> Moves<'a> {
             return false;
         }
 
-        // M4: an optional step happens if an open step can use its state, or at its last chance if a later step can.
+        // M4: an optional step is tried if an open step can use its state. If only a later step can, it is put off
+        // until its own end, which is its last chance to happen.
         if !waiting.step.is_certain {
             let is_last_chance = waiting.index == ending_step;
             if is_last_chance && lookahead.is_seen_later(waiting.index, moment) {
@@ -236,7 +248,8 @@ impl<'a> Moves<'a> {
             return self.is_result_accepted(waiting.step);
         }
 
-        // M3: a finished write waits to ride along, unless the ending step needs it or its chain now.
+        // M3: a finished write waits to ride along. It makes a move of its own only if the ending step is in its chain
+        // (the write and the steps that must directly follow it), or is a witness of a state of that chain.
         if waiting.is_finished_write {
             return lookahead.chain(waiting.index).any(|index| self.completes_ending_step(index));
         }
@@ -286,10 +299,13 @@ impl<'a> Moves<'a> {
 
     /// Returns true if a certain step requires a state that cannot come back after `next` (M6). `abandoned` is the
     /// state that the move leaves, or that a skipped step would have written.
+    ///
+    /// For example, the key has a, a later read has returned a, and no remaining step writes a. Then `write b` is a
+    /// dead end.
     fn is_dead_end(&self, next: &Configuration, abandoned: State) -> bool {
         let Position { lookahead, moment, .. } = *self.position;
 
-        // On a counter that only rises, every lower number is gone too.
+        // A special case for counters: if every remaining effect raises the number, no lower number can come back.
         if lookahead.only_rises(moment) {
             return self.has_passed_required_number(next);
         }
@@ -340,8 +356,10 @@ impl<'a> Moves<'a> {
         self.waiting.iter().filter(|waiting| !next.done.contains(waiting.slot)).map(|waiting| waiting.step)
     }
 
-    /// Returns one endless step of each kind of which more have begun than have happened. A kind's number is the index
-    /// of its first step.
+    /// Returns one endless step (a step without a response) of each kind of which more have begun than have happened.
+    ///
+    /// Steps of one kind are interchangeable, so a configuration only counts them, in `used_endless`. An `EndlessKind`
+    /// is the index in `steps` of the first step of that kind.
     fn unused_endless_steps(&self) -> impl Iterator<Item = (EndlessKind, &'a Step)> {
         let begun = self.position.open.endless.iter();
         let unused = begun.filter(|&(&kind, &count)| self.from.used_endless.of(kind) < count);

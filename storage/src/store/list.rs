@@ -13,14 +13,17 @@
 //! through: b        the next page begins after this key
 //! ```
 //!
-//! A query (a [`Search`]) works the same way, but walks a secondary index. There, a *position* takes the place of the
-//! key: the encoded values of the indexed fields, followed by the key. In a plain listing, a position is just the key.
+//! `StoreCore::list` fills a page in one of three ways:
 //!
-//! A write can move a key within an index. If Ann's score falls from 80 to 20 while a query has read up to 50, no page
-//! has her row. So the page that covers 80 names her as *departed*, and the coordinator looks her up.
+//! | request | function | where the keys come from |
+//! |---|---|---|
+//! | a plain listing | `fill_by_walk` | the index of names |
+//! | an index query, here called a *search* | `fill_from_index`, then `fill_by_walk` | a secondary index |
+//! | given keys, which the coordinator looks up | `fill_with_requested_keys` | `ListRange::keys` |
 //!
-//! Instead of a page, a replica can return only the page's digest, for the coordinator to compare. `planned` is the
-//! epoch of the topology with which the coordinator chose the replicas.
+//! In a search, a *position* takes the place of the key: the encoded values of the indexed fields, followed by the key.
+//! In a plain listing, a position is just the key. In all three cases, a `RowReader` loads the object at a position,
+//! and turns it into a row of the page.
 
 mod departed;
 mod hinted;
@@ -91,8 +94,11 @@ pub struct ListPage {
     pub skips: Vec<String>,
     /// The state of the index, for a search.
     pub index: Option<IndexState>,
-    /// The keys that writes have recently moved out of the page, for a search that [looks back](Search::look_back),
-    /// that is, asks for the moves within a given time.
+    /// For a search, the positions in the page's range from which writes have recently moved a key away. The search
+    /// says how far to look back (`Search::look_back`).
+    ///
+    /// Say a query by ascending score has read up to 50, and Ann's score then falls from 80 to 20. No page has her row.
+    /// So the page that covers 80 names her as *departed*, and the coordinator looks her up.
     pub departed: Option<DepartedKeys>,
 }
 
@@ -172,8 +178,10 @@ impl Store {
     /// Returns a page of a bucket's keys, each with a summary of its object. It has the keys of the requested
     /// partitions that have a value, even an expired one, or else the keys that [`ListRange::keys`] names.
     ///
-    /// The page ends at `rows_max` rows, once it has `bytes_max` bytes, or after many keys of other partitions. It does
-    /// not cover partitions that have moved since the epoch `planned`.
+    /// The page ends at `rows_max` rows, once it has `bytes_max` bytes, or after many keys of other partitions.
+    ///
+    /// `planned` is the epoch of the topology with which the coordinator chose the replicas. The page does not cover
+    /// partitions that have moved since then.
     pub fn list(
         &self,
         range: &ListRange,
@@ -185,7 +193,7 @@ impl Store {
     }
 
     /// Returns the [digest](ListPage::digest) of the page that [`list`](Self::list) would return, without reading
-    /// large values.
+    /// large values. The coordinator compares it with another replica's page.
     pub fn list_digest(
         &self,
         range: &ListRange,
@@ -208,6 +216,7 @@ impl StoreCore {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<ListPage, StoreError> {
+        // `serving` is unset while the node starts, until `Store::begin`.
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
@@ -239,7 +248,8 @@ impl StoreCore {
         let mut page_bytes = 0;
 
         for (index, key) in range.keys.iter().enumerate() {
-            // The reader calls `upcoming` to learn which rows to prefetch.
+            // The reader calls `upcoming` to learn which rows to prefetch. It gets `None` for the nominations, the
+            // filter for index entries, because these keys do not come from an index.
             let upcoming = |count| range.keys[index + 1..].iter().take(count).map(String::as_str).collect();
             let Some(SizedRow { row, bytes }) = reader.read(key, None, upcoming) else { continue };
             page_bytes += bytes;
@@ -254,7 +264,8 @@ impl StoreCore {
         }
     }
 
-    /// Fills the page of a search. The page counts only if the index is complete both before and after it is read (X5).
+    /// Fills the page of a search, if the index is complete both before and after it is read (X5). Otherwise all
+    /// partitions of the page become untrusted, and `list` drops its rows.
     fn fill_from_index(
         &self,
         page: &mut ListPage,
@@ -314,6 +325,7 @@ impl StoreCore {
     /// Whether the index has left out any key because it exceeds a limit. The index has a marker entry for each such
     /// key (X4), so this looks for the first marker.
     fn has_skipped_keys(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
+        // `skipped_by` selects the markers of this search's index, in place of its ordinary entries.
         let skipped = ListRange { selection: range.selection.skipped_by(search), ..range.clone() };
         let first =
             MergedRanges::new(&*self.engine, &skipped).next().map_err(|error| self.counters.damaged_or(error))?;
@@ -332,23 +344,27 @@ impl StoreCore {
         let selection = &range.selection;
         let now_us = self.clock.now_us();
 
+        // The walk yields the positions in order. A search for several values of a field has a range of the index for
+        // each value, and the walk merges them.
         let mut walk = MergedRanges::new(&*self.engine, range);
         if walk.is_damaged() {
             return Err(StoreError::Damaged);
         }
+        // Without folders the walk never jumps ahead, so it can scan a page's worth of names from the engine at once.
         if selection.delimiter.is_empty() {
             walk.expect_at_least(rows_max);
         }
 
-        // The folder in which the page begins is not skipped:
+        // The rest of a folder is skipped after one live key, except in the folder in which the page begins:
         // 1. An earlier page had the live key `a/1`, and skipped the rest of `a/`.
         // 2. Another replica has a delete of `a/1`, so the coordinator asks for the keys after it.
         // 3. `a/2` and the following keys may be deleted there too. Skipping again would cost a round trip for each.
         let entered_folder = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let mut examined = 0;
         let mut page_bytes = 0;
-        // In a query, an index entry can be outdated, or be one of many for the same key. `nominations` decides which
-        // entries put their key into the page.
+        // In a search, an index entry can be outdated, or be one of many for the same key, as for the elements of an
+        // array. `nominations` lets only a version's first matching entry put its key into the page. A plain listing
+        // has no such entries.
         let mut nominations = Nominations::default();
 
         page.through = loop {
@@ -391,11 +407,13 @@ impl StoreCore {
 
     /// The partitions of the range in which this disk may lack writes, or that have moved since the epoch `planned`.
     fn untrusted_among(&self, range: &ListRange, planned: Epoch) -> PartitionSet {
+        // `of` is the number of partitions of the whole ring.
         let partition_count = range.partitions.of();
         let mut untrusted = PartitionSet::empty(partition_count);
 
         for partition in range.partitions.iter() {
             let (first_token, _) = partition_count.tokens(partition);
+            // Both checks hold for a whole partition, so any of its tokens will do.
             if !self.is_trusted(first_token, &range.bucket) || !self.accepts_read(first_token, planned) {
                 untrusted.insert(partition);
             }

@@ -11,10 +11,17 @@
 //!
 //! [`crate::hedging`] decides when an attempt is late, and keeps a budget that limits the number of hedges.
 //!
-//! `Attempts` is the state of one request, and `current` is the one of its `nodes` that is being tried. A node is a
-//! *member* (one from the routing table) or an *endpoint* (an address that the program has configured). An endpoint may
-//! be a load balancer, whose next connection leads to the same frozen node. So a hedge goes to an endpoint only on a
-//! connection that has just responded to a *probe*, a request for `/readyz`.
+//! `Attempts` is the state of one request. Its retry loop calls `race` for each try, with `current` as the index of the
+//! node to try among its `nodes`. Every `node: usize` in this file is such an index. There are two sorts of node:
+//!
+//! | sort | what it is | a hedge goes there |
+//! |---|---|---|
+//! | *member* | a node from the cluster's routing table | at once |
+//! | *endpoint* | an address that the program has configured | after a *probe*, a request for `/readyz` |
+//!
+//! An endpoint may be a load balancer, whose next connection leads to the same frozen node. So the hedge uses the very
+//! connection on which the probe has just succeeded. Despite its name, `self.endpoint(node)` is the address of either
+//! sort.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,11 +42,15 @@ use crate::{Answer, Error, Lines, Request, Result};
 /// A late attempt that may not be hedged yet asks again this many times per hedge delay.
 const ADMISSION_CHECKS_PER_DELAY: u32 = 4;
 
+/// The result of an attempt: the response, and the stream of its body if that has not been read.
+///
+/// `Ok` means that a retry would not help, so it includes a 404 or a 412. A temporary failure, such as a 503, is `Err`.
 type Response = Result<(Answer, Lines)>;
 
 /// An attempt that has ended, or was abandoned.
 struct FinishedAttempt {
     node: usize,
+    /// The connection that a probe has found, if the attempt used one instead of the client's pool.
     connection: Option<Arc<Transport>>,
     began: Instant,
     ended: Instant,
@@ -74,6 +85,7 @@ struct Delays {
 impl RetrySettings {
     /// Returns the kind by which the request's latency is measured, or `None` if the request is not hedged.
     pub(super) fn hedged_kind(&self, request: &Request) -> Option<RequestKind> {
+        // `hedge_after` is the minimum delay before a hedge, or `None` if hedging is turned off.
         self.hedge_after?;
 
         // With `Client::checking`, which sets `check_timeout`, the client first checks that a node is not cut off from
@@ -132,14 +144,17 @@ impl Attempts {
 
     /// Records that the attempt which has lost the race may have been applied.
     fn record_loser_in_doubt(&mut self, winner: &FinishedAttempt, loser: &FinishedAttempt) {
-        // A node's own description tells the caller more than the fact that there was a race.
+        // A node's own description of the unknown outcome tells the caller the most.
+        // Otherwise the error says that the loser was abandoned without a response. `infer_outcome(true)` treats it as
+        // the error of a write, which sets `maybe_applied`.
         let described = winner.reported_unknown_outcome().or_else(|| loser.reported_unknown_outcome());
         let error = match described {
             Some(error) => error,
             None => abandoned(Delivery::Silent).infer_outcome(true).with_endpoint(self.endpoint(loser.node)),
         };
 
-        // `in_doubt` keeps the first such error of the whole request, and `loser_in_doubt` is about this race alone.
+        // `in_doubt` keeps the first such error of the whole request. `loser_in_doubt` is about this race alone: a
+        // batch gives it to the lines whose outcome the winner's response does not settle.
         self.in_doubt.get_or_insert_with(|| error.clone());
         self.loser_in_doubt = Some(error);
     }
@@ -178,6 +193,7 @@ impl Attempts {
         hedge.is_hedge = true;
 
         match select(running_first, Box::pin(self.run(request, &hedge))).await {
+            // The first attempt has ended first after all.
             Either::Left((first_result, running_hedge)) => {
                 self.record_race_won(&first_result);
 
@@ -186,8 +202,8 @@ impl Attempts {
                 FinishedRace { first: first_result, hedge: Some(hedge_result) }
             }
 
-            // A hedge must not fail a call that would have succeeded without it, so the first attempt gets its full
-            // time.
+            // The hedge has ended first, with a failure. It must not fail a call that would have succeeded without it,
+            // so the first attempt gets its full time.
             Either::Right((hedge_result, running_first)) if hedge_result.verdict(request) == Verdict::Failure => {
                 if hedge_result.has_failed_to_connect() {
                     self.record_race_lost(hedge.node);
@@ -196,6 +212,7 @@ impl Attempts {
                 FinishedRace { first: running_first.await, hedge: Some(hedge_result) }
             }
 
+            // The hedge has ended first, with a success or a rejection.
             Either::Right((hedge_result, running_first)) => {
                 // Other calls must avoid the late node from now on, even if this one still waits for it.
                 self.record_race_lost(first.node);
@@ -235,8 +252,8 @@ impl Attempts {
         }
     }
 
-    /// Returns the best other node, if that is a member from the routing table. Unlike an endpoint, a member is known
-    /// to respond, so it needs no probe.
+    /// Returns the best other node, if that is a member from the routing table, which needs no probe. Returns `None` if
+    /// the best one is an endpoint, or if no other node is left.
     fn member_for_hedge(&self, late: &LateAttempt<'_>) -> Option<usize> {
         let hedging = self.client.shared.hedging.lock();
         let is_member = |node: usize| !self.nodes[node].is_endpoint();
@@ -255,7 +272,8 @@ impl Attempts {
         is_member(best).then_some(best)
     }
 
-    /// Returns how long to wait for the other attempt, once one has finished.
+    /// Returns how long to wait for the `other` attempt, once one has `finished`. `delay` is the time after which the
+    /// hedge was sent. The first rule that applies decides.
     fn grace_period(
         &self,
         request: &Request,
@@ -264,12 +282,14 @@ impl Attempts {
         delay: Duration,
     ) -> Duration {
         let verdict = finished.verdict(request);
-        // After a final rejection, the node guarantees that the other attempt cannot be applied either.
+        // A success needs no second result. Nor does a *final* rejection, with which the node guarantees that the other
+        // attempt cannot be applied either.
         if verdict == Verdict::Success || finished.is_final_rejection(request) {
             return Duration::ZERO;
         }
 
-        // A hedge to an endpoint uses a connection that has just responded to a probe, so it will end soon.
+        // A hedge to an endpoint uses a connection that has just responded to a probe, so it will end soon. Its own
+        // timeout still applies.
         if other.is_hedge && self.nodes[other.node].is_endpoint() {
             return Duration::MAX;
         }
@@ -279,7 +299,7 @@ impl Attempts {
             return Duration::ZERO;
         }
 
-        // The caller cannot handle "may have been applied", so the other attempt gets a whole timeout.
+        // A caller such as a lock cannot handle "may have been applied", so the other attempt gets a whole timeout.
         if self.settings.needs_certainty {
             return self.settings.attempt_timeout;
         }
@@ -342,7 +362,8 @@ impl FinishedAttempt {
         !results.is_empty() && results.iter().all(|result| result.is_final)
     }
 
-    /// The result of the request, or that of each line of a batch. Empty if the attempt got no final response.
+    /// The result of the request, or that of each line of a batch. Empty if the attempt has ended with `Err`, for which
+    /// `Verdict::of` gives `Failure`.
     fn results(&self, request: &Request) -> Vec<ResultSummary> {
         /// A line that cannot be parsed counts as 502 Bad Gateway.
         const UNREADABLE: ResultSummary = ResultSummary { status: 502, is_final: false };
@@ -373,8 +394,11 @@ impl FinishedAttempt {
         }
 
         match &self.response {
-            // A batch has a status for each line, so the two attempts can have applied different lines.
+            // Both attempts of a single write have the same status here, but a batch has a status for each line. So its
+            // two attempts can have applied different lines.
             Ok((answer, _)) if answer.status.is_success() => self.statuses(request) != winner.statuses(request),
+            // After a failure, `infer_outcome(true)` works out whether this error leaves the outcome of a write
+            // unknown.
             Ok((answer, _)) => answer.error().infer_outcome(true).maybe_applied(),
             Err(error) => error.clone().infer_outcome(true).maybe_applied(),
         }

@@ -1,14 +1,23 @@
 //! Threads that wait for the disk, so that the workers never do (docs/internals/engine.md#threads).
 //!
 //! When memory is not enough for a read or write of a key, `local_store.rs` submits it here as a *job*. The number of
-//! threads, the length of the queue and the time for each job are limited. A watchdog task refuses each job that takes
-//! too long, so that another replica can be asked. A refused job writes nothing (`disk/job.rs`). While the disk blocks
-//! all threads, further jobs are refused at once.
+//! threads, the length of the queue and the time for each job are limited. A watchdog task *refuses* each job that
+//! takes too long: it calls the job's callback with `StoreError::GivenUp`, so that another replica can be asked. For
+//! example:
 //!
-//! A key is *bulky* if a request has lately found its row so large that working on it is slow even with a good disk.
-//! Writes of such keys have a second pool of threads. Otherwise a few of them would use up the time of all other jobs.
+//! 1. A thread begins a PUT, and the disk hangs while it reads the current object.
+//! 2. After 200 ms, the watchdog refuses the job. The thread stays blocked, because a read cannot be interrupted.
+//! 3. When the read ends, the job sees that it was refused, and writes nothing. (Once its write has begun, a job can no
+//!    longer be refused.)
 //!
-//! Separately, the memory of the jobs is bounded: only a few threads of a pool may load a *large row* at the same time.
+//! While all threads are blocked like this, further jobs are refused at once.
+//!
+//! Two separate limits deal with the rare keys that have much data:
+//!
+//! | term | known from | consequence | protects |
+//! |---|---|---|---|
+//! | *bulky* key | an earlier request | a longer time limit; writes use a second pool | the time of other jobs |
+//! | *large row* | a size lookup before the job | only a few threads of a pool load one at once | memory |
 
 mod job;
 
@@ -57,7 +66,7 @@ struct JobQueue {
     waiting: VecDeque<QueuedJob>,
     /// The indexes of the threads that wait for a job, in the order in which they began to wait.
     sleeping: Vec<usize>,
-    /// Whether a thread has been woken, and has not looked at the queue yet.
+    /// Whether a thread has been taken from `sleeping` and woken, but has not looked at the queue yet.
     is_waking: bool,
     /// Threads that were started after the first.
     further_threads: usize,
@@ -71,9 +80,11 @@ impl JobQueue {
 
     /// Returns the thread that the caller must wake for the waiting jobs.
     ///
-    /// Only one thread is woken at a time, and it wakes the next. When the cores are busy, threads that finish their
-    /// jobs empty the queue first, so further threads would wake for nothing. The thread that ran last is chosen,
-    /// because its memory is still in the CPU's caches.
+    /// Only one thread is woken at a time. Once it has taken a job, it wakes the next if more jobs wait. Waking one for
+    /// each job would be wasteful: when the cores are busy, the running threads empty the queue before the others get
+    /// up.
+    ///
+    /// The thread that ran last is chosen, because its memory is still in the CPU's caches.
     fn take_thread_to_wake(&mut self) -> Option<usize> {
         if self.is_waking || self.waiting.is_empty() {
             return None;
@@ -231,6 +242,8 @@ impl ThreadPool {
             return Err((job, EngineError::Busy.into()));
         }
 
+        // Every thread is stuck in a job whose time is over, so the new job would only wait to be refused. A thread
+        // that has not been started has no job, so this is false while the pool can grow.
         let are_all_threads_blocked =
             !queue.has_free_thread() && self.running.iter().all(|running| self.is_late(&running.lock(), since));
         if are_all_threads_blocked {
@@ -396,6 +409,8 @@ impl ThreadPool {
         self.queue.lock().waiting.is_empty() && self.running.iter().all(|running| running.lock().is_none())
     }
 
+    /// Calls the job's callback with an error. It does nothing if the job is done, has begun to write, or was already
+    /// refused. So the watchdog can call it at every check while a thread is stuck.
     fn refuse(&self, job: &dyn Job, why: StoreError) {
         if job.refuse(why) {
             self.refused_total.fetch_add(1, Ordering::Relaxed);
@@ -429,6 +444,8 @@ impl ThreadPool {
         now >= *since + BULKY_PATIENCE || !self.is_bulky(&**job)
     }
 
+    /// Whether a request has lately found the row of the job's key so large that work on it is slow even with a good
+    /// disk. The store keeps a short list of such keys in memory.
     fn is_bulky(&self, job: &dyn Job) -> bool {
         job.key().is_some_and(|key| self.store.recovery().is_bulky(key))
     }

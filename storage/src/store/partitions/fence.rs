@@ -2,13 +2,17 @@
 //!
 //! A coordinator plans a request with one topology, and each of the request's operations carries that topology's epoch.
 //! A partition's [`Fence`] is the range of epochs that this node accepts. Say the partition's replicas last changed in
-//! epoch 8, and this node has installed epoch 10:
+//! epoch 8, and this node knows the topology of epoch 10:
 //!
-//! - It rejects epochs below 8, whose coordinators ask the wrong replicas.
-//! - If it serves the partition's reads, it accepts every epoch from 8 on.
-//! - Otherwise it accepts only the writes of epochs 8 to 10. A write of epoch 11 means that this node is becoming a
-//!   replica, but does not know yet. It may still be removing its old rows of the partition, and would remove the write
-//!   with them.
+//! | planned in epoch | this node serves the partition's reads | it does not |
+//! |---|---|---|
+//! | 7 or lower | rejected | rejected |
+//! | 8 to 10 | accepted | accepted |
+//! | 11 or higher | accepted | writes are rejected |
+//!
+//! In the first row, the coordinator is out of date, and asks the wrong replicas. In the last, this node is out of
+//! date: it is becoming a replica, but does not know yet. It may still be removing rows from an earlier time as a
+//! replica, and would remove the new write with them.
 //!
 //! To *install* a topology is to raise the fences, and then to wait for the writes that are *in flight*. A write is in
 //! flight from before it reads its row until the engine has stored or failed it.
@@ -51,14 +55,14 @@ impl Fence {
     /// Accepts only operations without a plan.
     const CLOSED: Self = Self { from: Epoch::ANY, upto: Epoch::ANY };
 
-    /// The fence of a node that has installed this topology. It accepts what
-    /// [`Placement::accepts_read`](rondo_ring::Placement::accepts_read) and
-    /// [`accepts_write`](rondo_ring::Placement::accepts_write) accept for a bucket with the greatest N.
+    /// The fence of a node that has installed this topology.
+    ///
+    /// A partition has one fence for all buckets. It is computed for the greatest N of any bucket, `topology.n()`.
     pub fn of(topology: &Topology, partition: PartitionId, node: NodeId) -> Self {
         let placement = topology.placement(partition, topology.n());
 
-        // A node that does not serve the partition's reads accepts a write only once it has installed the topology of
-        // that write. Before that, it may still remove its old rows of the partition, and the write with them.
+        // `read_set` has the replicas that serve the partition's reads. Any other node rejects writes from epochs that
+        // it has not installed: it may still be removing its old rows of the partition, and would remove them too.
         let upto = if placement.read_set().contains(&node) { Epoch::ANY } else { topology.epoch() };
         // `since` is the epoch that last changed which nodes serve the partition.
         Self { from: placement.since, upto }
@@ -70,9 +74,9 @@ impl Fence {
 pub(in crate::store) struct Fences {
     partitions: PartitionCount,
     fences: Box<[StoredFence]>,
-    /// The highest epoch that was installed. Locked while fences are raised.
+    /// The highest epoch passed to `raise`. Its lock keeps two calls from mixing their fences.
     installed: Mutex<Epoch>,
-    /// The highest epoch whose fences are all raised. Unlike `installed`, it can be read without a lock.
+    /// A copy of `installed` that writes can read without a lock. It changes only after all fences are raised.
     raised: AtomicU64,
 }
 
@@ -89,8 +93,10 @@ impl StoredFence {
         Self { from: AtomicU64::new(from.0), upto: AtomicU64::new(upto.0) }
     }
 
-    /// Writes `from` first, and [`load`](Self::load) reads it last. So a new `upto` is never seen with an old `from`,
-    /// and an operation between the two stores passes only if the old fence accepts it.
+    /// Writes `from` first, and [`load`](Self::load) reads it last. So a new `upto` is never seen with an old `from`.
+    ///
+    /// If the fence goes from `3..=5` to `8..=10`, a concurrent operation may see `8..=5`, which accepts nothing that
+    /// the old fence rejects. It never sees `3..=10`, which would accept the epochs 6 and 7 that both fences reject.
     fn store(&self, Fence { from, upto }: Fence) {
         self.from.store(from.0, Ordering::SeqCst);
         self.upto.store(upto.0, Ordering::SeqCst);
@@ -103,8 +109,8 @@ impl StoredFence {
 }
 
 impl Fences {
-    /// Creates closed fences. After a restart the store does not know which topology it had installed, so it must not
-    /// accept any planned operation before the first installation.
+    /// Creates closed fences, when the store begins to serve. After a restart the store does not know which topology it
+    /// had installed, so from then until the first installation it accepts no planned operation.
     pub(in crate::store) fn new(partitions: PartitionCount) -> Self {
         let fences = (0..partitions.get()).map(|_| StoredFence::new(Fence::CLOSED)).collect();
         Self { partitions, fences, installed: Mutex::new(Epoch(0)), raised: AtomicU64::new(0) }
@@ -176,7 +182,8 @@ impl Partitions<'_> {
 impl StoreCore {
     /// Returns true if the fence accepts a read that was planned with this epoch. Call it after the value was read.
     pub(in crate::store) fn accepts_read(&self, token: Token, planned: Epoch) -> bool {
-        // `serving` is unset until `Store::begin`. There are no fences before that.
+        // `serving` is unset while the node starts, until `Store::begin` creates the closed fences. Without fences,
+        // this check and the two below reject nothing.
         self.serving.get().is_none_or(|serving| serving.fences.accept_read(token, planned))
     }
 
@@ -191,10 +198,13 @@ impl StoreCore {
         let Some(serving) = self.serving.get() else { return true };
         let fences = &serving.fences;
 
-        // A fence is computed for the greatest N, so the third replica, for example, accepts future epochs. But for a
-        // bucket with N=2 that node is no replica, and it may be removing the bucket's rows. A write of that bucket
-        // from a future epoch, in which N is 3, would be removed with them. So it is rejected until the node has raised
-        // its fences for that epoch.
+        // The fence alone is too lenient in one rare case, because it is computed for the greatest N:
+        //
+        // 1. This node is the third replica of a partition, so its fence accepts future epochs.
+        // 2. A bucket has N=2. This node is no replica of it, and may be removing its old rows.
+        // 3. A future epoch raises the bucket's N to 3, and a write of that epoch arrives. It would be removed too.
+        //
+        // So a write from a future epoch is rejected unless this node is already a replica of its bucket.
         let has_installed_plan = planned == Epoch::ANY || planned.0 <= fences.raised.load(Ordering::SeqCst);
         // `owns` tells whether this node is a replica of the bucket's keys in the partition.
         if !has_installed_plan && !serving.stable.owns(fences.partitions.partition_of(key.token()), key.bucket()) {

@@ -8,12 +8,15 @@
 //! | `dead/` | has only deleted or expired versions | reaping |
 //! | `intent/` | is a register that a transaction has locked | finding unfinished transactions |
 //!
+//! A *register* is a key of a linearizable bucket. An *intent* is a transaction's pending change, stored in the
+//! register.
+//!
 //! A write computes the [`IndexEntries`] of the old and the new object, and [`IndexChange::write`] adds the difference
 //! to its batch.
 //!
-//! The key of an object's row is its token followed by its *name*, which is the bucket and the client's key. The
-//! entries are rows of the engine too, with an empty value, and the functions at the end of the file build their keys.
-//! For example, a PUT of `carts/ann` with a TTL writes:
+//! The engine stores an object under a *row key*: its token followed by its *name*, which is the bucket and the
+//! client's key. A parameter `row` is always such a row key. An entry is a key of the engine too, with an empty value.
+//! The functions at the end of the file convert between the two. For example, a PUT of `carts/ann` with a TTL writes:
 //!
 //! ```text
 //! Keyspace::Objects  <token><name>               the object
@@ -30,16 +33,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::engine::{Batch, Keyspace, Write};
 use crate::versions::{ActorId, Object};
 
-/// The beginning of the rows in [`Keyspace::Meta`] that say when a value expires. The time in µs follows, then the row
-/// of the object.
+/// The prefix of the entries that say when a value expires. The time in µs follows, then the object's row key.
 const EXPIRY: &[u8] = b"expiry/";
 
-/// The beginning of the rows in [`Keyspace::Meta`] that name the objects without a value. The row of the object
-/// follows.
+/// The prefix of the entries for objects that wait to be reaped. The object's row key follows.
 const DEAD: &[u8] = b"dead/";
 
-/// The beginning of the rows in [`Keyspace::Meta`] that name the registers with an intent. The row of the register
-/// follows.
+/// The prefix of the entries for registers with an intent. The register's row key follows.
 const INTENT: &[u8] = b"intent/";
 /// The first key after all that begin with [`INTENT`]: `0` follows `/` in ASCII.
 pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
@@ -55,10 +55,14 @@ pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
 /// The counters that an object contributes to its partition's *stable context*, the writes that every replica has seen.
-/// A dead row is reaped once that context covers its counters.
 ///
-/// All versions of a register have the actor `REGISTER`. Its counter is left out while the register is in use, because
-/// the replicas' agreement on such a counter can force a leader election. It is needed only to reap a deleted one.
+/// A dead row is reaped once that context covers its counters. For an ordinary object, these are all counters of its
+/// context.
+///
+/// A register is the exception. All its versions have the actor `REGISTER`, and a counter that includes the leader's
+/// round. A leader must number its writes above the stable context, so a counter from a higher round there forces it to
+/// hold a new election. The counter is therefore left out until it is needed for reaping: when the register is not *in
+/// use*, that is, has neither a value nor an intent.
 pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
     object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || needs_register_counter(object))
 }
@@ -88,8 +92,8 @@ pub(in crate::store) struct IndexEntries {
     kind: RowKind,
     is_document: bool,
     has_intent: bool,
-    /// The counter of the register's version, if its intent [changes
-    /// keys](crate::versions::intent::Intent::changes_keys), rather than only reading or checking them.
+    /// The counter of the register's version, if it has an intent of a transaction that changes keys, rather than only
+    /// reading or checking them. A new counter here makes `write` update `MARK_ROW`.
     changing_intent_counter: Option<u64>,
     /// The expiry times of the values, in µs since 1970.
     expiries_us: SmallVec<u64, 1>,
@@ -100,6 +104,7 @@ pub(in crate::store) struct IndexEntries {
 
 impl IndexEntries {
     pub(in crate::store) fn of(object: &Object) -> Self {
+        // An object is in use if it has a value or an intent. An empty context means that no write is recorded in it.
         let kind = if object.is_in_use() {
             RowKind::Valued
         } else if object.context.is_empty() {
@@ -157,8 +162,11 @@ impl IndexChange {
             return true;
         }
 
-        // An expired document keeps its fields, so it still counts as `Valued`, but the expiry pass removes its name. A
-        // write that changes the TTL of a document must therefore write the name again.
+        // A rare case in which a `Valued` object lacks its name:
+        //
+        // 1. A document expires. Unlike a plain value, it keeps its fields, so it still counts as `Valued`.
+        // 2. The background task for expiry removes its name, so that listings skip it.
+        // 3. A write gives it another TTL, or none. That write must bring the name back.
         let may_lack_name = before.is_document && !before.expiries_us.is_empty();
         may_lack_name && before.expiries_us != self.after.expiries_us
     }
@@ -169,7 +177,8 @@ impl IndexChange {
         !self.changes_name()
     }
 
-    /// Adds the changed entries of this row to the batch.
+    /// Adds the changed entries of the object with this row key to the batch. A `Write` with the value `None` removes
+    /// its key.
     pub(in crate::store) fn write(&self, row: &Bytes, batch: &mut Batch) {
         let before = self.before.as_ref();
         let after = &self.after;
@@ -230,27 +239,27 @@ pub(in crate::store) fn name_row(row: &Bytes) -> Bytes {
     row.slice(size_of::<Token>()..)
 }
 
-/// The row that says when a value of the object in `row` expires.
+/// The key of the entry that says when a value of the object in `row` expires.
 pub(in crate::store) fn expiry_row(expires_us: u64, row: &[u8]) -> Bytes {
     [EXPIRY, &expires_us.to_be_bytes(), row].concat().into()
 }
 
-/// The row of the object that this expiry row is about.
+/// The row key of the object that an `expiry/` entry refers to.
 pub(in crate::store) fn row_expiring(expiry: &Bytes) -> Bytes {
     expiry.slice((EXPIRY.len() + size_of::<u64>()).min(expiry.len())..)
 }
 
-/// The time in an expiry row, in µs since 1970.
+/// The time in an `expiry/` entry, in µs since 1970.
 pub(in crate::store) fn time_of_expiry(expiry: &[u8]) -> Option<u64> {
     expiry.strip_prefix(EXPIRY)?.first_chunk().copied().map(u64::from_be_bytes)
 }
 
-/// The row that says that the object in `row` is dead.
+/// The key of the entry that says that the object in `row` is dead.
 pub(in crate::store) fn dead_row(row: &[u8]) -> Bytes {
     [DEAD, row].concat().into()
 }
 
-/// The row that says that the register in `row` has an intent.
+/// The key of the entry that says that the register in `row` has an intent.
 pub(in crate::store) fn intent_row(row: &[u8]) -> Bytes {
     [INTENT, row].concat().into()
 }

@@ -1,8 +1,18 @@
 //! Takes, renews and releases a lock.
 //!
 //! The lock is a key with a TTL. Every write of it is conditional: the first requires that the key has no value, and
-//! each later one requires the ETag of the write before. The lock is *safe* until the TTL could have expired on any
-//! node, and is renewed well before that.
+//! each later one requires the ETag of the write before. Taking the lock has three steps (`try_acquire`):
+//!
+//! 1. Write the key. This fails with `ErrorKind::Locked` if another client has it.
+//! 2. Increment the counter `fences/<name>`. The result is this holder's *fencing number*.
+//! 3. Write the key again, with that number. This proves that the lock was held throughout step 2.
+//!
+//! The lock is *safe* until the TTL could have expired on any node. With a TTL of 10 s and 2 s of clock skew, a write
+//! that begins at 0 s keeps it safe until 8 s. A task renews it at 2 s, which leaves 6 s for retries. If the safe time
+//! runs out, the lock is *lost* for good.
+//!
+//! The option `hold` is a minimum time for which the key stays, even if the holder releases the lock sooner or dies. It
+//! makes a job that several machines start at about the same time run only once.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +39,7 @@ pub(super) struct Lease {
     /// client or the TTL has ended an attempt to take the lock.
     version: Version,
 
-    /// When the lock got its fencing number.
+    /// When the lock got its fencing number. The minimum hold time counts from here.
     taken_at: Option<Instant>,
 
     /// Tells the holder until when the lock is safe.
@@ -82,6 +92,8 @@ impl Lease {
                 return Err(error);
             }
 
+            // If the lock is taken, wait in its queue (joining twice does nothing). After a temporary failure
+            // (`may_pass`), back off.
             let pause = if error.kind() == ErrorKind::Locked {
                 waiter.join().await;
                 waiter.poll_interval()
@@ -111,8 +123,13 @@ impl Lease {
         self.fence = self.next_fencing_number().await?;
         self.taken_at = Some(Instant::now());
 
-        // If the lock expired before the counter was incremented, a later holder may have a lower number. This second
-        // write then fails, so the number is never used.
+        // The second write guards against this race:
+        //
+        // 1. This client pauses before it increments the counter, and its key expires.
+        // 2. Another client takes the lock, and gets the number 7.
+        // 3. This client gets 8, although it does not hold the lock.
+        //
+        // The write then fails, so the 8 is never used.
         let until = self.write_lock().await?;
         self.until.send_replace(until);
         Ok(())
@@ -125,6 +142,8 @@ impl Lease {
 
     /// Fails unless the bucket is suitable for locks and no waiter stands before this client.
     async fn check_turn(&self, waiter: &mut Waiter) -> Result<()> {
+        // `is_behind` is true if the last poll of the queue has found a waiter ahead. The bucket is not checked again
+        // during such a wait. `is_first` polls the queue anew.
         if !waiter.is_behind() {
             self.check_bucket().await?;
         }
@@ -168,7 +187,9 @@ impl Lease {
 
         let is_abandoned = loop {
             match timeout(pause, &mut stopped).await {
+                // The holder has called `Lock::abandon`, so the key is left to expire.
                 Ok(Ok(())) => break true,
+                // The holder has released or dropped its `Lock`.
                 Ok(Err(_sender_dropped)) => break false,
                 Err(_elapsed) => self.renew().await?,
             }
@@ -207,6 +228,8 @@ impl Lease {
             }
             // The lock is still safe, and the next renewal may succeed.
             Err(error) if error.may_pass() => {}
+            // A permanent failure, such as a changed key. Ending the safe time makes the caller's next `ensure_held`
+            // fail.
             Err(_) => {
                 self.until.send_replace(Instant::now());
             }
@@ -224,7 +247,8 @@ impl Lease {
         };
 
         match released {
-            // The key has changed, and not by an earlier attempt of this release.
+            // The key has changed, so the lock was lost before the release. With `maybe_applied`, an earlier attempt of
+            // this release may have changed it instead.
             Err(error) if error.kind() == ErrorKind::ConditionFailed && !error.maybe_applied() => {
                 Err(self.lost_error())
             }
@@ -266,6 +290,8 @@ impl Lease {
         let client = &self.options.client;
         let timeout = client.settings.time_limit.duration().min(self.renewal_margin());
 
+        // The client keeps trying even if no endpoint accepts connections (`fails_fast`). It also waits for both
+        // attempts of a hedged write, to learn whether the write was applied (`needs_certainty`).
         client.with_settings(RetrySettings {
             time_limit: TimeLimit::Within(timeout),
             fails_fast: false,

@@ -2,16 +2,19 @@
 //!
 //! [`RepairRound`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk,
 //! so they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
-//! Every kind of round uses this loop, including refills. In outline, a repair goes like this:
+//! Every kind of round uses this loop, including refills. In outline, a repair has these events and actions:
 //!
 //! ```text
 //! Begin    -> Ask    compare Merkle trees with the peer
-//! Answered -> Ask    fetch the rows that differ
+//! Answered -> Wait   some differences may only be writes in flight
+//! Waited   -> Ask    compare those parts again
+//! Answered -> Ask    fetch the rows that still differ
 //! Answered -> Merge  store them here
 //! Merged   -> Finish
 //! ```
 //!
-//! A round moves rows in batches called *pages*. The loop keeps three other components informed:
+//! A round transfers rows in batches called *pages*. The rest of the loop is bookkeeping for three fields of
+//! `AntiEntropy`:
 //!
 //! - `pace` is the throttle. It pauses before each page, to protect the clients of both nodes.
 //! - `backlogs` tracks which replicas are behind, and by how much, for the status.
@@ -47,7 +50,8 @@ impl AntiEntropy {
     ) -> RoundOutcome {
         let mut event = Event::Begin;
         let mut round = self.on_disk(view, peer, new_round).await;
-        // Set at the first request that moves data (`is_bulk`). From then on, the status shows a repair as running.
+        // `Some` from the first request that transfers data (`is_bulk`) until the round ends. Meanwhile, the status
+        // shows a repair as running.
         let mut moving = None;
         // The pause between pages that the peer has asked for in its last response.
         let mut peers_pause = Duration::ZERO;
@@ -97,28 +101,32 @@ impl AntiEntropy {
                     }
                 }
                 Action::Wait(pause) if moving.is_some() => {
-                    // This round has found that another round is delivering the same rows, and waits for it (A11). The
-                    // repair is still going on, so the wait is registered like a page in flight.
+                    // A round that has begun to transfer data waits only if another round is delivering the same rows
+                    // (A11). The repair is still going on, so the wait is registered like a page in flight. That keeps
+                    // further rounds with this peer waiting.
                     let _in_flight = self.large_repairs.begin_page(peer, self.clock.now());
                     tokio::time::sleep(pause).await;
                     Event::Waited
                 }
+                // The usual wait: writes in flight get time to arrive before the trees are compared again.
                 Action::Wait(pause) => {
                     tokio::time::sleep(pause).await;
                     Event::Waited
                 }
+                // Rare: the topology has changed during the round, and this node is no longer a replica of a row.
                 Action::Merge(rows) if self.has_any_moved_away(view, &rows) => Event::Failed,
+                // An ordinary repair. If a fetched version is missing here although every replica is known to have seen
+                // it, the store concludes that it was replaced or deleted, and drops it.
                 Action::Merge(rows) => self.merge_fetched(rows, SenderRole::Any).await,
-                // This node may have lost these rows, as in a refill. Unlike in an ordinary repair, the store then does
-                // not take the absence of a version as proof that it was replaced.
+                // A refill. This node may have lost such a version with its disk, so the store keeps it.
                 Action::Copy(rows) => self.merge_fetched(rows, SenderRole::Source).await,
                 Action::Finish(outcome) => return outcome,
             };
         }
     }
 
-    /// Whether one of these rows has moved to other replicas since the round began with `view_at_start`. This node may
-    /// already have removed its copy of such a row, and must not store it again.
+    /// Whether one of these rows (a row key and an encoded object) belongs to other replicas than when the round began
+    /// with `view_at_start`. This node may already have removed its copy of such a row, and must not store it again.
     fn has_any_moved_away(&self, view_at_start: &View, rows: &[(Bytes, Bytes)]) -> bool {
         let Some(view) = self.view() else { return false };
         if view.topology().epoch() == view_at_start.topology().epoch() {
@@ -143,9 +151,11 @@ impl AntiEntropy {
 
         let task = spawn_blocking(move || {
             // The round needs each bucket's N to tell which keys the two nodes share. `first_n` is the N with which the
-            // bucket began, from which the topology derives the present one. `replication` is a hash of all buckets' N.
+            // bucket was created. The topology records later changes of N, so the round derives the present N from
+            // both.
             let n_of_bucket = |bucket: &str| buckets.get(bucket).first_n();
             let n_max = buckets.n_max();
+            // A hash of all buckets' N, which shows whether the two nodes agree on them.
             let replication = buckets.factors_hash();
             work(&ReplicaPair { store: &store, view: &view, peer, n: &n_of_bucket, n_max, replication })
         });
@@ -158,8 +168,8 @@ impl AntiEntropy {
         let Some(merged) = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await else {
             return Event::Failed;
         };
-        // Undecided rows are registers that differ between the nodes, which a merge must not decide. `settle_registers`
-        // has each key's leader choose the version, and give it to all replicas.
+        // `undecided` has the linearizable keys (*registers*) whose versions differ between the nodes. A merge must not
+        // choose between those. `settle_registers` has each key's leader choose, and give its choice to all replicas.
         let new_rows = merged.changed + merged.undecided.len() as u64;
 
         if self.settle_registers(merged.undecided).await.is_none() {
@@ -202,7 +212,8 @@ impl AntiEntropy {
         Some((answer, pause))
     }
 
-    /// Tells the throttle if a request that this node sends or receives belongs to a partition transfer.
+    /// Tells the throttle if a request that this node sends or receives belongs to the transfer of a partition to a new
+    /// replica. On a node with clients, the throttle then pauses from the first page on.
     pub(super) fn note_if_transfer(&self, request: &AntiEntropyRequest) {
         if request.is_transfer() {
             self.pace.note_transfer();

@@ -1,12 +1,17 @@
 //! Chooses merges in *tiers*, the style of compaction that suits keys in random order
 //! (`docs/internals/engine.md#merging-tables`).
 //!
-//! The levels fill from the bottom. While there is nothing below a table, it *sinks* to the next level without being
-//! rewritten. So each level comes to hold a sorted run of its own, until all levels are taken. Then one merge passes
-//! through several levels. It writes each row once, where merges from level to level would write it once for each
-//! level. A merge takes only a range of keys, which limits its time and the disk space that it needs.
+//! Each level is a sorted run of tables, and has newer rows than the levels below it. The aim is to rewrite each row
+//! seldom. The planner (`next_merge`) asks for three kinds of work, in this order of preference:
 //!
-//! That merge ends in the deepest *outweighed* level: one that is small compared with all levels above it. For example:
+//! 1. `sinking_merge`: a table that overlaps nothing in the next level *sinks* there, usually without being rewritten.
+//!    So the levels fill from the bottom, until all are taken.
+//! 2. `merge_from_top`: when level 1 is full, one merge passes through several levels. It writes each row once, where
+//!    merges from level to level would write it once for each level.
+//! 3. `merge_into_bottom`: when no level is full, the same kind of merge clears overwritten rows out of the bottom.
+//!
+//! Such a merge rewrites its target level, which pays only if enough data comes down into it. So it ends in the deepest
+//! *outweighed* level: one that is at most a given ratio times as large as all levels above it together. For example:
 //!
 //! ```text
 //! level             1     2     3     4     5     6
@@ -15,10 +20,11 @@
 //! outweighed?           yes   yes    no    no    no     (if the ratio is 2)
 //! ```
 //!
-//! Here, a merge takes a range of keys from levels 1, 2 and 3, and writes it to level 3.
+//! Here, a merge reads levels 1, 2 and 3, and writes to level 3. It takes only a range of keys, which limits its time
+//! and the disk space that it needs.
 //!
 //! In the code, `self.0[level]` has the tables of a level, and `level_1_bytes` is the size limit of level 1. Level 0,
-//! where flushes put their tables, is merged elsewhere. A *removal* is a row that marks its key as removed.
+//! where flushes put their tables, is merged elsewhere.
 
 use super::{LEVELS, Levels, Merge, total_bytes};
 
@@ -41,13 +47,15 @@ impl Levels {
         let start = self.0[level].iter().position(|table| is_free_below(&table.info.first, &table.info.last))?;
         let tables = &self.0[level][start..];
 
-        // Neighbours sink together if their whole range is free. A table with removals goes alone, because it may be
-        // rewritten without them.
+        // Neighbours sink together if their whole range is free. A table with *removals* (rows that mark a key as
+        // removed) goes alone: if no deeper level overlaps it, its removals hide nothing, and the merge rewrites the
+        // table to drop them.
         let first_key = &tables[0].info.first;
         let together =
             tables.iter().take_while(|table| table.info.removals == 0 && is_free_below(first_key, &table.info.last));
         let count = together.count().max(1);
 
+        // The merge has a single source, this run of tables.
         Some(self.merge_of(vec![tables[..count].to_vec()], level, level + 1))
     }
 
@@ -82,10 +90,11 @@ impl Levels {
         (2..LEVELS).rfind(|&level| total_bytes(&self.0[level]) as f64 <= ratio * bytes_above(level))
     }
 
-    /// Returns a merge of one table with everything below it, down to level `to`.
+    /// Returns a merge of one table with all tables that overlap it in the levels below, down to level `to`.
     ///
-    /// The table is from the highest level in which such a merge takes at most `bytes_max`. Within that level, it is
-    /// the table whose merge costs the least.
+    /// The table is from the level nearest the top in which such a merge reads at most `bytes_max`. Within that level,
+    /// it is the table whose merge has the lowest `cost`. If every merge from level 1 is too large, a merge from level
+    /// 2 goes first, and so on.
     fn cheapest_merge_into(&self, to: usize, bytes_max: u64) -> Option<Merge> {
         for from in 1..to {
             // No merge is smaller than one from the level directly above, so the limit does not apply there.
@@ -104,7 +113,8 @@ impl Levels {
     }
 }
 
-/// Returns the bytes of the target level that a merge rewrites, for each thousand bytes that it brings down.
+/// Returns the bytes of the target level (`lower_tables`) that a merge rewrites, for each thousand bytes that it brings
+/// down. Merging 10 MB into 30 MB costs 3,000.
 fn cost(merge: &Merge) -> u64 {
     let lower_bytes = total_bytes(merge.lower_tables());
     let upper_bytes = total_bytes(merge.tables()) - lower_bytes;
