@@ -1,13 +1,13 @@
 //! Copies a partition from one source, on the node that becomes a replica (the *receiver*).
 //!
-//! The receiver asks the source, an old replica, for the following, in this order:
+//! A *source* is an old replica. A partition can have several, and the receiver runs one `Copying` for each. It asks
+//! the source for the following, in this order:
 //!
-//! 1. Its **promises**: the consensus rounds that it has promised to the leaders of registers. The receiver takes the
-//!    source's place in their majorities, so it must keep the same promises.
+//! 1. Its **promises** (`Rounds`). The replicas of a linearizable key elect a leader by promising it a numbered round.
+//!    The receiver takes the source's place in those majorities, so it must keep the same promises.
 //! 2. Its **stable context**: the writes that every replica has seen. With it, the receiver can refuse late copies of
 //!    versions that were replaced long ago, even before it has the rows that replaced them.
-//! 3. Its **Merkle leaves**, to find the ranges of rows that differ. This is avoided where possible if the source is
-//!    *far*, which means that its round trip is long.
+//! 3. Its **Merkle leaves**, to find the ranges of rows that differ. These ranges become `remaining`.
 //! 4. The **rows** in those ranges, page by page.
 //!
 //! Finally, the receiver syncs everything to disk. Only then is the copy from this source complete (A8).
@@ -52,18 +52,18 @@ pub(super) struct Copying {
     /// Whether step 2 is done.
     has_stable_context: bool,
     queued_promises: Option<QueuedPromises>,
-    /// Whether the next question is for the root, so that a far source need not send leaves that are all equal.
+    /// Whether step 3 asks for the Merkle root next. Only set for a distant source, by `avoid_leaves`.
     compares_roots: bool,
-    /// The rows that are still to be requested. `None` until the trees are compared.
+    /// The ranges of rows that are still to be requested, and the position in them. `None` until step 3 is done.
     pub(super) remaining: Option<PartitionScan>,
     /// The page that is being merged.
     rows: Vec<(Bytes, Bytes)>,
     /// Whether merging that page has failed. A full disk can refuse it for days, so the next page is not fetched with
     /// each attempt.
     has_merge_failed: bool,
-    /// Whether the outstanding action includes a question.
+    /// Whether the outstanding `Move` includes a request to the source, so that a response is due.
     is_asking: bool,
-    /// The size of the pages that have arrived since the exchange last collected this number.
+    /// The size of the pages that have arrived. The caller takes this number from time to time, and resets it.
     pub(super) bytes: u64,
 }
 
@@ -97,6 +97,7 @@ impl Copying {
     pub(super) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
         match event {
             Event::Continue => Ok(self.next_action(pair)),
+            // The usual case. `merged` is also true if the action had no rows to merge.
             Event::Moved { answer, merged: true } => {
                 self.has_merge_failed = false;
                 self.rows.clear();
@@ -117,8 +118,8 @@ impl Copying {
     }
 
     fn on_synced(&mut self, pair: &ReplicaPair<'_>) -> Result<Action, TransferObstacle> {
-        // The write of the promises reports no result. If any write has failed since, they are written and synced
-        // again.
+        // Rare: the promises were only queued, and their write reports no result. If any write of the store has failed
+        // since, it may have been theirs, so they are written and synced again.
         if let Some(promises) = &self.queued_promises
             && promises.generation != pair.store.generation()
         {
@@ -126,8 +127,8 @@ impl Copying {
             return Ok(Action::Sync);
         }
 
-        // After the last source, this node has everything that the sources' stable contexts cover. So `accept_copies`
-        // makes the contexts of step 2 this node's own.
+        // Until now, the stable contexts of step 2 were only *expected*, because this node lacked the writes that they
+        // cover. After the last source it has them all, so `accept_copies` makes them this node's own.
         if self.is_last {
             pair.store.stability().accept_copies(&[self.partition]);
         }
@@ -160,6 +161,7 @@ impl Copying {
         if !self.has_promises {
             return Some(AntiEntropyRequest::Rounds { partition, since });
         }
+        // `replication` is a number that changes whenever the N of any bucket changes.
         if !self.has_stable_context {
             return Some(AntiEntropyRequest::StableContexts {
                 partitions: vec![partition],
@@ -167,8 +169,8 @@ impl Copying {
             });
         }
 
-        // The source must have installed the topology `since` (A8). `Digests` has no field to demand that, but the
-        // source's response in step 1 has already shown it.
+        // A copy counts only if the topology `since` is in effect at the source (A8). The other questions demand that
+        // with their `since` field. `Digests` has none, but the source's response in step 1 has already shown it.
         if self.compares_roots {
             return Some(AntiEntropyRequest::Digests(vec![self.root()]));
         }
@@ -191,8 +193,8 @@ impl Copying {
             None => Err(TransferObstacle::NoAnswer),
             Some(AntiEntropyResponse::NotInstalled) => Err(TransferObstacle::NotInstalled),
             Some(AntiEntropyResponse::Recovering) => {
-                // The source may have lacked rows in the earlier pages too, and its refill also brings it promises and
-                // a context. So the copy begins again.
+                // Rare: the source is being refilled. It may have lacked rows in the earlier pages too, and its refill
+                // also brings it promises and a context. So the copy begins again.
                 self.remaining = None;
                 self.has_promises = false;
                 self.has_stable_context = false;
@@ -224,6 +226,7 @@ impl Copying {
                     self.avoid_leaves(pair);
                 }
             }
+            // The root and the leaves both arrive as `Digests`, with one item for the one partition.
             AntiEntropyResponse::Digests(roots) if self.compares_roots && roots.len() == 1 => {
                 self.compares_roots = false;
 
@@ -244,8 +247,12 @@ impl Copying {
         Ok(())
     }
 
-    /// Tries to save a far source from sending its leaves. A receiver without rows simply asks for all rows. A receiver
-    /// with rows has usually got them from an earlier source, so the roots are likely to be equal.
+    /// Shortens step 3 for a *far* source, one with a long round trip. The next question depends on what is here:
+    ///
+    /// | rows of the partition on this node | next question |
+    /// |---|---|
+    /// | none | all rows, without any comparison |
+    /// | some, usually from an earlier source | the root, and the leaves only if the roots differ |
     fn avoid_leaves(&mut self, pair: &ReplicaPair<'_>) {
         let has_rows = pair.store.merkle().root(self.partition).is_some_and(|root| root != 0);
         self.compares_roots = has_rows;
@@ -272,10 +279,12 @@ impl Copying {
     /// Takes a page of rows, which the next action merges.
     fn on_page(&mut self, page: RowPage, pair: &ReplicaPair<'_>) -> Result<(), TransferObstacle> {
         let Some(remaining) = &mut self.remaining else { return Err(TransferObstacle::NoAnswer) };
+        // `advance` moves the position past the page. It refuses a page that makes no progress or has too many ranges.
         if !remaining.advance(&page) {
             return Err(TransferObstacle::NoAnswer);
         }
 
+        // Only rows with a valid key in this partition can be merged.
         self.rows = page.rows;
         self.rows.retain(|(row, _)| is_row_of(pair, self.partition, row));
         self.bytes += self.page_bytes();

@@ -10,15 +10,29 @@
 //! dot to the object's context, which makes a merge drop x. The *second round* sends that object to the replicas. Only
 //! then is the client answered (C12).
 //!
-//! Two PUTs that really race must not cover each other, or no value would be left. So a PUT only covers earlier dots.
-//! If a concurrent version has a later dot, the PUT is first *rewritten*: the store writes its value again under a new
-//! dot. A DELETE always keeps its dot.
+//! Most writes need no second round, because no replica reports anything.
+//!
+//! Two PUTs that really race must not cover each other, or no value would be left. So a PUT only covers earlier dots,
+//! where dots are ordered by their counters. If a concurrent version has a later dot, the PUT is first *rewritten*: the
+//! store writes its value again under a new dot. A DELETE always keeps its dot.
+//!
+//! ```text
+//! y's dot   x's dot   the second round sends
+//! B:7       A:5       y as B:7, covering A:5
+//! B:7       A:9       y under a new dot such as B:10, covering A:9 and B:7
+//! ```
 //!
 //! Meanwhile both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
 //! plain overwrites, of which readers get only the latest (docs/internals/versions.md#overwrites).
 //!
-//! The methods belong to the state machine `Write`. A round's `version` is the object that it sends, and its `here` is
-//! the progress of this node's own store with it.
+//! The methods belong to the state machine `Write`, which calls them in this order:
+//!
+//! 1. `note_concurrent_versions`, with the report in each acknowledgement.
+//! 2. `settle_concurrent_versions`, once W replicas have acknowledged, if `has_concurrent_versions_left`. It either
+//!    answers the client or begins the second round.
+//!
+//! `self.phase` holds the current round. A round's `version` is the object that it sends, and its `here` is the
+//! progress of this node's own store with it. `self.kind` has what was decided about the write when it began.
 
 use rondo_storage::versions::{CausalContext, ConcurrentValues, Conflict};
 
@@ -31,6 +45,8 @@ use crate::{Actions, Event, Now};
 impl Write {
     /// Records the versions that a replica has kept beside the write. Either a second round will cover them, or the
     /// response counts them as siblings.
+    ///
+    /// `reported` has their dots, and in `values` how many of them are live.
     pub(super) fn note_concurrent_versions(&mut self, reported: &ConcurrentValues) {
         // A version that is reported after the response may be the client's next write, which must not be covered.
         if self.is_answered {
@@ -42,6 +58,7 @@ impl Write {
             return;
         }
 
+        // The case of this file: a blind write in its first round collects the dots to cover.
         if self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound
             && let Phase::FirstRound(first) = &mut self.phase
         {
@@ -49,6 +66,8 @@ impl Write {
             return;
         }
 
+        // No further round will cover these versions. Several replicas may report the same ones, so the response counts
+        // the highest number and not the sum.
         if self.leaves_siblings() {
             let round = self.phase.round_mut();
             round.unseen_siblings = round.unseen_siblings.max(reported.values);
@@ -57,6 +76,7 @@ impl Write {
 
     /// Whether readers will get the versions that replicas report in this round as siblings of the write.
     fn leaves_siblings(&self) -> bool {
+        // This kind of write replaces only what it has seen, and never has a second round.
         if self.kind.concurrent_versions == ConcurrentVersions::Siblings {
             return true;
         }
@@ -64,7 +84,8 @@ impl Write {
 
         // There is no third round, so what the replicas report now stays. A rewritten version has a context, so it
         // leaves siblings like any write with a context. The exception is that readers get only the latest version
-        // anyway: among plain overwrites, or with last writer wins.
+        // anyway: with last writer wins, or if the version is marked as a plain overwrite (an unconditional blind PUT
+        // to a strict majority).
         let readers_get_one_version = self.instructions.is_overwrite || self.request.change.conflict == Conflict::Lww;
         second.rewrite.is_some() && !readers_get_one_version
     }
@@ -76,21 +97,21 @@ impl Write {
 
     /// Decides what to do about the concurrent versions, once the first round has W acknowledgements.
     pub(super) fn settle_concurrent_versions(&mut self, now: Now, actions: &mut Actions) {
-        // A fallback does not report what its replica holds, and sloppy quorums need not share a node. So the write
-        // succeeds as it is, and the response is marked as sloppy.
+        // If any fallback was asked, the reports are incomplete: a fallback does not know what its replica holds, and
+        // sloppy quorums need not share a node. So the write succeeds as it is, and the response is marked as sloppy.
         if !self.fallbacks.asked().is_empty() {
             return self.succeed(actions);
         }
 
-        // A second round is safe only until `exclusive_until`. Up to then, the client is still waiting for this node
-        // and no other node carries out the request, so the client cannot have written again.
+        // The usual case. Up to `exclusive_until`, the client is still waiting for this node and no other node carries
+        // out the request. So the client cannot have written again, and it is safe to cover what was reported.
         if now < self.exclusive_until {
             return self.begin_second_round(now, actions);
         }
 
         // By now the client may have given up, or got its response from another node, and written again. A concurrent
-        // version may be that later write, so it must stay. But a successful DELETE or majority write promises that
-        // earlier versions are gone, so these fail.
+        // version may be that later write, so it must stay. But a successful DELETE, or a write whose W is a strict
+        // majority (`needs_majority`), promises that earlier versions are gone, so these fail.
         let is_delete = self.request.change.value.is_none();
         if is_delete || self.kind.needs_majority {
             return self.answer_unavailable(actions);
@@ -105,12 +126,14 @@ impl Write {
             !self.is_answered && now < self.exclusive_until,
             "C12: a write covers nothing that its client wrote later"
         );
+        // `Unwritten` is only a placeholder until the new phase is set below.
         let Phase::FirstRound(FirstRound { mut round, concurrent_versions }) =
             std::mem::replace(&mut self.phase, Phase::Unwritten)
         else {
             unreachable!("invariant: only a first round has concurrent versions left")
         };
 
+        // This must be read first, because `cover_or_rewrite` resets `round.here` for the second round.
         let is_first_durable = round.here == LocalCommit::Durable;
         let rewrite = self.cover_or_rewrite(&mut round, &concurrent_versions);
         let is_rewritten = rewrite.is_some();
@@ -118,23 +141,26 @@ impl Write {
         let second = SecondRound { round, rewrite, first_object: object.clone(), is_first_durable };
         self.phase = Phase::SecondRound(Box::new(second));
 
-        // No acknowledgement of the first round counts in the second, including those that have yet to arrive.
+        // No acknowledgement of the first round counts in the second. `steps` are the outstanding requests, to replicas
+        // and to this node's store. Once they are marked as outdated, their results are no votes.
         self.steps.outdate(|_| true);
         self.plan.quorum.reset_votes();
 
         if is_rewritten {
-            // The store makes the version with the later dot, which is then sent to the replicas.
+            // `update` asks the store for the version with the later dot. It is sent to the replicas when the store
+            // returns it.
             self.update(actions);
         } else {
             self.send_to_others(&object, now, actions);
             self.merge_here(object, actions);
         }
-        // The hints of the first round do not replace the concurrent versions, so absent replicas need new ones.
+        // The hints of the first round do not replace the concurrent versions, so absent replicas need new ones. This
+        // lists those replicas. Their hints are stored once the round is durable here.
         self.renew_hints();
     }
 
-    /// Makes the round's version cover the concurrent versions. If the version needs a later dot for that, returns the
-    /// instructions for the store instead.
+    /// Makes the round's version cover the concurrent versions, and returns `None`. If the version needs a later dot
+    /// for that, leaves it as it is, and returns the instructions with which the store rewrites it.
     fn cover_or_rewrite(&self, round: &mut ReplicationRound, concurrent_versions: &CausalContext) -> Option<Rewrite> {
         // 1. PUTs x and y race. y has the later dot, so it covers x.
         // 2. If x covered y under its old dot, a replica that merges both would be left with no value.
@@ -154,8 +180,10 @@ impl Write {
         None
     }
 
-    /// Handles this node's result for the first round, if it arrives after the second round has begun. It is no vote,
-    /// but it decides whether hints can be stored if the second round fails here.
+    /// Rare: handles the result of this node's store for the first round, if it arrives after the second has begun.
+    ///
+    /// It is no vote. But a hint may only hold an object that is durable here. So if the second round fails on this
+    /// node, the hints get the first round's object (`first_object`), provided that this result was a success.
     pub(super) fn on_first_round_here(&mut self, event: &Event, actions: &mut Actions) {
         let is_durable = matches!(event, Event::Durable(Ok(())) | Event::MergedHere(Ok(())));
         if is_durable && let Phase::SecondRound(second) = &mut self.phase {

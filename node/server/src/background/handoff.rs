@@ -4,11 +4,21 @@
 //! in [`deliver`] starts each of its actions in the background, and feeds the result back as a [`HandoffEvent`].
 //!
 //! This file also decides where a hint goes. Its *target* is the replica that missed the write, and normally receives
-//! it. If the hint cannot wait for the target, it goes to another replica of the key, and anti-entropy repairs the
-//! target from there. A hint is never dropped, because it may be the only copy of an acknowledged write.
+//! it. If the hint cannot wait for the target, it goes to a *substitute*, another replica of the key, and anti-entropy
+//! repairs the target from there. A hint is never dropped, because it may be the only copy of an acknowledged write.
 //!
-//! A hint cannot wait if it is too old, if its target is no longer a replica, or if this node may soon be gone: it is
-//! leaving the cluster, or is *drained* (being prepared for a stop).
+//! For a hint whose target is C, the first row that applies decides:
+//!
+//! | situation | the hint goes to |
+//! |---|---|
+//! | C is no longer a replica of the key. | a substitute |
+//! | C is up (the usual case). | C |
+//! | The hint is older than `age_max`, or this node is leaving the cluster. | a substitute |
+//! | This node is *drained* (being prepared for a stop), and its own replica lacks the write. | a substitute |
+//! | Anything else. | no node yet |
+//!
+//! The decision has two steps. `check_targets` picks the targets whose hints are worth reading, without any disk
+//! access. `address_hint` then applies the table to each hint that was read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +84,7 @@ pub(crate) struct HintDelivery {
 
 /// Delivers hints for as long as the process lives.
 pub(crate) async fn deliver(delivery: HintDelivery, network: Arc<Network>, worker: Worker) {
+    // The connections over which requests go to other nodes.
     let replicas = Peers::new(&network);
     let (events, mut received) = mpsc::unbounded_channel();
     let mut changes = delivery.membership.changes();
@@ -140,6 +151,8 @@ impl HintDelivery {
         for (target, count) in counts {
             let has_old_hints = count.oldest_us < too_old_before_us;
 
+            // The route only says whether a pass over this target's hints is worthwhile. With `OtherReplicas`, some of
+            // them may still stay here.
             let route = if view.liveness(target) == Liveness::Up {
                 DeliveryRoute::Target
             } else if has_old_hints || !self.may_keep_hints_for(view, target) {
@@ -150,6 +163,7 @@ impl HintDelivery {
             targets.push((target, route));
         }
 
+        // Returns a `Read` for each target whose next pass is due.
         handoff.begin_due(&targets, self.clock.now())
     }
 
@@ -230,8 +244,8 @@ impl HintDelivery {
             return None;
         };
 
-        // The target still lacks the write, and will get no hint of it. `omit` records that, and the target then counts
-        // as behind until `anti_entropy/omissions.rs` has repaired it.
+        // A side effect of choosing a substitute: the target still lacks the write, and will get no hint of it. `omit`
+        // records that, and the target then counts as behind until anti-entropy has repaired it.
         if is_target_a_replica && to != target {
             self.store.hints().omit(target, hint.since_us);
         }
@@ -252,7 +266,8 @@ impl HintDelivery {
             return true;
         }
 
-        // A drained node may be about to lose its disk.
+        // A drained node may be about to lose its disk. If its own row of the key includes the write, the hint can
+        // stay, because the node sends such rows to other replicas before it stops. `may_be_only_copy` reads that row.
         self.membership.drain.is_drained() && may_be_only_copy(&self.store, view, &self.buckets, hint)
     }
 
@@ -293,8 +308,9 @@ impl HintDelivery {
                 let _ = events_when_done.send(HandoffEvent::Sent(target, row, sent));
             });
 
-            // If the bucket's mode has changed since the write, the store accepts the hint only with `Epoch::ANY`, and
-            // keeps it as a late write (`late_writes.rs`). A remote replica treats a hint in the same way.
+            // Usually the hint is merged like any write that was planned for this epoch. But if the bucket's mode has
+            // changed since the write, the store accepts it only with `Epoch::ANY`, which skips the check of the epoch,
+            // and keeps it as a late write (`late_writes.rs`). A remote replica treats a hint in the same way.
             let mut epoch = if store.buckets().can_merge_hint_as_request(&key, &object) { planned } else { Epoch::ANY };
             if mutant("keeps its own hints of ended generations") {
                 epoch = planned;
@@ -357,6 +373,7 @@ fn send_result(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
 /// Tells a node that wants to reap tombstones the age of this node's oldest hint in the partition. Reaping must wait
 /// for old hints, which could bring deleted values back.
 pub(crate) fn oldest(store: &Store, request: OldestHint) -> OldestHintAge {
+    // The age is rounded up, because it must never be too low.
     let age_ms = |oldest_us| store.clock().now_us().saturating_sub(oldest_us) / 1_000 + 1;
     OldestHintAge { age_ms: store.hints().oldest(request.partition).map(age_ms) }
 }

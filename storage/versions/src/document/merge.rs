@@ -5,8 +5,8 @@
 //! if its context covers the dot.
 //!
 //! The basic rule (`united`) is that an entry stays if both copies have it, or if the copy that lacks it has not seen
-//! it. In two cases an entry goes although the other copy has not seen it. Such a loss then spreads like any other
-//! removal.
+//! it. Nearly every merge needs no more. But in two rare cases an entry goes although the other copy has not seen it.
+//! Such a loss then spreads like any other removal.
 //!
 //! The first case is a request that two replicas have carried out. If one copy has replaced what its attempt wrote, the
 //! entries of the [duplicate](super::duplicates) attempt go too (V11).
@@ -30,9 +30,8 @@
 //! 2. A JSON object around such an entry is torn if the other side has removed it, and it loses a field in the merge.
 //! 3. The collected entries within a torn object are fragments.
 //!
-//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and readers get
-//! only the last one. `fragments_in_last_life` takes steps 2 and 3 for that life, and `fragments_in_ended_lives` for the earlier,
-//! *ended* ones.
+//! Steps 2 and 3 are in `fragments_in_last_life`. `fragments_in_ended_lives` repeats them for what is left of earlier,
+//! expired documents under the same key.
 //!
 //! In this file, the type `Object` is a key's whole row. A variable named `object` is the path of a JSON object, and
 //! `Kind::Object` is the entry which says that one exists. A path is a prefix of all paths below it. In a sorted list,
@@ -59,14 +58,17 @@ pub(super) struct MergeSide<'a> {
 impl Object {
     /// The part of [`merge`](Self::merge) for two objects of the same bucket generation, of which at least one is a
     /// document. `receipts` has the receipts of both.
+    ///
+    /// A receipt is a row's record of a request that it has applied. Two receipts with one request id reveal
+    /// duplicates.
     pub(crate) fn merge_document(&mut self, other: &Self, mut receipts: Receipts) {
         let own = self.as_document();
         let theirs = other.as_document();
         let mut merged = own.united(&self.context, theirs, &other.context);
 
-        // `summarized` is set only in a summary, which has no fields, and is the length of its JSON. If either copy is
-        // a summary, so is the result. It has the JSON length of the newer copy. After concurrent writes the length
-        // cannot be known without the fields, and the larger one is taken.
+        // A *summary* is a copy without its fields. Only there is `summarized` set, to the length of its JSON. If
+        // either copy is a summary, so is the result. It has the JSON length of the newer copy. After concurrent writes
+        // the length cannot be known without the fields, and the larger one is taken.
         let summarized = match (self.context.covers(&other.context), other.context.covers(&self.context)) {
             (true, false) => own.summarized.or(theirs.summarized),
             (false, true) => theirs.summarized.or(own.summarized),
@@ -117,8 +119,9 @@ impl Object {
         let mut their_context = held.context.clone();
         their_context.join(known);
 
-        // Fragments must go now. Once the replaced entries are gone, the merge that follows could no longer tell that
-        // an object is torn.
+        // Say `self` is Ann's copy from the example at the top, and Bob's deleted row has been reaped. `lost` has
+        // `price`. Her `count` must go now too, because once `price` is gone, the merge that follows could not tell
+        // that the object is torn.
         if theirs.summarized.is_none() {
             let merged = own.united(&self.context, theirs, &their_context);
             let receipts = self.receipts_with(held).unwrap_or_default();
@@ -159,7 +162,8 @@ impl Document {
             Presence::OnlyOther(_) | Presence::Both(_) => None,
         });
 
-        // A summary lacks all fields, whether they were replaced or not.
+        // A summary lacks all fields, whether they were replaced or not. So there only the kinds of entries that a
+        // summary keeps (`is_summarized`) can count as replaced.
         let other_would_have = |entry: &Entry<'_>| entry.kind.is_summarized() || other.summarized.is_none();
         only_here.filter(move |entry| known.contains(entry.dot) && other_would_have(entry))
     }
@@ -196,10 +200,11 @@ impl<'a> MergeSide<'a> {
         attempts.any(|attempt| self.context.contains(attempt.dot))
     }
 
-    /// The fragments in the ended lives.
+    /// The fragments among the entries of earlier, expired documents under this key.
     ///
-    /// Readers do not get those entries now. But a renewal from another replica may yet make an ended life current
-    /// again, and no later merge could tell that it is torn.
+    /// A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Readers get
+    /// only the last life, and the others have *ended*. But a renewal from another replica may yet make an ended life
+    /// current again, and no later merge could tell that it is torn.
     fn fragments_in_ended_lives(
         self,
         other: MergeSide<'_>,
@@ -210,7 +215,8 @@ impl<'a> MergeSide<'a> {
         let mut fragments = Vec::new();
 
         for ended in &life.ended {
-            // `life.has` is true for an entry of the last life. An ended life's `heads` tell which dots belong to it.
+            // `life.has` is true for an entry of the last life. A head is an entry that stands for a whole write, and
+            // it `claims` the dots of all writes in its life.
             let belongs = |entry: &Entry<'_>| !life.has(entry) && ended.heads.iter().any(|head| head.claims(entry.dot));
             let is_lost_field = |entry: &Entry<'_>| {
                 entry.kind.is_field() && belongs(entry) && !entries::has_field(merged, entry.path, belongs)
@@ -229,7 +235,10 @@ impl<'a> MergeSide<'a> {
         fragments
     }
 
-    /// The fragments in the last life, which readers get. `partial` has the entries of the unseen partial PUTs.
+    /// The fragments in the document that readers get. `partial` has the entries of the unseen partial PUTs.
+    ///
+    /// If the key has expired and was written again, only the writes since then count: its *last life*. Their entries
+    /// are *current*. In a key that has never expired, all entries are.
     fn fragments_in_last_life(
         self,
         other: MergeSide<'_>,
@@ -237,7 +246,8 @@ impl<'a> MergeSide<'a> {
         merged: &[Entry<'_>],
     ) -> Vec<Entry<'a>> {
         let is_current = in_last_life(self.entries, merged);
-        // An object counts as removed if the other side has removed it explicitly, or has no current field in it.
+        // This closure widens the method of the same name: an object also counts as removed if the other side has no
+        // current field in it.
         let is_removed = |path: &[u8]| {
             self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_current)
         };
@@ -248,8 +258,8 @@ impl<'a> MergeSide<'a> {
         }
         reached("dropped fragments");
 
-        // An object can stay whole although it is inside a torn one, if a concurrent write has created it anew. Its
-        // direct members are not fragments.
+        // Rare: an object in `torn`, or within one, may still be whole, because two concurrent writes have created it
+        // and the other side has removed only one of them. Its direct members are not fragments.
         let mut whole = path::enclosing(partial.iter().map(|entry| entry.path));
         whole.retain(|object| self.stays_whole(object, partial, merged));
         let is_in_whole_object =
@@ -264,6 +274,9 @@ impl<'a> MergeSide<'a> {
 
     /// Adds the `Kind::Object` entry of each object whose last members are among the sorted `fragments`. Otherwise
     /// readers would get an empty `{}` in its place.
+    ///
+    /// For example, if `/line/count` is a fragment and `/line` has no other member, `/line` goes too, provided that it
+    /// is torn or lies in a torn object.
     fn add_emptied_objects(self, fragments: &mut Vec<Entry<'a>>, torn: &[&[u8]], merged: &[Entry<'_>]) {
         let objects = path::enclosing(fragments.iter().map(|entry| entry.path));
 
@@ -284,8 +297,11 @@ impl<'a> MergeSide<'a> {
 
     /// Whether the other side has removed the JSON object at this path.
     ///
-    /// There are two signs of that. An entry that has created the object does not survive the merge, among the entries
-    /// for which `counts` holds. Or the other side has a removal mark that this side has not seen.
+    /// Either of two signs is enough:
+    ///
+    /// - This side has a `Kind::Object` entry there, and the merge drops it. Only entries for which `counts` holds are
+    ///   considered, which lets a caller look at one life.
+    /// - The other side has an `ObjectRemoved` mark there or further out, which this side has not seen.
     fn is_removed(
         self,
         object: &[u8],
@@ -302,6 +318,9 @@ impl<'a> MergeSide<'a> {
 
     /// Whether a JSON object survives whole. That takes two things: a write other than the partial PUTs has created it
     /// and survives the merge, and none of the plain values directly in it is lost.
+    ///
+    /// For example, Ann creates `{"count":1,"price":3}` while Bob creates `{"price":4}`. A partial PUT follows, and a
+    /// replica that has seen only Bob's write deletes the document. Ann's object is still there with both members.
     fn stays_whole(self, object: &[u8], partial: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
         let is_made_by_another =
             |entry: &Entry<'_>| entry.kind == Kind::Object && !contains(partial, entry) && contains(merged, entry);
@@ -351,7 +370,8 @@ pub(super) fn torn_objects<'a>(
 
     let life = LazyCell::new(|| Life::of(before.iter().copied()));
     let is_current = in_last_life(before, after);
-    // A field is lost if readers got it before (`shows`), and its path has no current field afterwards.
+    // A field is lost if readers got it before (`shows`), and afterwards there is no unexpired field at or below its
+    // path.
     let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path, &is_current);
 
     let mut objects = path::enclosing(partial.iter().map(|entry| entry.path));
@@ -359,8 +379,8 @@ pub(super) fn torn_objects<'a>(
     objects
 }
 
-/// Returns a test of whether an entry belongs to the last life, either before or after a change. An expired field is
-/// still stored, but it does not make up for a member that an object loses.
+/// Returns a test of whether an entry was written since the key's last expiry, judging by either `before` or `after`.
+/// An expired field is still stored, but it does not make up for a member that an object loses.
 fn in_last_life(before: &[Entry<'_>], after: &[Entry<'_>]) -> impl Fn(&Entry<'_>) -> bool {
     let lives = LazyCell::new(move || [Life::of(before.iter().copied()), Life::of(after.iter().copied())]);
     move |entry| lives.iter().any(|life| life.has(entry))

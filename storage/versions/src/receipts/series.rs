@@ -1,5 +1,7 @@
 //! Lets a row drop receipts early if their client numbers its requests in a *series*.
 //!
+//! A *receipt* is a row's record of a request that it has applied, by which it recognises a retry.
+//!
 //! The client sends each request of a series only once it has the response to the one before (Ongaro, "Consensus:
 //! bridging theory and practice", 2014, section 6.3).
 //!
@@ -21,12 +23,18 @@
 //! - **V13** A later request of a series shows that the client has the responses to the earlier ones. Their receipts can go
 //!   without shortening the row's memory of any other request, and a late attempt of them is refused.
 //!
-//! `Receipts::kept` has a row's receipts, the oldest first. A dropped receipt must not come back in a merge with a
-//! replica that still has it. So the row stores a time, `answered_us`, and every replica applies one rule: a receipt
-//! goes if its request is answered, it is no later than `answered_us`, and the request was never retried.
+//! A dropped receipt must not come back in a merge with a replica that still has it. So the row stores a time,
+//! `answered_us`, and every replica applies the same *drop rule*. A receipt goes if all of these hold:
+//!
+//! - Its request is answered.
+//! - Its time (`at_us`) is no later than `answered_us`.
+//! - The request was never retried. Otherwise an absent replica may hold another attempt, and only the receipt lets a
+//!   merge tell that the two are one request.
 //!
 //! Say the row has Bob's requests 1 to 7, so 1 to 6 are answered. To keep the last four of those, `forget_answered`
 //! raises `answered_us` to the time of request 2. The receipts of 1 and 2 go.
+//!
+//! The methods here extend `Receipts`, whose list `kept` has a row's receipts, the oldest first. `iter` goes over it.
 
 use std::num::NonZeroU32;
 
@@ -65,7 +73,7 @@ impl Series {
 pub(super) struct AnsweredRequests(SmallVec<Series, 8>);
 
 impl AnsweredRequests {
-    /// Whether the client has the response to this request, and no other attempt is known.
+    /// Whether the receipt's request is answered and was never retried: the drop rule without its time limit.
     pub(super) fn contains(&self, receipt: &Receipt) -> bool {
         !receipt.is_retried && receipt.series.is_some_and(|series| self.0.binary_search(&series).is_ok())
     }
@@ -81,17 +89,19 @@ impl Receipts {
         self.iter().filter_map(|receipt| receipt.series).any(|stored| stored.follows(series))
     }
 
-    /// Applies the rule for dropping receipts after the receipt of the request `series` was added.
+    /// Applies the drop rule to one series, after the receipt of the request `series` was added. Unlike
+    /// `forget_answered`, it leaves `answered_us` as it is.
     ///
-    /// The new request makes the earlier ones of its series answered, and one of them can already be no later than
-    /// `answered_us`. The other replicas drop that receipt when they merge the row. If the coordinator kept it, its
-    /// digest would differ from theirs.
+    /// Say Bob pauses after request 7, and other clients' series raise `answered_us` beyond it. Its receipt stays,
+    /// because it is not answered. His request 8 changes that, so the other replicas drop the receipt when they merge
+    /// the row. If the coordinator kept it, its digest would differ from theirs.
     pub(super) fn drop_earlier_in_series(&mut self, series: Series) {
         self.kept.retain(|receipt| {
             if receipt.at_us > self.answered_us || receipt.is_retried {
                 return true;
             }
 
+            // The receipt meets the other two conditions, so it goes if the new request makes it answered.
             let is_passed = receipt.series.is_some_and(|earlier| series.follows(earlier));
             !is_passed
         });
@@ -105,12 +115,13 @@ impl Receipts {
             return false;
         }
 
+        // The newest answered receipt after skipping those to keep: that of request 2 in the example at the top.
         let latest_to_go = self.iter().filter(|receipt| answered.contains(receipt)).nth_back(count_to_keep());
         let until_us = latest_to_go.map_or(0, |receipt| receipt.at_us);
         let has_risen = until_us > self.answered_us;
 
         self.answered_us = self.answered_us.max(until_us);
-        // This applies the rule with the new `answered_us`.
+        // This applies the drop rule to all receipts, with the new `answered_us`.
         self.drop_forgotten(&answered);
         has_risen
     }

@@ -18,23 +18,25 @@
 //! A row knows up to which time it has forgotten receipts, its *horizon*. A retry says when its first attempt began,
 //! and is applied only if that was after the horizon.
 //!
-//! The write is a `Change`, and `WriteFacts` is what the node knows besides the row, such as the time.
-//! `Change::attempt` has these fields, among others:
+//! The write is a `Change`, whose `attempt` says whether it is a retry (`is_retry`) and the earliest time at which its
+//! first attempt can have begun (`since_us`). `WriteFacts` is what the node knows besides the row, such as the time.
 //!
-//! - `is_retry` marks a retry by a client or a node, and `is_client_retry` one by the client itself.
-//! - `since_us` is the earliest time at which the first attempt can have begun.
-//! - `asked_us`, for a register, is when the first node began the client's request, or 0 if unknown.
-//! - `position` is the place of a line in its batch. The lines on one key must take effect in their order, so a line is
-//!   refused as `Overtaken` once a later one has been applied.
-//! - `fingerprint` is a longer hash of the request than its id.
+//! There are three checks. Each calls the one above it, and adds to it:
+//!
+//! | method | adds | entry point for |
+//! |---|---|---|
+//! | `find_receipt` | the lookup by id | the keys of a transaction |
+//! | `check_attempt` | the horizon, and the order of a batch's lines | registers |
+//! | `replay` | the response to a recognised retry | eventual buckets |
+//!
+//! Most writes are first attempts. They pass all checks without a receipt, are applied, and end in `record`.
 //!
 //! A receipt normally stays until both its *retry window* has passed and it is *settled*, which means that every
 //! replica has seen it. The window is 60 s with an `Idempotency-Key`, and 5 s if a forwarding node has chosen the id. A
 //! busy key forgets receipts sooner, because their number is limited.
 //!
-//! Writes to eventual buckets enter at [`RequestHistory::replay`], and writes to registers at
-//! [`RequestHistory::check_attempt`]. `retry/content.rs` compares a request with a stored version, and
-//! `retry/progress.rs` has the few requests that are applied again in spite of their receipt.
+//! `retry/content.rs` compares a request with a stored version, and `retry/progress.rs` has the few requests that are
+//! applied again in spite of their receipt.
 
 mod content;
 mod progress;
@@ -59,8 +61,8 @@ pub(super) struct RequestHistory {
     /// always safe.
     pub(super) includes_old_receipts: bool,
     now_us: u64,
-    /// Receipts from before this time are settled, according to the stable context on this node. `Receipts::settled_us`
-    /// is another time, stored in the row: that of the last settled receipt of a retried request.
+    /// Every replica has seen the receipts from before this time, according to the stable context on this node. Such
+    /// receipts are *settled*.
     settled_us: u64,
     /// The dot counter up to which this node may have forgotten its own writes, as a fallback does once it has
     /// delivered them. 0 at a replica, and before cluster version 11.
@@ -101,16 +103,16 @@ impl RequestHistory {
         receipts.forget(now_us, settled_us);
         let has_forgotten_old = receipts.iter().count() < count_before;
 
-        // A client sends the requests of a series one at a time, so a request counts as *answered* once a later one has
-        // arrived. Only a few receipts of answered requests stay. More stay while this node keeps hints, because the
-        // absent replica may hold another attempt.
+        // A client can number its requests in a *series*, and then sends them one at a time. So a request counts as
+        // *answered* once a later one has arrived. Only 4 receipts of answered requests stay. But 128 stay while this
+        // node keeps hints, because the absent replica may hold another attempt.
         let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
         let has_forgotten_answered = receipts.forget_answered(answered_kept);
 
-        // If both steps have forgotten something, a merge with the old row may still change the receipts. Suppose that
-        // the first step has forgotten request 8 of a series. Nothing here shows any more that request 7 is answered,
-        // so its receipt stays. The old row still has request 8, so a merge with it would drop the receipt of request
-        // 7.
+        // This only decides on the optimisation `includes_old_receipts`. If both steps have forgotten something, a
+        // merge with the old row may still change the receipts. Suppose that `forget` has dropped request 8 of a
+        // series. Nothing here shows any more that request 7 is answered, so its receipt stays. The old row still has
+        // request 8, so a merge with it would drop the receipt of request 7.
         let may_keep_answered = has_forgotten_old && has_forgotten_answered;
         let includes_old_receipts = row.has_receipts() && is_new_request && !may_keep_answered;
 
@@ -126,21 +128,25 @@ impl RequestHistory {
         let Some(id) = change.request_id() else { return Ok(None) };
         let Attempt { series, position, fingerprint, .. } = change.attempt;
 
-        // The client has sent a different batch under the same `Idempotency-Key`.
+        // Only a line of a batch has a `position`. If the receipts show other positions for this key's lines, the
+        // client has sent a different batch under the same `Idempotency-Key`.
         if position.is_some_and(|line| self.receipts.has_other_order(line)) {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
         if let Some(earlier) = self.receipts.of(id) {
-            // Two different requests can have the same id, because it holds only short hashes of the key and the
-            // content. The second would get the response of the first, and its increment or its value would be lost.
+            // Rarely, two different requests have the same id, because it holds only short hashes of the
+            // `Idempotency-Key` and the content. The second would get the response of the first, and its increment or
+            // its value would be lost. The `fingerprint` is a longer hash that tells them apart.
             return match (earlier.fingerprint, fingerprint) {
                 (Some(stored), Some(sent)) if stored != sent => Err(Refusal::IdempotencyKeyReused),
                 _ => Ok(Some(earlier)),
             };
         }
 
-        // A request is refused if its series has moved on (V13):
+        // There is no receipt, which normally means a new request. Three rare cases remain in which it is not.
+        //
+        // A request is refused if its client has gone on to a later one in its numbered series (V13):
         //
         // 1. Bob's request 7 waits in a frozen node, and his retry succeeds elsewhere.
         // 2. Bob goes on to request 20, and the receipt of request 7 is dropped.
@@ -177,7 +183,8 @@ impl RequestHistory {
         }
 
         let earlier = self.find_receipt(change, facts)?;
-        // True for a line of a batch that is certainly new, whatever the horizon says.
+        // This refuses a line of a batch that is out of order. It yields true for a line that is certainly new, even if
+        // the row has forgotten older receipts, and false for any write outside a batch.
         let is_next_line = earlier.is_none() && self.check_batch_line(id, change)?;
 
         // The remaining rules apply only to an attempt that is marked as a retry.
@@ -189,8 +196,8 @@ impl RequestHistory {
             earlier.is_none() && !is_next_line && self.may_have_forgotten(id, change.attempt.since_us, facts);
 
         // The receipt of a retried request must stay until every replica has seen it. Otherwise an attempt on an absent
-        // replica could bring back a value that has been replaced. A row has limited room for such receipts, but a
-        // receipt that is already marked as retried needs no further room.
+        // replica could bring back a value that has been replaced. A row has room for 4,096 such receipts (`is_full`),
+        // but a receipt that is already marked as retried needs no further room.
         let is_already_retried = earlier.is_some_and(|earlier| earlier.is_retried);
         let has_room = is_already_retried || !self.receipts.is_full();
 
@@ -201,7 +208,8 @@ impl RequestHistory {
         Ok(earlier)
     }
 
-    /// Checks a line of a batch that has no receipt. Fails if a later line has taken effect (V16).
+    /// Checks a line of a batch that has no receipt. The lines on one key must take effect in their order, so it fails
+    /// if a later line has taken effect (V16).
     ///
     /// Returns true if the line is certainly new, however old the batch is. Suppose that the row has the receipt of
     /// line 3, and has forgotten nothing after it. Receipts go oldest first, so line 4 would still have one if it had
@@ -213,7 +221,8 @@ impl RequestHistory {
         match self.receipts.batch_progress(line) {
             // The row has no receipt of this batch.
             BatchProgress::Unknown => Ok(false),
-            // It has only receipts of earlier lines. `last_counter` is the dot counter of the last one.
+            // It has only receipts of earlier lines. `last_counter` is the dot counter of the last one, and
+            // `may_lack_after` is true if the row has forgotten a receipt with a higher counter.
             BatchProgress::Before { last_counter } => Ok(!self.receipts.may_lack_after(id, last_counter)),
             // Its receipts are from another batch with the same `Idempotency-Key`.
             BatchProgress::OtherLines => Err(Refusal::IdempotencyKeyReused),
@@ -233,7 +242,10 @@ impl RequestHistory {
         }
     }
 
-    /// Whether the key may have had a receipt of this request, whose first attempt began at `since_us`, and lost it.
+    /// Whether a *retry* may be too late: an earlier attempt, made at `since_us` or later, may have left a receipt that
+    /// is gone. `may_have_forgotten_retry` asks the same for a delayed *first* attempt.
+    ///
+    /// Usually the horizon decides: `may_lack_since` is true if it is at or after `since_us`.
     fn may_have_forgotten(&self, id: u64, since_us: u64, facts: &WriteFacts<'_>) -> bool {
         if self.receipts.may_lack_since(id, since_us) {
             return true;
@@ -245,9 +257,10 @@ impl RequestHistory {
         // 2. The replicas reap the row, and its horizon goes with it.
         // 3. Ann retries, and `a` would be back.
         //
-        // A row is reaped only once its receipts are settled and their retry windows have passed, so all reaped
-        // receipts are from before `reapable_us`. For requests with an `Idempotency-Key`, the store tracks which
-        // receipts it has really removed, and can often give an earlier time. That lets more retries go ahead.
+        // A row is reaped only once every replica has seen its receipts and their retry windows (60 s or 5 s) have
+        // passed, so all reaped receipts are from before `reapable_us`. For requests with an `Idempotency-Key`
+        // (`is_chosen_by_client`), the store tracks which receipts it has really removed, and can often give an earlier
+        // time. That lets more retries go ahead.
         let window_start_us = self.now_us.saturating_sub(Receipt::window_us(id));
         let reapable_us = self.settled_us.min(window_start_us);
         let removed_until_us =
@@ -265,13 +278,19 @@ impl RequestHistory {
     pub(super) fn may_have_forgotten_retry(&self, change: &Change, facts: &WriteFacts<'_>) -> bool {
         let id = change.metadata.write_id;
         let asked_us = change.attempt.asked_us;
+        // For a register, `asked_us` is when the first node began the client's request, or 0 if that is unknown.
+        // Without an `Idempotency-Key`, a client's retry has another id, and cannot be recognised anyway.
         if asked_us == 0 || !Metadata::is_chosen_by_client(id) {
             return false;
         }
 
-        // Such a retry would have been applied after `asked_us`. Its receipt can have gone in only two ways: it was
-        // settled and then forgotten, or its window passed and the row was reaped. If neither has been possible since
-        // `asked_us`, the receipt would still be here, whatever the horizon says.
+        // Such a retry would have been applied after `asked_us`, and its receipt stays until every replica has seen it.
+        // So it can have gone in only two ways. If neither was possible, it would still be here.
+        //
+        // - `has_settled_since`: the row has forgotten it. `receipts.settled_us()` is stored in the row, and is the
+        //   time of its last *retried* receipt that every replica has seen.
+        // - `is_beyond_window`: its retry window has passed and the row was reaped. That needs `self.settled_us`, the
+        //   time up to which every replica has seen *all* receipts, to be past the window too.
         let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
         let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
         if !has_settled_since && !is_beyond_window {
@@ -281,7 +300,8 @@ impl RequestHistory {
         self.may_have_forgotten(id, asked_us, facts)
     }
 
-    /// Whether the row would still have the receipt of any other attempt of the write.
+    /// Whether the row would still have the receipt of any other attempt of the write. A transaction asks this of each
+    /// key instead of calling `check_attempt`, because one key that is certain is enough for it.
     pub(super) fn would_remember(&self, change: &Change, facts: &WriteFacts<'_>) -> bool {
         let Attempt { is_retry: is_repeated, since_us, .. } = change.attempt;
         if is_repeated && self.may_have_forgotten(change.metadata.write_id, since_us, facts) {
@@ -321,18 +341,23 @@ impl RequestHistory {
             self.receipts.inherit(&attempt.inherited, receipt.dot, self.now_us);
         }
 
-        // Record that this attempt has replaced the request's earlier ones. Otherwise a merge would assume that a
-        // client has replaced them, and would remove this attempt too, as their duplicate.
+        // If the request is applied again here, its new version replaces that of the earlier attempt, and `supersede`
+        // says so in the earlier receipt. Otherwise a merge would conclude from the missing version that a client has
+        // replaced the request, and would remove the new version too.
         self.receipts.supersede(id, receipt.dot);
         self.receipts.add(receipt);
     }
 
     /// Computes [`Receipt::knows_after`] for the attempt with this dot. The result is 0 at a replica.
     ///
-    /// It decides how a merge treats two attempts of one request that the same storage instance has made. If the
-    /// earlier attempt's counter is above the result, the later one has knowingly replaced it. Otherwise they are
-    /// duplicates. For example, a fallback that has delivered and forgotten its writes up to counter 9 returns 9, so an
-    /// attempt with counter 7 is a duplicate. The result is lowered if the fallback is known to have seen that attempt.
+    /// It tells a merge how two attempts of one request by the same node are related:
+    ///
+    /// - If the earlier attempt's counter is above the result, the later one has knowingly replaced it.
+    /// - Otherwise they are *duplicates*: if a client has replaced one of them, the merge removes the other too.
+    ///
+    /// A replica always knows its earlier attempts. But a fallback forgets its writes once it has delivered them. If it
+    /// has done so up to counter 9, it returns 9, and an attempt with counter 7 is a duplicate. The two rules below
+    /// lower the result if the fallback is known to have seen that attempt.
     fn knows_attempts_after(&self, change: &Change, dot: Dot) -> u64 {
         let mut knows_after = self.knows_after;
         if knows_after == 0 {
@@ -391,9 +416,9 @@ impl RequestHistory {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
-        // For a document, restore the receipts that `load` has forgotten. If two replicas have applied an increment,
-        // only its receipts show that one attempt must not count. A real write records that in the document before it
-        // forgets them. A replay does not change the document, so it must keep them.
+        // This is a recognised retry, so only the receipts change. A document gets back those that `load` has
+        // forgotten. If two replicas have applied an increment, only its receipts show that one attempt must not count.
+        // A real write records that in the document before it forgets them, but a replay cannot.
         if row.is_document() {
             self.receipts = row.receipts();
         }

@@ -9,10 +9,17 @@
 //! ```
 //!
 //! The line of `c` comes next, even if `d` is read sooner. The read of `f` begins once there is room, which the
-//! finished reads free. The sizes in the page tell how much memory to reserve for each read. The page of a group
-//! carries most values already, so those keys need no read.
+//! finished reads free. The sizes in the page tell how much memory to reserve for each read.
 //!
-//! Watches and index queries use [`read`] to read their keys in the same way.
+//! The first half of this file (`PageSender`) keeps that order. The second half gets the object of one key:
+//!
+//! ```text
+//! send -> line_of -+-> admit_listed            the page carries the object already
+//!                  +-> fetch -> fetch_once     the usual case: a read from the replicas, with retries
+//!         read ------> fetch -> fetch_once     for watches and index queries, which need the object and no line
+//! ```
+//!
+//! A page carries objects only if the listing is of one group, the keys that share a partition key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -77,7 +84,8 @@ impl LineForm {
 /// A key that is being read. Dropping this cancels the read.
 struct RunningRead {
     bytes: u64,
-    /// If true, the line is sent by itself, and its memory stays reserved until it has been sent.
+    /// Whether the key has several versions with a large total size, which is rare. Its line is then sent by itself,
+    /// and its memory stays reserved until it has been sent.
     has_large_siblings: bool,
     /// Yields the key's line, which is empty if the key no longer has a value, or no longer matches the index query.
     line: JoinHandle<Result<Vec<u8>, Problem>>,
@@ -120,8 +128,9 @@ pub(crate) async fn send(
         let has_large_siblings = ExpectedSiblings::of_versions(item.siblings, item.bytes as usize).is_some();
         let memory = sender.make_room(state, listing, bytes).await?;
 
-        // `waits_for_repairs` is set for a client that follows the change feed. It needs values that cannot be lost with one
-        // replica, so ignore the page's copy, and do a read that waits for its read repairs.
+        // An envelope is the key's encoded object, if the page carries it. It is ignored for a client that follows the
+        // change feed (`waits_for_repairs`). That client needs values that cannot be lost with one replica, so it gets
+        // a real read, which waits for its read repairs.
         let envelope = if listing.options.waits_for_repairs { None } else { page.envelopes.get(&item.key).cloned() };
         let key = Key::new(&listing.bucket, &item.key).map_err(|error| StopReason::Failed(path::refused(error)))?;
 
@@ -236,6 +245,7 @@ async fn line_of(
     let bucket = state.service().bucket(key.bucket());
     let now_us = state.service().wall_us();
 
+    // `aside` runs the closure on another thread if this size is large, and otherwise at once.
     let line = aside(read.object.values_bytes(), move || {
         let object: &Object = &read.object;
         if !still_matches(&selection, object, now_us, bucket.conflict) {
@@ -282,9 +292,10 @@ async fn admit_listed(
     let n = request.bucket.n.get();
     let mut read = ReadAnswer { object: Box::new(object), acks: 0, n, sloppy: false, is_unanimous: false, store: None };
     // Take expired versions out of the context. Another replica may have renewed them, and the client's next write
-    // would then replace a value that it has not seen. For a register, the context names only the current version.
+    // would then replace a value that it has not seen.
     read.withhold_expired(now_us, None);
     if request.bucket.is_linearizable() {
+        // For a register, the context names only the current version.
         registers::narrow_context(&mut read.object, now_us);
     }
     // Builds a document's JSON from its stored fields.
@@ -308,8 +319,8 @@ fn add_version(line: &mut Vec<u8>, etag: &str, context: &str) {
 /// Reads one of the many keys of a request. Unlike a GET, it waits for the rate limits of the bucket and the client
 /// instead of being refused, and retries after a failure.
 ///
-/// `reported` names the writes that a watch has learnt of. The object includes them, unless no replica that responds
-/// has them.
+/// `reported` is `None` except in a watch, where it names the writes that the watch is about to report. The object
+/// includes them, unless no replica that responds has them.
 pub(crate) async fn read(
     state: &HttpState,
     client: &Client,
@@ -333,7 +344,9 @@ async fn fetch(
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
     let attempt = |options| fetch_once(state, client, key, options, reported, trace.clone());
 
-    // A read within a group tries a majority once (`preferred`). If that fails, the bucket's own R is enough.
+    // Only a read within a group, in a bucket whose R is below a majority, has `preferred` options. It tries a majority
+    // once, so as to miss no acknowledged write. If that fails, the bucket's own R is enough, because a group must be
+    // readable whenever a GET would succeed.
     if let Some(preferred) = options.preferred()
         && let Ok(read) = attempt(preferred).await
     {
@@ -342,6 +355,7 @@ async fn fetch(
     retried(|| attempt(options)).await
 }
 
+/// One attempt of `fetch`. It waits for the rate limits, and then reads as a GET does (`get::fetch`).
 async fn fetch_once(
     state: &HttpState,
     client: &Client,

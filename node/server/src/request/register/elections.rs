@@ -7,11 +7,16 @@
 //! For example, a request on node A finds that round 4 belongs to B:
 //!
 //! 1. The request calls `elect`. Further requests in the same group wait for the same election.
-//! 2. `hold_election` asks A's own store and the other replicas to promise round 5. Each does so in `promise`.
-//! 3. With a majority, the store notes that A leads round 5, and the waiting requests continue.
+//! 2. `hold_election` first has A's own store promise round 5 (`PromiseHere`), and then asks the other replicas
+//!    (`Send`). Each node does so in `promise`.
+//! 3. With a majority, the store notes that A leads round 5, and the waiting requests continue. If replicas have
+//!    promised round 5 or a later one to another node, they *outvote* A, and it tries a higher round.
 //!
 //! A node also holds elections after a refill (`elect_after_refill`). It may have forgotten its earlier promises, so
 //! its votes count again only once all replicas have promised it a new round.
+//!
+//! The methods belong to `Driver`, which does the I/O for the requests of one worker thread. Its `replicas` are the
+//! connections to other nodes, and `Now` serves both for times on its monotonic clock and for durations.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -38,8 +43,9 @@ type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 pub(crate) struct Elections {
     /// The callbacks of the requests that wait for each election.
     waiting: Mutex<HashMap<LeaderGroup, Vec<Elected>>>,
-    /// When another candidate last asked this node for a promise. The map is bounded, because a partition has one group
-    /// for each N, and N is at most 9.
+    /// When another candidate last asked this node for a promise. The handler of that request sets it, and
+    /// `let_competitors_finish` reads it. The map is bounded, because a partition has one group for each N, and N is at
+    /// most 9.
     pub(super) competitors: Mutex<HashMap<LeaderGroup, Now>>,
     /// The groups for which this node is currently asking for a lease, which lets a leader serve reads alone.
     pub(super) leases: Mutex<HashSet<LeaderGroup>>,
@@ -49,12 +55,14 @@ impl Driver {
     /// Makes this node the leader of a key's group, and then calls `elected`
     /// ([`RegisterAction::Elect`](rondo_coordinator::register::RegisterAction::Elect)).
     ///
-    /// `above` is the highest round that has outvoted the request, and `failed_in` is the highest in which this node
-    /// has tried it. A new election is for a round higher than `above`.
+    /// `above` is the highest round in whose favour a replica has refused the request. `failed_in` is the highest round
+    /// in which this node has tried the request. Say that they are 5 and 4:
     ///
-    /// No election is needed if this node itself leads `above` or a later round, and the request has not failed in that
-    /// round. Say the request was tried in round 4, and was outvoted by round 5, which this node has won for another
-    /// request. It can simply use round 5, whereas an election for round 6 would outvote the other request in turn.
+    /// - If this node does not lead round 5 or a later one, it holds an election for round 6 or higher.
+    /// - If it has meanwhile won round 5 for another request, this request simply uses that round. An election for
+    ///   round 6 would make the replicas refuse the other request in turn.
+    ///
+    /// So no election is needed if this node leads a round that is at least `above`, and higher than `failed_in`.
     pub(crate) fn elect(
         self: &Arc<Self>,
         token: Token,
@@ -73,9 +81,9 @@ impl Driver {
             return waiting.push(Box::new(elected));
         }
 
-        // The round that this node leads, if it has won it with the partition's present replicas (from the epoch
-        // `since` on). It is read while the elections are locked, so that an election that has just ended is not
-        // missed.
+        // The round that this node leads, if any. It counts only if it was won with the partition's present replicas,
+        // which it has had from the epoch `since` on. It is read under the lock, so that an election that has just
+        // ended is not missed.
         let led_round = store.registers().leads(group, view.placement(token, n).since);
         if led_round.is_some_and(|round| round >= above && round > failed_in) {
             drop(under_way);
@@ -145,17 +153,18 @@ impl Driver {
         let above = above.max(store.registers().promised(group));
         let (mut election, mut actions) = start(group, above, &view);
 
-        // `planned` is the epoch for which the election has chosen its replicas. `restraint` is how long to hold back
-        // after a competitor's request for a promise: a few round trips.
+        // `planned` is the epoch for which the election has chosen its replicas. `restraint` is how long this node
+        // delays its own promise after another candidate has asked it for one: a few round trips.
         let planned = election.planned();
         let restraint = election.restraint();
-        // A replica that may have forgotten its promises refuses a `New` candidate, because it could promise one round
-        // to two leaders. It does take part in the election that follows a refill.
+        // The candidacy tells a store why the promise is wanted. A store that may have forgotten its promises refuses
+        // `New`, because it could promise one round to two leaders. It accepts `Refilled`, the election that ends that
+        // state.
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
 
-        // `patience` is the election's time limit for a given *pace*, the time that the nodes currently take to
-        // respond. The deadline starts at the shortest limit, and is extended below if the nodes turn out to be slow. A
-        // message's deadline cannot be extended, so messages get `deadline_max`.
+        // `patience` computes the election's time limit from the *pace*, the time that the nodes currently take to
+        // respond. `deadline` starts at the shortest limit (pace 0), and is extended below if the nodes turn out to be
+        // slow. A message's deadline cannot be extended, so messages get the longest limit, `deadline_max`.
         let began = self.clock.now();
         let mut deadline = began + election.patience(Now::ZERO);
         let deadline_max = began + election.patience(Now::MAX);
@@ -192,8 +201,9 @@ impl Driver {
                 }
             }
 
-            // Wait for the next event. After each `LATE_AFTER` without one, extend the deadline to suit the current
-            // pace, and give the state machine a `Late` event with the newest view.
+            // Wait for the next event. After each `LATE_AFTER` (50 ms) without one, extend the deadline to suit the
+            // current pace, and give the state machine a `Late` event. With the newest view in it, the election can
+            // stop waiting for replicas that are down.
             let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
             let event = match timeout_at(self.clock.instant(until), received.recv()).await {
                 Ok(event) => event.expect("invariant: `events` keeps the channel open"),
@@ -250,8 +260,10 @@ impl Driver {
             let on_written = Box::new(move |result| drop(sender.send(result)));
 
             match store.registers().promise(group, round, candidacy, planned, on_written) {
-                // `earlier_writes` identifies the writes that are still in flight, and may be from earlier rounds.
+                // The promise is queued. `earlier_writes` identifies the writes that are still on their way to the
+                // disk, and may be from earlier rounds.
                 Ok(earlier_writes) => break (earlier_writes, written),
+                // The lease has this much time left.
                 Err(StoreError::Leased(left)) if self.clock.now() + left < give_up_at => tokio::time::sleep(left).await,
                 Err(error) => return Err(error),
             }

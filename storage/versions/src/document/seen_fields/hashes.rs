@@ -1,7 +1,8 @@
 //! Tells which values in a PUT its client has changed (D3), from hashes of the values that the client has read.
 //!
-//! A read puts these hashes into the context token, as part of the [seen fields](super). Each *leaf* of the document (a
-//! value or an empty object, passed as a `ShownNode`) is hashed together with its path.
+//! A read puts these hashes into the context token, as part of the [seen fields](super). A `ShownNode` is what readers
+//! get at one path of the document. A *leaf* is a node without members: a value or an empty object. Each leaf is hashed
+//! together with its path.
 //!
 //! Suppose that Ann reads `{"jam":1,"tea":1}`, Bob sets `jam` to 2, and Ann sends `{"jam":1,"tea":5}`:
 //!
@@ -10,13 +11,13 @@
 //! - The `jam` that she has read is gone, so only its hash can decide. Her token has the hash of `jam` = 1, so the
 //!   result is `Unchanged`, and Bob's 2 stays.
 //!
-//! A token has no room for a hash of each leaf of a large document. The leaves are then divided into *groups* by the
-//! hashes of their paths, and only the sum of each group's hashes is kept. A sum does not always tell which of its
-//! values were changed, and the result is then `Unknown`. These groups have nothing to do with grouped buckets.
+//! That is the usual case (`compare_values`). But a token has no room for a hash of each leaf of a large document. The
+//! leaves are then divided into *groups* by the hashes of their paths, and only the sum of each group's hashes is kept
+//! (`compare_groups`). A sum does not always tell which of its values were changed, and the result is then `Unknown`.
 //!
-//! Hashes come in two widths: *short* ones of 32 bits before cluster version 9, and *long* ones of 64 bits from then
-//! on. A hash normally ignores how a value is spelled (`9.9` or `9.90`). Nodes of release 0.2 hash the exact spelling
-//! instead, so a short hash may also be such a *literal* hash.
+//! Hashes are *long*: they have 64 bits, and ignore how a value is spelled (`9.9` or `9.90`). All code for *short* and
+//! *literal* hashes is there for old nodes and old tokens. Before cluster version 9, hashes have 32 bits, and nodes of
+//! release 0.2 hash the exact spelling.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -84,7 +85,8 @@ impl HashWidth {
         }
     }
 
-    /// The functions that may have made a hash of this width.
+    /// The functions that may have made a hash of this width. A short hash does not say whether a node of release 0.2
+    /// has made it, so both functions must be tried.
     fn functions(self) -> &'static [HashFunction] {
         match self {
             Self::Short => &[hash, literal_hash],
@@ -154,7 +156,8 @@ impl Hashes {
         Self::of_values(HashWidth::Short, all)
     }
 
-    /// As many long hashes as fit into this number of bytes.
+    /// The hashes from cluster version 9 on: one for each leaf if they fit into `room` bytes, and otherwise one sum for
+    /// each of as many groups as fit.
     pub(super) fn long(nodes: &[ShownNode<'_>], room: usize) -> Self {
         let count_max = (room / HashWidth::Long.bytes()).clamp(HASHES_MIN, HASHES_MAX);
         if leaves(nodes).count() > count_max {
@@ -214,13 +217,17 @@ impl Hashes {
         !self.is_grouped && !self.all.is_empty()
     }
 
-    /// Tells for each value of a PUT whether the client has changed it. `intact` has the stored nodes that the client
-    /// has seen, and that no write has changed since.
+    /// Tells for each leaf of a PUT whether the client has changed it, in the order of `sent`.
+    ///
+    /// `intact` has the stored nodes that the client's context covers, and that no write has changed since. It is
+    /// sorted by path.
     pub(super) fn compare(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>]) -> Vec<ValueChange> {
         if self.has_each_value() {
             return self.compare_values(sent, intact);
         }
 
+        // The token has only sums, or no hashes at all. So a leaf is first compared with the intact value at its path.
+        // If there is none, it stays `Unknown` unless its group's sum decides.
         let compare_with_intact =
             |leaf: &&ShownNode<'_>| match intact.binary_search_by_key(&leaf.path, |node| node.path) {
                 Ok(index) => ValueChange::of_values(&intact[index], leaf),
@@ -236,8 +243,10 @@ impl Hashes {
 
     /// Compares when each value has its own hash.
     ///
-    /// An intact value is used only if the token has its hash, because it need not be the value that the client was
-    /// shown:
+    /// An intact value is *confirmed* if the token has its hash. A sent leaf is compared with the confirmed value at
+    /// its path. If there is none, it is unchanged exactly if the token has the leaf's own hash.
+    ///
+    /// The confirmation is needed because an intact value need not be the value that the client was shown:
     ///
     /// 1. Ann reads `"a"`, which hides the concurrent `"b"`.
     /// 2. Bob removes only `"a"`, so `"b"` is the intact value.
@@ -285,6 +294,8 @@ impl Hashes {
     fn compare_groups(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>], changes: &mut [ValueChange]) {
         let group_count = self.all.len();
         let functions = self.width.functions();
+        // `intact_sums[f][g]` is the sum of the intact values in group `g`, by hash function `f`. Long hashes have only
+        // one function.
         let intact_sums = Vec::from_iter(functions.iter().map(|hash| sums(leaves(intact), group_count, *hash)));
 
         // For each group, the indexes of its values in `sent`.
@@ -300,10 +311,12 @@ impl Hashes {
             let undecided =
                 Vec::from_iter(members.iter().copied().filter(|index| changes[*index] == ValueChange::Unknown));
 
-            // The token's sum, minus the hashes of the intact values, is the sum of the values that were replaced since
-            // the read. If some of the undecided values add up to that, they are unchanged, and the others are new. For
-            // example, the token has 12 and the intact values make 5, which leaves 7. Of two undecided values with the
-            // hashes 7 and 4, the first is unchanged.
+            // The token's sum, minus the hashes of the intact values, is the sum of the values that other writes have
+            // replaced since the read. If some of the undecided values add up to that, the client has only sent those
+            // back, and has changed the others.
+            //
+            // For example, the token has 12 and the intact values make 5, which leaves 7. Of two undecided values with
+            // the hashes 7 and 4, the first is unchanged and the second is changed.
             let unchanged = functions.iter().zip(&intact_sums).find_map(|(hash, intact_sums)| {
                 let sum_of_replaced = seen_sum.wrapping_sub(intact_sums[group]);
                 self.subset_with_sum(&hashes_of(&undecided, *hash), sum_of_replaced)
@@ -315,8 +328,9 @@ impl Hashes {
                 continue;
             }
 
-            // The intact values may not be those that the client was shown (see `compare_values`). The sum can still
-            // show that the client has changed nothing in the group.
+            // No subset fits. The client may have changed a value that another write has replaced too, or an intact
+            // value is not the one that it was shown. If all sent values add up to the token's sum, the client has
+            // changed nothing in the group. Otherwise the undecided values stay `Unknown`.
             let is_as_seen = functions.iter().any(|hash| self.adds_up(hashes_of(members, *hash).into_iter(), seen_sum));
             if is_as_seen {
                 for index in members {

@@ -6,18 +6,23 @@
 //! | one | its value, unless the client asks for a list |
 //! | several | a 409 that lists them, unless the client accepts a list or names one of them |
 //!
-//! A version is *live* if it is neither deleted nor expired. Its `name` is normally its dot. If a register's leader
-//! writes the version again under a new dot, the name stays, so clients notice nothing. An ETag is made from the names
-//! of one or more versions, and `ETag::of` returns `None` if there are none.
+//! `present` does this for a GET. `only_version` is for requests that need exactly one value, such as a renewal.
+//!
+//! A version is *live* if it is neither deleted nor expired. An ETag is made from the `name`s of one or more versions,
+//! and `ETag::of` returns `None` if there are none. A name is the dot with which the version was first written.
 //!
 //! Every result has a *token*, the string in `Rondo-Context`, which the client sends with its next write.
-//! `seal_with_seen_fields` makes it from two parts:
+//! `seal_with_seen_fields` encodes it from two parts. The first is a causal context, which says what that write
+//! replaces. Usually it is `request.seen`, all that the client has seen after this read. The second is an attachment:
 //!
-//! - A causal context, which says what that write replaces. Usually it is `request.seen`, all that the client has seen
-//!   after this read.
-//! - An attachment. For a document, it records the fields that the client has seen. Despite the method's name, for any
-//!   other value it has *citations*: the receipts of recent writes. The next write stores them, so that a late retry of
-//!   a write that it has replaced does not bring the old value back (V14).
+//! | the key holds | attachment | made by |
+//! |---|---|---|
+//! | a plain value | *citations*: the records of recent writes | `token_for` |
+//! | an expired document | the expiry time that the client has seen | `token_for` |
+//! | a live document | the fields that the client has seen | `context_of`, or the caller of `present` |
+//!
+//! The next write stores the citations, so that a late retry of a write that it has replaced does not bring the old
+//! value back (V14).
 
 use http::HeaderValue;
 use rondo_coordinator::ReadAnswer;
@@ -56,6 +61,8 @@ pub(crate) fn only_version<'a>(
 }
 
 /// Builds the reply in the format that the client has asked for, and applies the client's conditions.
+///
+/// For a document, the token in the reply lacks the fields that were seen. The caller replaces it with a complete one.
 pub(super) fn present(
     request: &ObjectRequest,
     read: &ReadAnswer,
@@ -68,6 +75,7 @@ pub(super) fn present(
         return Err(not_found(request, read, now_us));
     };
 
+    // `Value` asks for the raw value. Its argument is the list format that the client accepts for siblings, if any.
     let (etag, payload, token) = match (format, live.as_slice()) {
         // The client has named one version.
         (ResponseFormat::Version(wanted), all) => {
@@ -151,18 +159,20 @@ fn find_version<'a>(wanted: &ETag, live: &[&'a Sibling]) -> Option<&'a Sibling> 
     live.iter().copied().find(|sibling| ETag::of([sibling.name()]).as_ref() == Some(wanted))
 }
 
-/// The context token that a GET of all versions returns. For a document, this has to go through all its fields.
+/// The complete token that a GET of all versions returns, for the lines of a dump. Unlike `token_for_all`, it records
+/// the fields of a document, for which it has to go through all of them.
 pub(crate) fn context_of(state: &HttpState, request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
     let seen = request.seen(&read.object);
     if !read.object.is_document() {
         return token_for(request, read, &seen, now_us);
     }
 
+    // The format of this record depends on the cluster version.
     let seen_fields = read.object.seen_fields_at(documents::seen_fields_version(state), &seen);
     request.tokens.seal_with_seen_fields(&request.key, &seen, &seen_fields)
 }
 
-/// The token for a client that has seen all versions of this read.
+/// `token_for` with the usual context, that of a client that has seen all versions of this read.
 #[inline]
 fn token_for_all(request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
     token_for(request, read, &request.seen(&read.object), now_us)
@@ -187,6 +197,7 @@ fn covering(version: Dot) -> CausalContext {
 /// It has a context, which is empty if nothing is stored. Unlike a write without a context, a write with this one does
 /// not replace what another client has written since the read.
 fn not_found(request: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
+    // A register can have a row without ever having had a value.
     let has_nothing_stored = *read.object == Object::default() || read.object.is_unwritten_register();
     let problem = if has_nothing_stored {
         Problem::new(Kind::NoSuchKey, "the key was never written, or its tombstone has been reaped")

@@ -1,9 +1,9 @@
 //! Reads the change feeds of all members, and works out the id from which a client can resume.
 //!
-//! Each replica records its changes on disk under its own *stamps*, which are close to its wall clock. In one *round*,
-//! the reader requests the next *page* of changes from every member that may have keys of the bucket. A page has all of
-//! that member's changes up to the stamp `upto`. If enough replicas have responded that the pages must contain every
-//! acknowledged write (`coverage.rs`), the id advances to the stamp up to which all of them were read.
+//! Each replica records its changes on disk as *entries*, under its own *stamps*, which are close to its wall clock. In
+//! one *round* (`next`), the reader requests the next *page* of changes from every member that may have keys of the
+//! bucket. A page has all of that member's changes up to the stamp `upto`. If enough replicas have responded that the
+//! pages must contain every acknowledged write, the id advances to the stamp up to which all of them were read.
 //!
 //! An id is a single stamp for all disks, although their clocks differ. So each request carries a *floor*, the highest
 //! stamp that the reader has seen, and the member gives its later changes stamps above that floor:
@@ -14,15 +14,14 @@
 //!   2        100         105        101     101   B has jumped above the floor
 //! ```
 //!
-//! Three special cases shape the code:
+//! Usually all replicas respond, and that is all. The rest of the code is for three rare cases:
 //!
-//! - A *gap* means that writes may be missing, for example because the client's id is older than the feed. The reader
-//!   then goes on from the present.
-//! - A replica that was refilled has rows whose original stamps it does not know, called *copies*. Its pages normally
-//!   leave them out. If too few other replicas respond, the round is repeated with the copies.
-//! - While a replica is away, the id *lags* behind what has been read, by the time that a write can take to reach its
-//!   replicas (`write_span_us`). A client that resumes may reach other replicas, which have a write under another
-//!   stamp. A client's *cursor* has the exact point, and spares it the repeats if the same members respond.
+//! - Writes may be missing, for example because the client's id is older than the feed. The reader reports a *gap*, and
+//!   goes on from the present.
+//! - A replica was refilled, and too few others respond. The round is repeated with the rows of the refill (`copies`).
+//! - A replica is away. It may have a write under an earlier stamp than the others, and a client that resumes may reach
+//!   only that replica. So the id *lags* behind what has been read, by the time that a write can take to reach its
+//!   replicas (`write_span_us`): with 500 read and a span of 30, the id is 470.
 //!
 //! A reader covers one *scope*: a whole bucket or one partition of it. One reader serves all live watchers of a scope,
 //! and each client that resumes has its own.
@@ -81,7 +80,7 @@ pub(super) struct FeedReader {
     prefix: String,
     /// When the bucket's feed was last turned on. An id from before that is invalid.
     began_us: u64,
-    /// The point after which the client wants changes: its cursor or its id, or the last gap. It can lie between two
+    /// The point after which the client wants changes: where it has resumed, or the last gap. It can lie between two
     /// changes with the same stamp, and the reader returns both, so the caller must skip the first.
     start: ChangePosition,
     /// The stamp of the id with which the client resumed, or of the last gap. The caller gives out no id below it, even
@@ -92,8 +91,8 @@ pub(super) struct FeedReader {
     /// The stamp up to which each member has been read. Its next page begins after this or `id_stamp`, whichever is
     /// higher.
     positions: BTreeMap<NodeId, u64>,
-    /// The lowest of the `positions` of the members that responded in the last round, and at most `floor`. `id_stamp`
-    /// follows it, with a lag while a replica is away.
+    /// The lowest of the `positions` of the members that responded in the last round. It is at most `floor`, which
+    /// leaves out clocks that are far ahead. `id_stamp` follows it, with a lag while a replica is away.
     read_upto: u64,
     /// The [hash](hash_of_responders) of the members that responded in the last round.
     responders_hash: u64,
@@ -108,7 +107,8 @@ pub(super) struct FeedReader {
     agreed: u64,
     /// The members that have not responded. Further rounds do not wait for them.
     silent: BTreeSet<NodeId>,
-    /// The partitions for which the last round also needed the entries of copied rows, sorted.
+    /// The partitions whose *copies* are requested too, sorted. Usually empty. A copy is a row that a replica got in a
+    /// refill, without its original stamp. Pages normally leave copies out, because they can be a whole partition.
     copies: Vec<PartitionId>,
 }
 
@@ -182,19 +182,21 @@ impl FeedReader {
         let pages = self.read_pages(&view, |_| NO_CHANGES).await;
 
         let coverage = self.coverage(&view, &pages, floor);
-        // Too few replicas have responded with pages that can be relied on.
+        // Too few of the replicas on which this node's reads depend have responded with complete pages.
         if coverage.has_too_few_near {
             self.reset_after_failure();
             return None;
         }
 
         // The id is the floor, less the lag if a replica is away. But the lag must not take it into a time for which
-        // changes are missing, or resuming from it would be a gap. A disk lacks its entries up to `since`, and up to
-        // `gap_upto` all replicas of some keys may have lost writes.
+        // changes are missing, or resuming from it would be a gap. A page reports two such times: up to `since`, this
+        // one disk may lack its entries, and up to `gap_upto`, all replicas of some keys may have lost writes.
         let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
         let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
         self.id_stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
 
+        // Reading begins at the floor even if the id lags. It also begins after any recorded loss, which `next` would
+        // otherwise report as a gap.
         self.positions.clear();
         for member in view.topology().members() {
             let gap_upto = pages.get(&member.id).map_or(0, |page| page.gap_upto);
@@ -208,8 +210,9 @@ impl FeedReader {
         let (view, retention) = self.view_and_retention()?;
         let pages = self.read_pages(&view, |_| NO_CHANGES).await;
 
-        // A point is invalid if it is older than the retention (`after(0)` is its length in µs). It is also invalid if
-        // it is ahead of all members: it is then from another cluster, or from before their disks were restored.
+        // A *point* is a decoded id: a stamp, and a place among the changes with that stamp. It is invalid if it is
+        // older than the retention (`after(0)` is its length in µs). It is also invalid if it is ahead of all members:
+        // it is then from another cluster, or from before their disks were restored.
         let oldest_kept = self.watches.store.clock().now_us().saturating_sub(retention.after(0));
         let is_valid =
             |point: &ChangePosition| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
@@ -221,7 +224,8 @@ impl FeedReader {
         self.first_stamp = point.stamp;
         self.start = point;
 
-        // A cursor leads further than the id, but it holds only for the members that responded when it was made.
+        // While the id lags, the client also has a *cursor*, the exact point that it has reached. Resuming from there
+        // spares it the repeats, but is safe only if the same members respond as when the cursor was made.
         if let Some(cursor) = position.cursor
             && cursor.members == hash_of_responders(&pages)
             && is_valid(&cursor.point)
@@ -244,9 +248,9 @@ impl FeedReader {
             let pages = self.read_pages(&view, position_of).await;
             let coverage = self.coverage(&view, &pages, stamp);
 
-            // A page's `gap_upto` is the stamp up to which all replicas of some keys may have lost writes.
+            // A gap has two causes. Either all replicas of some keys may have lost writes, up to `gap_upto`.
             let is_gap_recorded = pages.iter().any(|(node, page)| page.gap_upto > position_of(*node));
-            // `has_gap` is the other kind of gap: the writes exist, but too many replicas have lost their entries.
+            // Or the writes exist, but too many replicas have lost the entries for them (`has_gap`).
             if coverage.has_gap || is_gap_recorded {
                 return self.skip_gap().await;
             }
@@ -255,7 +259,8 @@ impl FeedReader {
                 return None;
             }
 
-            // If the pages lack copies that turn out to be needed, the round is repeated with them.
+            // Rare: `coverage.copies` names the partitions in which the pages are complete only with their copies. If
+            // some of those were not requested, the round is repeated.
             let lacks_copies = coverage.copies.iter().any(|partition| self.copies.binary_search(partition).is_err());
             if lacks_copies {
                 reached("copies read for kept changes");
@@ -266,8 +271,9 @@ impl FeedReader {
             }
 
             let round = self.take_changes(pages);
-            // `reported_upto` is `read_upto`, less the lag if a replica is away. It is 0, so that the id stays, if too
-            // few replicas in all sites together have responded.
+            // The usual end. `take_changes` has advanced `read_upto`, and `reported_upto` subtracts the lag if a
+            // replica is away. It returns 0, so that the id stays, if too few replicas in all sites together have
+            // responded.
             self.id_stamp = stamp.max(coverage.reported_upto(self.read_upto, write_span_us(retention)));
             self.copies = coverage.copies;
             return Some(round);
@@ -325,14 +331,16 @@ impl FeedReader {
         Some((view, retention))
     }
 
-    /// Decides whether the pages contain every acknowledged write of the scope after `id_stamp`.
+    /// Decides whether the pages contain every acknowledged write of the scope after `stamp`. A write is on W replicas,
+    /// so each partition needs complete pages from N − W + 1 of them.
     fn coverage(&self, view: &View, pages: &Pages, stamp: u64) -> Coverage {
         let scope = &self.scope;
         let bucket = self.watches.buckets.get(&scope.bucket);
         let n = view.replication(&scope.bucket, bucket.first_n());
         let quorums = Quorums {
-            // The members on which this node's reads depend: those of its site with `local-quorum`, and otherwise all.
-            // A round fails if too few of them respond.
+            // The *near* members, on which this node's reads depend: those of its site with `local-quorum`, and
+            // otherwise all. If too few respond (`has_too_few_near`), the round fails, because a read on this node
+            // could show a write that the pages lack.
             near: Witnesses::of(view, scope, &bucket),
             // The fewest replicas that an acknowledged write is on.
             writes_min: Witnesses::writes_min_anywhere(view, scope, &bucket),
