@@ -30,8 +30,8 @@
 //! - **G1** A node accepts one bootstrap proposal at a time, durably. Only the proposer can release it from that
 //!   proposal. So of two proposals that share a member, at most one is ever committed.
 //! - **G2** A bootstrap proposal is committed only after all of its members have accepted it.
-//! - **G3** A node that has heard of an existing cluster never bootstraps another. It asks its seeds first, and members
-//!   announce their cluster to any process at the address of an absent member.
+//! - **G3** A node that has heard of an existing cluster never bootstraps another. To hear of one, it asks its seeds
+//!   first. Members also announce their cluster to any process that runs at the address of an absent member.
 //! - **G4** A node is identified by its id, not by its address: a record with a higher stamp replaces the address.
 //! - **G5** The registry converges: the highest version of an entry wins on every node, in any order of messages.
 //! - **G6** Everything is bounded: bootstrap candidates, members, entries, messages, probes.
@@ -48,18 +48,19 @@
 //! [`decisions`] changes the topology. The decided topologies form a *chain*: each names the voters that decide the
 //! next one, by Paxos. Two failures go beyond what Paxos tolerates:
 //!
-//! - A node that was restored from an old copy of its disk may have forgotten how it voted. It *lacks votes*.
-//! - A majority of the voters may be lost for good, or lack votes. A *recovery* then continues the chain, with the
-//!   agreement of all remaining members, its *survivors*. It raises the topology's recovery *count*, and a topology
-//!   with a higher count overrides all with a lower one.
+//! - A node that was restored from an old copy of its disk may have forgotten how it voted. It *lacks votes*, and could
+//!   break a Paxos promise if it voted again.
+//! - A majority of the voters may be lost for good, or lack votes. A *recovery* then decides the next topology without
+//!   that majority. It needs the agreement of all remaining members, its *survivors*. Each topology counts the
+//!   recoveries so far, and one with a higher *count* overrides all with a lower one.
 //!
-//! The invariants of the chain are:
+//! In the invariants of the chain, a *value* is what one round of Paxos decides, here a topology:
 //!
 //! - **G12** A decided value has at most one successor, which a majority of the voters named in the value decides.
 //! - **G13** A decided value is never lost. Every later value descends from it.
-//! - **G14** A node whose disk may lack votes does not vote until it has learnt a value that was decided after it
-//!   started, because its forgotten votes cannot concern any later decision. If most voters are in that state, no
-//!   majority can vote. All members together then decide a value, in a recovery that gives up no member.
+//! - **G14** A node that may lack votes does not vote until it has learnt a value that was decided after it started.
+//!   Its forgotten votes cannot concern any later decision. If most voters are waiting like this, no such value can be
+//!   decided. All members together then decide one, in a recovery in which every member is a survivor.
 //! - **G15** If a majority of the voters is alive and the network is calm, a proposal ends after a bounded number of
 //!   round trips.
 //! - **G16** An operator's recovery takes effect only after all of its survivors have agreed. A survivor abandons its
@@ -73,29 +74,31 @@
 //! - **G18** Every member's release supports the cluster version. The version rises only after each member has
 //!   *pledged*, durably, to run no earlier release. A node whose release does not support it is not admitted.
 //! - **G19** While a member puts the upgrade on hold, only an operator can raise the cluster version.
-//! - **G20** A pledge ends with the next decided topology. If none comes, a member that has pledged proposes an
-//!   unchanged one. So after a failed attempt to raise the version, members can be downgraded again.
+//! - **G20** A pledge ends with the next decided topology. If the attempt to raise the version fails, there may be no
+//!   such topology, so a member that has pledged proposes an unchanged one. Members can then be downgraded again.
 //!
 //! [`catalogue`] decides on bucket properties and access tokens in a second chain, whose values are called *editions*.
 //!
-//! G25 and G26 cover an exception to G12 and G13. Suppose that the chain has reached value 9, and most voters are
-//! restored from disks that end at 7. If they do not learn that their disks are old, they decide a second value 8. The
-//! chain then has two *branches*.
+//! G25 and G26 cover a rare exception to G12 and G13, in either chain. Suppose that the chain has reached value 9, and
+//! most voters are restored from disks that end at 7. If they do not learn that their disks are old, they decide a
+//! second value 8. The chain then has two *branches*: the first 8 and 9, and the second 8.
 //!
 //! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority
 //!   of the voters has it.
 //! - **G22** A node has all entries of the edition that it knows. So a majority has everything that was decided.
-//! - **G23** The catalogue's voters follow the topology's voters. This also holds for a recovery, which is complete
-//!   only once the catalogue has followed. If most of the catalogue's voters lack votes (G14), the catalogue recovers
-//!   too, with the agreement of all members.
-//! - **G24** The catalogue replaces the registries only after it has the entries of every member.
-//! - **G25** If the catalogue's chain branches, all members end up with the entries of one branch. But they keep the
-//!   bucket generations and token revocations of both (`node/server/src/catalogue/amendments.rs`), so a revoked token
-//!   stays revoked. One generation never stands for two modes of a bucket.
-//! - **G26** If the topology's chain branches, the higher epoch wins. A member that has joined only in the losing
-//!   branch hands its rows to all their replicas, and then restarts as a new node
-//!   (`node/server/src/membership/leave.rs`). The restored disks are refilled only after the next decision, which
-//!   leaves a single topology.
+//! - **G23** When the topology gets new voters, the catalogue changes to the same voters. A recovery of the topology is
+//!   complete only once that has happened. If most of the catalogue's voters have forgotten votes (G14), the catalogue
+//!   has a recovery of its own, with the agreement of all members.
+//! - **G24** In an upgrade, the catalogue replaces the gossiped registry only after it has imported every member's
+//!   copy.
+//! - **G25** If the catalogue's chain branches, all members end up with the entries of one branch. But two kinds of
+//!   change survive from both (`node/server/src/catalogue/amendments.rs`): a revoked token stays revoked, and a bucket
+//!   keeps its highest *generation*, a number that rises with each change of its mode. The branches never use one
+//!   generation for different modes.
+//! - **G26** If the topology's chain branches, the branch with the higher epoch wins. A member that has joined only in
+//!   the losing branch sends its rows to all their replicas, and then restarts as a new node
+//!   (`node/server/src/membership/leave.rs`). The restored disks are refilled only after the next decision, because
+//!   only then do all members have the same topology.
 //! - **G27** A node that joins serves requests only once it has a member's catalogue, however long that takes. Until
 //!   then it sends its own empty catalogue to no other node.
 //!

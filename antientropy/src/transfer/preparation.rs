@@ -8,16 +8,20 @@
 //! 2. It removes its rows of the partition, including that write.
 //! 3. It copies the write's key from an old replica that the write has not reached yet, so the write is not restored.
 //!
-//! The server therefore asks [`Transfers::may_install`] before it installs any topology.
+//! The server therefore asks [`Transfers::may_install`] before it installs any topology. If this node is to receive
+//! partition 7, that goes as follows:
+//!
+//! 1. `may_install` puts 7 into `to_remove`, and returns false.
+//! 2. `next_preparation` tells the server to remove the rows, and adds 7 to `removing`, the removals that are running.
+//! 3. The server reports that it is done (`on_removed`), which takes 7 out of both.
+//! 4. `may_install` returns true. This node has now *prepared* for the topology, and `prepared` is its epoch.
 //!
 //! A node can also have leftovers in a partition of which it is still a replica. A bucket is stored on the first N
 //! nodes of the partition's replica list. The third node, for example, does not store a bucket with N=2, which is
 //! *foreign* to it. If that N rises to 3, the node first removes (*sheds*) the rows of its foreign buckets, and keeps
 //! all others.
 //!
-//! To *prepare* for a topology is to remove the leftovers for it. `Transfers` is the state machine that moves this
-//! node's partitions. It keeps the last epoch for which it has prepared in `prepared`, and the partitions whose removal
-//! is running in `removing`.
+//! `Transfers` is the state machine that moves this node's partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +56,8 @@ impl Transfers {
     /// The first call for a topology plans the removals. While the result is false, [`next`](Self::next) returns what
     /// has to be removed, and the driver asks again afterwards. A true result records the topology as prepared.
     ///
-    /// The topology has the N of each bucket whose N was ever changed. `n_min` is the smallest N of all other buckets,
-    /// and tells whether any of those is foreign to this node.
+    /// `n_min` is the smallest N of the buckets whose N was never changed, which the topology does not list. With
+    /// `n_min` = 2, for example, some of them are foreign to the third replica and all later ones.
     pub fn may_install(&mut self, topology: &Topology, n_min: ReplicationFactor) -> bool {
         if self.preparation.epoch != Some(topology.epoch()) {
             self.prepare(topology, n_min);
@@ -71,7 +75,8 @@ impl Transfers {
         true
     }
 
-    /// Whether this node has ever been ready to install a topology, in this process or an earlier one.
+    /// Whether this node has ever been ready to install a topology. The server stores `prepared`, so earlier processes
+    /// count too.
     pub fn has_prepared(&self) -> bool {
         self.prepared > Epoch(0)
     }
@@ -83,6 +88,8 @@ impl Transfers {
 
     /// Plans the removals for a topology.
     fn prepare(&mut self, topology: &Topology, n_min: ReplicationFactor) {
+        // A receiver takes writes from the start of its copy, so this includes the partitions that are being received.
+        // `topology.n()` selects the full replica list, and not the shorter one of a bucket with a low N.
         let will_own: BTreeSet<PartitionId> = partitions(topology)
             .filter(|&partition| topology.placement(partition, topology.n()).takes_writes(self.this))
             .collect();
@@ -108,9 +115,11 @@ impl Transfers {
         partition: PartitionId,
         n_min: ReplicationFactor,
     ) -> Option<RemovalScope> {
-        // A move spans several topologies, and leftovers are removed only for the first. `since` is the epoch in which
-        // the current phase of the move began. If this node has prepared for that epoch, it may have acknowledged
-        // writes in the meantime, so nothing may be removed.
+        // A copy spans several topologies, and leftovers are removed only once. `since` is the epoch that last changed
+        // who serves the partition, so during a copy it is the epoch in which the copy began. Say that is 10:
+        //
+        // - With `prepared` = 9, this node has taken no write as a receiver, even if it goes straight to epoch 12.
+        // - With `prepared` = 10 or more, it has removed the leftovers, and may have acknowledged writes since then.
         if topology.placement(partition, topology.n()).since <= self.prepared {
             return None;
         }
@@ -119,7 +128,8 @@ impl Transfers {
             return None;
         }
 
-        // `read_slot_of` is this node's position in the list of the replicas that serve reads.
+        // A node that already serves reads of the partition has a `read_slot_of`, its position in the replica list. It
+        // keeps the rows of the buckets that it serves.
         let is_replica = topology.read_slot_of(partition, self.this).is_some();
         if is_replica {
             topology.foreign_buckets(partition, self.this, n_min).map(RemovalScope::Buckets)

@@ -19,9 +19,8 @@
 //! A peer that is sluggish, or that stalls again while it is recovering, is asked to *step down*: to let other replicas
 //! coordinate writes and lead keys. Until that ends, it is reported as stalled.
 //!
-//! `probes.measure(node, work, since)` has a side effect: it queues a probe unless one is under way or was sent after
-//! `since`. It returns the probe's duration once the answer is there. The *pace* of nodes is the time that they
-//! currently take for a kind of work: to `Answer`, or to `Sync` their disks.
+//! The verdict `Responsiveness::Stalled` thus covers both a real stall and a peer that has stepped down. All times are
+//! `Duration`s on this node's clock, like `sample.now`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,9 +41,10 @@ const DOUBT_DIVISOR: u32 = 10;
 /// What this node remembers of its near peers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    /// When each peer that has not recovered yet was last found silent.
+    /// For each stalled or recovering peer, the last check that found it stalled. Every such check renews the time, and
+    /// the entry is dropped `RECOVERY` (5 s) after the last.
     stalled_at: BTreeMap<NodeId, Duration>,
-    /// The peers that have stepped down at this node's request, and when they were last asked.
+    /// The peers that this node has asked to step down, and when it last asked. A request lasts for `STEP_DOWN` (3 s).
     stepped_down_at: BTreeMap<NodeId, Duration>,
     /// Whether the last check found a peer that may stall or recover at any moment.
     is_in_doubt: bool,
@@ -85,8 +85,12 @@ impl Peers {
             }
         }
 
-        // Routing also needs the peers to which even reads fail or are overdue (`silent`), those that report that they
-        // get no write done in time (`stuck`), and the nodes with a full disk.
+        // Routing needs three more lists, which do not depend on the verdicts above:
+        //
+        // - `silent`: the peers, near or far, to which even reads fail or are overdue. The sample says so in
+        //   `is_silent`, which is separate from the `silence` that this file measures.
+        // - `stuck`: the peers that report that they get no write done in time.
+        // - `full`: the nodes with a full disk.
         let silent = sample.peers.iter().filter(|(_, peer)| peer.is_silent).map(|(node, _)| *node).collect();
         let stuck = stuck_peers(sample, probes);
         let full = full_nodes(sample, probes);
@@ -105,7 +109,8 @@ impl Peers {
     ) -> Responsiveness {
         let is_stalled = self.is_stalled(sample, node, delay, probes);
 
-        // If the peer has answered since it was last found silent, this is a new stall during its recovery.
+        // `previous_stall` is the last check that found the peer stalled. If it has answered since then, that stall has
+        // ended, and this is a new one during its recovery.
         let mut stalls_again = false;
         if is_stalled {
             let previous_stall = self.stalled_at.insert(node, sample.now);
@@ -136,13 +141,13 @@ impl Peers {
             return false;
         }
 
-        // A stall lasts until the peer answers.
+        // An earlier check has found a stall, and the peer has not answered since. That needs no new witness.
         if self.stalled_at.get(&node).is_some_and(|at| peer.answered_at < *at) {
             return true;
         }
 
-        // The peer may only be busy with a long operation, so it first gets a probe, which it could answer at once. The
-        // probe is sent only if the wait is unusually long for the kind of request.
+        // Step 1 of the header. The peer may only be busy with a long operation, so it first gets a probe, which it
+        // could answer at once. The probe is sent only if the wait is unusually long for the kind of request.
         let Some(probed_at) = probes.unanswered_since(node, WorkKind::Answer) else {
             if has_late_batch(sample, peer) {
                 probes.send(node, WorkKind::Answer);
@@ -150,11 +155,14 @@ impl Peers {
             return false;
         };
 
-        // Only witnesses that were probed after the peer count. This rules out a pause of this process: the peer's
-        // answer would then be waiting in its socket, and would be read before a witness could answer a later probe.
+        // Step 2: the peer's probe is unanswered. Only witnesses that were probed after the peer count. This rules out
+        // a pause of this process: the peer's answer would then be waiting in its socket, and would be read before a
+        // witness could answer a later probe.
         let since = probed_at.max(peer.answered_at);
         let mut has_witness = false;
         for witness in sample.witnesses(node) {
+            // `measure` returns `Some` once a probe that was sent from `since` on has been answered. It also sends such
+            // a probe if there is none, so the loop must visit every witness.
             if probes.measure(witness, WorkKind::Answer, since).is_some() {
                 has_witness = true;
             }
@@ -163,7 +171,8 @@ impl Peers {
             return false;
         }
 
-        // If the other nodes are slow too, the peer gets more time.
+        // Step 3. If the other nodes are slow too, the peer gets more time. Their *pace* is the time that they
+        // currently take to answer.
         let pace_of_others = sample.pace_of_others(node, WorkKind::Answer);
         silence >= delay.max(pace_of_others * SILENCE_PACES)
     }
@@ -198,6 +207,8 @@ fn has_late_batch(sample: &Sample, peer: &PeerSample) -> bool {
 /// Whether a peer keeps taking far longer than the others. Under a CPU limit, each pause may be too short for a stall,
 /// but a request with several steps is delayed by all of them.
 fn is_sluggish(sample: &Sample, node: NodeId, limits: Limits) -> bool {
+    // The peer's writes have taken this long in each of the last three measuring periods, so one slow write does not
+    // count.
     let Some(write_time) = sample.peers[&node].sustained_write_time else { return false };
     if write_time < limits.noticeable_write() {
         return false;
@@ -207,6 +218,8 @@ fn is_sluggish(sample: &Sample, node: NodeId, limits: Limits) -> bool {
     let others = sample.near().filter(|(other, _)| *other != node);
     let Some(slowest_other) = others.filter_map(|(_, peer)| peer.sustained_write_time).max() else { return false };
 
+    // How long the other nodes currently take to answer, and to sync their disks. This includes this node, whose own
+    // pauses would make any peer look slow.
     let answer_pace = sample.pace_of_others(node, WorkKind::Answer);
     let sync_pace = sample.pace_of_others(node, WorkKind::Sync);
     let pace = answer_pace.max(sync_pace);
@@ -230,7 +243,8 @@ fn stuck_peers(sample: &Sample, probes: &mut Probes) -> Vec<NodeId> {
 
         stuck.push(node);
 
-        // Requests avoid such a peer, so a probe may be the only way to learn that it has recovered.
+        // Requests avoid such a peer, so a probe may be the only way to learn that it has recovered. `measure` sends
+        // one unless one is under way or was sent from `since` on.
         let since = sample.now.saturating_sub(STUCK_RECHECK);
         probes.measure(node, WorkKind::Answer, since);
     }
@@ -248,7 +262,8 @@ fn failover_delay(sample: &Sample, limits: Limits) -> Duration {
     let slowest_p95 = p95s.into_iter().max().unwrap_or_default();
     let exact_delay = slowest_p95 * DELAY_P95S;
 
-    // The delay is rounded to coarse steps, because each change replaces the view by which requests are routed.
+    // The delay is rounded to coarse steps, because each change replaces the view by which requests are routed. With a
+    // minimum of 100 ms, it is 100, 150, 200 and so on, up to 800. A p95 of 60 ms gives 180, and so 200.
     let delay_min = limits.failover_delay_min;
     let step = delay_min / 2;
     let steps = exact_delay.div_duration_f64(step).round() as u32;

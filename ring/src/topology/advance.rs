@@ -1,8 +1,8 @@
 //! Computes the next topology: it applies the requested changes, and takes every move one step further.
 //!
-//! Members report their progress to one voter, the *driver*. The driver collects the reports into [`TopologyFacts`], calls
-//! [`Topology::advance`], and proposes the result to the voters. It keeps no state of its own, so any other voter can
-//! take over.
+//! Members report their progress to one voter, the *driver*. The driver collects the reports into [`TopologyFacts`],
+//! calls [`Topology::advance`], and proposes the result to the voters. It keeps no state of its own, so any other voter
+//! can take over.
 //!
 //! The partitions move from the layout `current` to the layout `next`, each in four [phases](Phase). Each new replica,
 //! a *receiver*, copies the data from old replicas, its *sources*. A *handover* here is one receiver with its sources,
@@ -16,13 +16,8 @@
 //! New       A B D   A B D
 //! ```
 //!
-//! A partition's *fence*, `since`, is the epoch that last changed who serves it. Replicas refuse the requests that were
-//! planned before it.
-//!
-//! A move must not wait for a region that a bucket does not use. With the replica slots `eu=3 us=3`, a bucket with N =
-//! 3 has no replicas in `us`. For a receiver in `eu`, `us` is then a *later* region, and only the sources in `eu` are
-//! *essential*. Copying waits only for those. If `us` is down, the partition stays `Filled`, but goes *ahead* to `New`
-//! for the buckets with an N of up to 3. The map `ahead` records that N (T11).
+//! A partition's *fence*, `since`, is the epoch that last changed who serves it, so each phase raises it. Replicas
+//! refuse the requests that were planned with an earlier topology.
 //!
 //! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`). A leaving or lost member is
 //! *released*, which drops it from the topology, once it is no longer a replica. All other members are *normal*.
@@ -60,8 +55,8 @@ pub struct TopologyFacts {
     pub began_with_default: BTreeSet<String>,
     /// Every N that a bucket has. No change may give up a majority of a key's replicas in any such bucket.
     pub factors_in_force: BTreeSet<ReplicationFactor>,
-    /// For each member, the last [resize](Topology::shedding) for which it has removed the rows that a lower N has
-    /// taken from it. A resize is identified by an epoch.
+    /// For each member, the last [resize](Topology::shedding) after which it has removed the rows that it no longer
+    /// replicates, because N was lowered. A resize is identified by an epoch.
     pub shed: BTreeMap<NodeId, Epoch>,
 }
 
@@ -94,7 +89,8 @@ impl TopologyFacts {
 type CountsByReceiver = BTreeMap<NodeId, usize>;
 
 /// For each partition that a receiver has in `Filled`, it may have this many in `Filling`. Partitions in `Filled` were
-/// copied a moment ago, so their number shows how fast the receiver is.
+/// copied a moment ago, so their number shows how fast the receiver is. Up to 8 of them give the usual limit of 32, 20
+/// give 80, and 32 or more give the maximum of 128.
 const FILLING_PER_FILLED: usize = 4;
 
 impl Topology {
@@ -112,7 +108,7 @@ impl Topology {
     /// moves, whose layout is balanced and spread over the zones.
     pub fn advance(&self, facts: &TopologyFacts) -> Option<Self> {
         // There is nothing to do unless a change is requested, a move is under way or due, or the voters must change.
-        // They must after replica slots have moved to other regions, once the data has followed.
+        // The voters must change once the data has followed replica slots that were given to other regions.
         let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.should_voters_move(&facts.down);
         if facts.changes.is_empty() && is_at_rest {
             return None;
@@ -122,6 +118,7 @@ impl Topology {
         let mut new = self.clone();
         new.apply_requested_changes(facts);
         let is_membership_changed = !new.has_same_membership(self);
+        // `n` is the length of the layout's replica lists. A bucket with a lower N uses the front of each list.
         if is_membership_changed || new.n != self.n {
             // Computes the layout `next`, to which the partitions move.
             new.plan_moves();
@@ -183,15 +180,16 @@ impl Topology {
         for change in departures_last(&facts.changes) {
             // Some changes have to wait for the right members to be up or down.
             let is_possible_now = match change {
-                // Every region with slots, and a majority of the future voters, must be up.
+                // `places` has the new replica slots of each region. Every region with slots, and a majority of the
+                // future voters, must be up.
                 Change::Regions(places) => self.check_needed_members_up(places, &facts.down).is_ok(),
                 // A member can be declared lost only while it is down.
                 Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
                 _ => true,
             };
 
-            // No change may declare a majority of a partition's replicas lost. `[]` says that no earlier requests are
-            // waiting, because this loop has applied them.
+            // No change may declare a majority of a partition's replicas lost. The first argument is for earlier
+            // requests that are not applied yet, and this loop leaves none.
             if is_possible_now && self.check_majorities([], change, &facts.factors_in_force).is_ok() {
                 // A refused change changes nothing.
                 _ = self.apply(change);
@@ -211,7 +209,9 @@ impl Topology {
     }
 
     fn try_end_filling(&mut self, partition: PartitionId, facts: &TopologyFacts) {
-        // These are the handovers without their sources in later regions.
+        // The *essential* handovers leave out sources in *later* regions, whose slots come after those of the
+        // receiver's region. With the replica slots `eu=3 us=3`, a receiver in `eu` waits only for sources in `eu`. A
+        // bucket with N=3 has no replicas in `us`, so an outage there must not hold up its move.
         let handovers = self.essential_handovers(partition);
 
         // If a source or receiver has gone down, the partition goes back to `Old`. Its writes then no longer depend on
@@ -222,6 +222,7 @@ impl Topology {
         }
 
         let since = self.since[usize::from(partition.0)];
+        // `since` is the epoch in which this `Filling` began, so a copy from an earlier attempt does not count.
         let has_complete_copy = |receiver| facts.complete.contains(&PartitionCopied { receiver, partition, since });
         if handovers.iter().all(|handover| has_complete_copy(handover.receiver)) {
             self.set_phase(partition, Phase::Filled);
@@ -242,8 +243,9 @@ impl Topology {
             return;
         }
 
-        // Only sources in a later region may be missing. If one of them is down, the buckets that have no replicas
-        // there go ahead to `New`. `n` is the greatest N of those buckets.
+        // Rare: the sources in the receiver's region have installed it, but one in a later region is down. With
+        // `eu=3 us=3` and `us` down, the partition stays `Filled`. But the buckets with an N of up to 3 have no
+        // replicas in `us`, so they go *ahead* and treat it as `New`. The map `ahead` records that N (T11).
         if !self.ahead.contains_key(&partition)
             && have_sources_installed(&self.essential_handovers(partition))
             && let Some(n) = self.n_that_can_go_ahead(partition, &facts.down)
@@ -252,8 +254,10 @@ impl Topology {
         }
     }
 
-    /// Whether `plan_moves` must run again. If all moves have ended, it makes `next` the current layout. If a move has
-    /// ended at a node that has meanwhile begun to leave or was lost, it moves that partition on.
+    /// Whether `plan_moves` must run again, which is so in two cases:
+    ///
+    /// - All moves have ended. `plan_moves` then makes `next` the current layout.
+    /// - A partition has moved to a node that has meanwhile begun to leave or was lost. It then has to move on.
     fn needs_new_plan(&self) -> bool {
         let Some(next) = &self.next else { return false };
 
@@ -277,8 +281,8 @@ impl Topology {
                 continue;
             }
 
-            // Skip the partition if all its new replicas are at the highest limit. The check below would do so too, but
-            // handovers take long to compute, and this runs ten times a second for each partition that waits.
+            // This is only a shortcut for the check of the limit below. Handovers take long to compute, and this runs
+            // ten times a second for each partition that waits. `goal` is the layout in force after all moves.
             let new_replicas = self.goal().replicas(partition);
             if new_replicas.iter().all(|replica| count_of(&filling, *replica) >= Self::FILLING_MAX) {
                 continue;
@@ -351,13 +355,15 @@ impl Topology {
     }
 
     fn is_served_differently(&self, previous: &Self, partition: PartitionId) -> bool {
+        // These are two lists: the replicas that serve reads, and the other set that writes go to during a move.
         if self.serving_replicas(partition) != previous.serving_replicas(partition) {
             return true;
         }
 
-        // Equal lists can still hide a change. In a resize from N = 1 to 3, the list `a b c` stays the same, but at
-        // `Filled` reads switch from `a` to all three. And a partition that enters `ahead` becomes `New` for some
-        // buckets.
+        // Equal lists can still hide a change, in two ways:
+        // - In a resize from N = 1 to 3, the list `a b c` stays the same, but at `Filled` reads switch from `a` to all
+        //   three.
+        // - A partition that enters `ahead` stays `Filled`, but counts as `New` for the buckets with a low N.
         let is_filled = |topology: &Self| topology.phase(partition) == Phase::Filled;
         let is_ahead = |topology: &Self| topology.ahead.contains_key(&partition);
         is_filled(self) != is_filled(previous) || is_ahead(self) != is_ahead(previous)

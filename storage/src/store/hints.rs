@@ -1,10 +1,14 @@
 //! Stores hints: writes that are kept for a replica, the *target*, that could not be reached (Dynamo, SOSP 2007,
 //! section 4.6).
 //!
-//! A hint is stored in one of three ways. A coordinating replica stores it in the same batch as its own write
-//! ([`StoreCore::hints_for_batch`]). Any node can [keep](Hints::keep) a finished envelope. And if no replica is
-//! reachable, a fallback [coordinates](Hints::update) the write on top of its hints. Hinted handoff later reads the
-//! hints [page by page](Hints::page), delivers them, and [removes](Hints::remove) them.
+//! A hint is stored in one of three ways. Say a key's replicas are A, B and C, and F is a fallback:
+//!
+//! - C is down, and A coordinates. A stores the hint for C in one batch with its own write
+//!   ([`StoreCore::hints_for_batch`]).
+//! - A node is handed a finished *envelope*, an encoded object, to [keep](Hints::keep) for C.
+//! - Rarely, all three are down. F then [coordinates](Hints::update) the write itself, on top of its hints for the key.
+//!
+//! Hinted handoff later reads the hints [page by page](Hints::page), delivers them, and [removes](Hints::remove) them.
 //!
 //! Hints are separate from the objects, because a fallback is not a replica. They are in no Merkle tree, and only reads
 //! and listings that ask for hints return them. A *ledger* in memory tracks their number, size and age.
@@ -17,8 +21,9 @@
 //! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may exist, including hints that are
 //!   being removed. A tombstone may be removed only if no older hint exists.
 //!
-//! A new hint is first *admitted*, which counts it in the ledger, and then queued for the engine. If no hint can be
-//! kept, the store notes an *omission* for the target, so that anti-entropy sends it the write instead.
+//! A new hint is first *admitted* (`admit_hint`), which counts it in the ledger and enforces H3, and then queued for
+//! the engine. If no hint can be kept, the store notes an *omission* for the target, so that anti-entropy sends it the
+//! write instead.
 
 mod account;
 mod ledger;
@@ -117,13 +122,14 @@ impl Hints<'_> {
         // `room` says how full the disk may be for this write: a delete may use its reserve, and a value may not.
         let room = AllowedWrites::for_values([&change.value]);
         core.check_space(room)?;
-        // A condition refers to the data of the replicas. `Distrusted` says that this node may lack some of it.
+        // A condition refers to the data of the replicas, which a fallback does not have. `Distrusted` is the error of
+        // a node that may lack data.
         if change.condition.is_some() {
             return Err(StoreError::Distrusted);
         }
 
-        // `access` holds the key's lock, which the keys of one *stripe* share. Its `gate` checks the write against the
-        // bucket's mode.
+        // `access` holds the key's lock. That lock is shared by a *stripe*, a fixed subset of the keys. `access.gate`
+        // checks the write against the bucket's mode.
         let access = core.access(key, planned, IoMode::Blocking)?;
         access.room.set(room);
         // The write must be a plain value or a document, whichever the bucket holds.
@@ -147,9 +153,13 @@ impl Hints<'_> {
         let findings = ReadFindings { is_final: true, ..change.findings.clone() };
         let change = &Change { findings, ..change.clone() };
 
-        // A new dot normally implies that its instance's earlier writes to the key are in the row or replaced. That is
-        // not so here, because a fallback removes its writes once they are delivered. So the session gets a separate
-        // storage instance, and the counter up to which its writes may be missing (`hints_forgotten_upto`).
+        // A replica keeps all that it writes, so its new dot can cover all its earlier counters for the key. A fallback
+        // cannot claim that:
+        // 1. It writes `x` with the counter 10, delivers the hint, and removes it.
+        // 2. It writes `y` with the counter 25, for a client that has not seen `x`.
+        // 3. If `y` covered 10, the replicas would drop `x` as replaced.
+        // So the write covers only counters above `hints_forgotten_upto`. It also uses a separate storage instance, so
+        // that this node does not cover its dots if it later becomes a replica of the key.
         let fallback_session = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         let knowledge = KeyKnowledge::of(core, key)?;
         // `facts` is all that the write needs besides the object, such as that session and the time.
@@ -204,9 +214,11 @@ impl Hints<'_> {
         queued
     }
 
-    /// Whether a coordinator may keep a hint of a write that it has stored itself. No client waits for such a hint, so
-    /// it must fit into the *room for copies*: the disk space for repairs, which runs out before that for clients'
-    /// writes. Otherwise the write is left to anti-entropy. Does not wait for the disk.
+    /// Takes disk space for the hint of a write that this coordinator has stored itself, and returns whether there was
+    /// any. Unlike `admit_hint`, this does not touch the ledger. It does not wait for the disk.
+    ///
+    /// No client waits for such a hint, so it must fit into the *room for copies*: the disk space for repairs, which
+    /// runs out before that for clients' writes. Otherwise the write is left to anti-entropy.
     pub fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
         self.core.admit_missed_write(target, envelope)
     }
@@ -226,8 +238,8 @@ impl Hints<'_> {
             }
         };
 
-        // This hint may hold writes that this node coordinated as a fallback, with any counter so far. Record that they
-        // are gone, so that a later `update` does not claim to replace them.
+        // This hint may hold writes that this node coordinated as a fallback, with any counter so far. `forget_hint`
+        // raises `hints_forgotten_upto` to that counter, so that a later `update` does not claim to replace them.
         access.stripe.forget_hint(core.dots.last_counter());
 
         let removes = Some(ledger_entry(target, key, row.len() + hint.value_bytes(), hint.since_us));
@@ -240,6 +252,7 @@ impl Hints<'_> {
     /// The time when the oldest hint of the partition, or of all partitions, was stored, in µs since 1970. Never later
     /// than the actual time (H5).
     pub fn oldest(&self, partition: Option<PartitionId>) -> Option<u64> {
+        // `serving` is unset until the store has begun to serve, and knows how the ring is divided.
         let partitions = self.core.serving.get()?.trees.partitions();
         self.account.oldest(partitions, partition)
     }
@@ -273,8 +286,8 @@ impl StoreCore {
         self.hints.oldest(partitions, Some(partition)).is_some()
     }
 
-    /// The hints to queue together with a write of this node (H1). If there is no room for a hint, the write proceeds
-    /// without it.
+    /// Admits the hints to queue together with a write of this node (H1). `stored` has each target with its old hint,
+    /// if any. If there is no room for a hint, the write proceeds without it.
     pub(super) fn hints_for_batch(&self, key: &Key, envelope: &Bytes, stored: StoredHints) -> SmallVec<HintRow, 1> {
         let mut rows = SmallVec::new();
         for (target, old_hint) in stored {
@@ -308,7 +321,8 @@ impl StoreCore {
         Ok(rows)
     }
 
-    /// Takes room for the hint from the disk's room for copies. If there is none, notes an omission and returns false.
+    /// Takes space for the hint from the disk's allowance for repairs (`copies`). If there is none, notes an omission,
+    /// which leaves the write to anti-entropy, and returns false.
     fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
         if self.writes.guard.copies.take(envelope.len()) {
             return true;
@@ -341,8 +355,8 @@ impl StoreCore {
                 None
             };
 
-            // The old hint is from before the bucket changed its mode, and the new hint will replace it. Its values may
-            // have been acknowledged, so they are set aside for an operator, as a *late write* (S10).
+            // Rare: the old hint is from before the bucket changed its mode, and the new hint will replace it. Its
+            // values may have been acknowledged, so they are set aside for an operator, as a *late write* (S10).
             if let Some(hint) = &hint
                 && access.gate.has_ended(&hint.object)
             {

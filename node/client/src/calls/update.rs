@@ -1,16 +1,18 @@
 //! Read-modify-write on one key: [`Client::update`] and [`Client::update_with_key`].
 //!
 //! An update reads the key, calls the caller's function, and writes the result on the condition that the key is
-//! unchanged. If the condition fails, it starts over, but only if its write has certainly not been applied (K2).
+//! unchanged. If the condition fails, it starts over, but only if its write has certainly not been applied (K2). That
+//! is the main path, in `run_update`.
 //!
-//! With an idempotency key, a program may repeat the whole call, for example after a crash. Say a first call has
-//! stored a value under that key. The second call reads the key, computes a value, and writes it under the same key.
-//! Nothing is stored, in one of two ways:
+//! The rest of the file is for `update_with_key`, whose name refers to an *idempotency key*: an ID of the call, with
+//! which a program may repeat the whole call, for example after a crash. Say a first call with the ID `job-1` has
+//! changed 5 to 6. A second call with that ID reads the 6, computes a value, and writes it. The node recognises the ID
+//! and stores nothing, in one of two ways:
 //!
-//! - The value differs from the first call's, as when the first changed 5 to 6 and the second changes 6 to 7. The node
-//!   refuses it with `idempotency-key-reused`.
-//! - The value is the same. The node *replays* the first call's response, which looks like a success.
-//!   `was_done_by_earlier_call` detects that.
+//! - The function adds 1, so the value is 7, and differs from the first call's. The node refuses it with
+//!   `idempotency-key-reused`.
+//! - The function always returns 6, so the value is the same. The node *replays* the first call's response, which looks
+//!   like a success. `was_done_by_earlier_call` detects that.
 //!
 //! In both cases, the second call returns the entry that it reads, and not the value that it has computed.
 
@@ -114,15 +116,17 @@ impl Client {
         mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
         let mut backoff = JitteredBackoff::default();
-        // A slow write may be sent to a second node too. If one of them rejects it, `writer` waits for the outcome at
-        // the other, because starting over is safe only if neither has applied it.
+        // `writer` is this client with one difference. A slow write may be sent to a second node too. If one of the two
+        // rejects it, `writer` waits for the outcome at the other, because starting over is safe only if neither has
+        // applied it.
         let writer = self.needing_certainty();
 
         for _ in 0..ATTEMPTS_MAX {
             let old = self.get(bucket, key).await?;
             let mut new = change(&old).map_err(Error::of_value)?.into_value()?;
 
-            // Unless `change` returns a whole `Value`, the new data gets the metadata and the expiry of the old.
+            // `IS_WHOLE` means that `change` returns a `Value`, which has its own metadata and expiry. Otherwise it
+            // returns only data, which gets those of the old value.
             let mut keeps_expiry = false;
             if !V::IS_WHOLE
                 && let Some(old_value) = old.values.last()
@@ -150,8 +154,8 @@ impl Client {
                     return Ok(Entry { version: written.version, values: vec![new] });
                 }
 
-                // A success without an ETag means that the value's expiry time has passed meanwhile, so nothing was
-                // written. Start over.
+                // Rare: the write has kept the old value's expiry time, and that time has passed since the read. The
+                // result is a success without an ETag, and no value. Start over.
                 Ok(_) => {}
 
                 // An earlier call with this idempotency key has made the change, with another value than this call's.
@@ -161,8 +165,8 @@ impl Client {
 
                 Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
 
-                // The condition may have failed because of an earlier attempt of this very write. Starting over could
-                // make the change twice.
+                // The condition has failed, but an earlier attempt to send this very write got no response, and may be
+                // what has changed the key. Starting over could make the change twice.
                 Err(error) if error.maybe_applied() => {
                     let why = format!("{bucket}/{key} has changed, perhaps by this update");
                     return Err(Error::new(ErrorKind::Unavailable, why).or_maybe_applied(true));
@@ -181,11 +185,12 @@ impl Client {
         Err(Error::new(ErrorKind::Conflict, why))
     }
 
-    /// Writes under the caller's idempotency key, always as a batch of one line.
+    /// Sends a write with the caller's idempotency key, always as a batch with one operation (a *line*).
     ///
     /// A value with an expiry time can be sent only as a line. All values use that form here, because a node does not
     /// recognise a line as the retry of a plain PUT.
     async fn write_with_key(&self, put: Operation) -> Result<Written> {
+        // With this header, a cluster below that version refuses the write, and stores nothing.
         match self.write_line(put.clone(), &[(MIN_VERSION_HEADER, REPLAYS_VERSION)]).await {
             Ok(line) => Ok(Written { stored_by: StoredBy::of(&line), version: line.version }),
 

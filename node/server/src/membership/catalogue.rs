@@ -11,11 +11,15 @@
 //!    it. Only the revocation of a token takes effect before it is on disk.
 //! 4. The edit returns the members that have confirmed it.
 //!
-//! An edition holds only the recent changes. The other entries are in a *base* that many editions share.
-//! `store::<StoredCatalogue>()` begins to write the state to disk if it has changed, and `once_durable` runs a callback
-//! when it is there. `Member::chain` is something else: this node's part in the decisions on the topology.
+//! So a node has two editions, which differ while it waits for its disk:
 //!
-//! There are three special cases:
+//! - The *latest* is the last that it has heard of: `machine.state().known`.
+//! - The one *in force* is on disk, and requests use it: `writes.durable`, and in that `votes.known`.
+//!
+//! An edition holds only the recent changes. The other entries are in a *base* that many editions share, and that a
+//! node fetches separately if it lacks it.
+//!
+//! There are three rare cases:
 //!
 //! - A *fence* in a bucket's entry keeps writes out while its mode or N changes. A member confirms such an edition only
 //!   once the client writes that began earlier have ended, so that none slips past the fence.
@@ -57,7 +61,8 @@ const EDIT_MAX: Duration = Duration::from_secs(13);
 /// Interval at which a node proposes its amendments.
 const AMEND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Computes the writes of an edit from the current entries.
+/// Computes an edit from the current entries. Its `Writes` are the entries to set or remove, and are neither disk
+/// writes nor clients' writes of keys.
 type Apply = Box<dyn FnMut(&dyn Entries) -> Writes + Send>;
 
 /// An edit for which a client waits.
@@ -113,11 +118,13 @@ impl Membership {
 pub(super) struct CatalogueChain {
     /// The state machine. Its `state().known` is the latest decided edition, which may not be on disk yet.
     pub(super) machine: Catalogue,
-    /// Tracks the writes to disk. Its `durable` is the state on disk, which is also the state in force.
+    /// Tracks the saving of the machine's state to disk. Its `durable` is the saved state, which is also the one in
+    /// force.
     writes: durable::Writes<StoredCatalogue, Member>,
     /// The epoch of the edition whose token revocations are in force. It can be ahead of the disk.
     revocations_epoch: Epoch,
-    /// The client writes that began before the buckets' fences came into force. `None` if no bucket has a fence.
+    /// Marks the clients' writes of keys that were under way when the edition came into force. They may not have seen
+    /// its fences. `None` if no bucket has a fence.
     writes_before_fences: Option<EarlierWrites>,
     /// When the amendments may be proposed again.
     next_amendment: Duration,
@@ -139,12 +146,14 @@ impl CatalogueChain {
         !self.machine.is_fetching() && self.in_force().map(Edition::epoch) == Some(latest)
     }
 
-    /// Whether the edition in force has its voters from this topology, or from a later one.
+    /// Whether the edition in force has taken over the voters of this topology, or of a later one. The catalogue has
+    /// its own list of voters, which follows that of the topology.
     pub(super) fn has_followed(&self, topology: &Topology) -> bool {
         self.in_force().is_some_and(|edition| edition.knows_topology(topology))
     }
 
-    /// Computes the amendments to the latest edition: the entries in force that it lacks and must not undo (G25).
+    /// Computes the amendments to the latest edition: the token revocations and bucket modes in force that it lacks and
+    /// must not undo (G25). There are none unless voters were restored from old disks.
     fn amendments(&self) -> Amendments {
         if mutant("amends no catalogue") {
             return Amendments::new();
@@ -194,6 +203,8 @@ impl Member {
             return;
         }
 
+        // `self.chain` has the decisions on the topology, and the topology has the cluster version. The topology on
+        // disk counts if there is one.
         let version = self.chain.durable().unwrap_or(&self.chain.in_force).cluster_version();
         let is_too_early = version < ClusterVersion::CATALOGUE && stored.is_none();
         if is_too_early || self.catalogue.is_some() {
@@ -209,6 +220,7 @@ impl Member {
             next_amendment: Duration::ZERO,
         });
 
+        // `store` begins to write the state to disk if it has changed. It does not wait.
         self.put_catalogue_in_force(None);
         self.store::<StoredCatalogue>();
     }
@@ -227,8 +239,8 @@ impl Member {
     /// Whether this node has joined an existing cluster, and still has only its own empty catalogue. Until it has a
     /// member's catalogue, it must neither serve requests nor pass its own on (G27).
     pub(super) fn lacks_catalogue(&self) -> bool {
-        // A node that has served before had the catalogue then. `has_prepared` shows this, because every node prepares
-        // its partition transfers before it first serves, and records that on disk.
+        // Every node prepares its partition transfers before it first serves, and records that on disk. So
+        // `has_prepared` means that this node has got past this check before, perhaps in an earlier process.
         if self.task.transfers.has_prepared() {
             return false;
         }
@@ -274,12 +286,13 @@ impl Member {
             situation.down.insert(this);
         }
 
-        // Members and forgotten nodes propose amendments. A member that the cluster has given up (`Lost`) does not,
-        // because such members may have gone on deciding among themselves, and those entries do not count. If the
-        // edition comes from a later topology than this node's (`is_ahead_of`), this node may not know its own role
-        // yet, and waits.
+        // A node proposes its amendments if it is a member, or if it is forgotten. A member that the cluster has given
+        // up (`Lost`) does not, because such members may have gone on deciding among themselves, and those entries do
+        // not count.
         let is_member = topology.member(this).is_some_and(|member| member.role != Role::Lost);
         let may_amend = self.serving && (is_member || is_forgotten);
+        // If the edition comes from a later topology than this node's (`is_ahead_of`), this node may be lost without
+        // knowing it yet, so it waits.
         if may_amend && !catalogue.machine.state().known.is_ahead_of(topology) {
             catalogue.propose_amendments(self.task.now());
         }
@@ -343,12 +356,14 @@ impl Member {
         // A request that only reads gets its response at once. A vote, or a decided edition (`Learn`), is stored first.
         let only_reads = asks_for_edition || !matches!(request, CatalogueRequest::Decision(_));
         let announces_edition = matches!(request, CatalogueRequest::Decision(decisions::DecisionRequest::Learn(_)));
+        // The machine gets this node's registry because a request may ask for it, to import its entries.
         let response = catalogue.machine.handle(from, request, self.registry.newest(), self.task.now());
         let response = Message::CatalogueAnswer(Box::new(response));
         if only_reads {
             return respond(self, response);
         }
 
+        // The callback runs once the machine's present state is on disk, or saving it has failed. `written` says which.
         self.once_durable::<StoredCatalogue>(move |member, written| {
             if announces_edition && member.has_writes_before_fences() {
                 // This withholds the confirmation, and makes the sender repeat its request.
@@ -393,16 +408,20 @@ impl Member {
             Some(names) => self.task.buckets.adopt_changed_entries(&entries, &names, &self.task.store),
             None => self.task.buckets.adopt_entries(&entries, &self.task.store),
         }
+        // The access tokens take effect here, and gossip tells the peers which edition this node has.
         self.task.access.take(&entries);
         self.gossip.set_catalogue(durable.votes.known.epoch());
 
         let has_fences = !self.task.buckets.fences().is_empty();
         catalogue.writes_before_fences = if has_fences { Some(self.task.store.earlier_writes()) } else { None };
 
+        // This empties the registry, so that its tokens can never become valid again.
         self.end_registry();
     }
 }
 
+// `store` calls `unsaved`, runs the closure that it returns to write the files, and then calls `on_stored` with the
+// state that was on disk before.
 impl DurableState<Member> for StoredCatalogue {
     const NAME: &str = "bucket properties, tokens and this node's votes on them";
 

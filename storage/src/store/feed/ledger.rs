@@ -10,12 +10,19 @@
 //! So before it serves up to 100, the ledger stores a *promise*, a stamp of at least 100. After a restart, the stamps
 //! continue above the promise.
 //!
-//! A reader must also learn when the feed is incomplete. The ledger distinguishes two kinds of loss:
+//! A reader must also learn when the feed is incomplete. The ledger records each loss as the stamp up to which it
+//! reaches:
 //!
-//! - Entries are missing on this disk only, so another replica may still have them. They were damaged
-//!   ([`FeedStamps::damaged_upto`]), or the disk did not know yet that the bucket has a feed ([`Record::since`]).
-//! - The writes themselves may be lost on so many replicas that keys have gone back to an earlier state. That is a
-//!   *gap*, and the client is told of it. See [`FeedGaps`] and [`FeedStamps::gap_upto`].
+//! ```text
+//! field                      applies to    what may be missing
+//! Record::since              one bucket    entries, because this disk did not know yet that the bucket has a feed
+//! FeedStamps::damaged_upto   all buckets   entries that this disk has lost
+//! FeedGaps                   one bucket    the writes themselves, on a whole quorum of replicas
+//! FeedStamps::gap_upto       all buckets   the same, if this node could not tell which buckets are affected
+//! ```
+//!
+//! In the first two cases, another replica may still have the entries. In the last two, keys may have gone back to an
+//! earlier state. That is a *gap*, and the client is told of it.
 //!
 //! A *period* is the time from when a bucket's `keep_changes` is turned on until it is turned off. It is identified by
 //! its beginning, `began_us`.
@@ -64,8 +71,8 @@ pub(in crate::store) struct Ledger {
 pub(super) struct LedgerState {
     pub(super) stamps: FeedStamps,
     gaps: FeedGaps,
-    /// The engine's generation when the ledger's rows were last read or queued. That number rises with each failed
-    /// write, which may lose queued rows (E6), so the ledger's rows are then written again.
+    /// The engine's *generation*, which rises with each failed write, when the ledger's rows were last read or queued.
+    /// If the engine's is higher now, those rows may never have reached the disk (E6), and `save` writes them again.
     generation: u64,
     /// Whether the stamps have changed since they were last queued for the disk.
     is_unsaved: bool,
@@ -74,15 +81,17 @@ pub(super) struct LedgerState {
     /// The periods that came into force while this disk had no objects at all. Their feeds have an entry for every
     /// write that the disk has stored.
     began_on_empty_disk: BTreeSet<Period>,
-    /// Whether a bucket without a feed may still have entries.
+    /// Whether a bucket whose feed is turned off may still have entries, which `upkeep` then looks for and removes.
     pub(super) may_have_leftovers: bool,
 }
 
-/// A bucket, and the time at which its feed was turned on.
+/// A bucket, and the time at which its feed was turned on. Turning it off and on again begins a new period.
 type Period = (String, u64);
 
-/// For each bucket, the stamp up to which a quorum of replicas may have lost writes. A gap is kept here until the
-/// catalogue has it, in the bucket's `feed_start.after_us`.
+/// For each bucket, the stamp up to which a quorum of replicas may have lost writes.
+///
+/// Only the node that has found a gap has it here. The server copies it to the bucket's `feed_start.after_us` in the
+/// catalogue, where all nodes see it, and it is then forgotten here.
 pub type FeedGaps = BTreeMap<String, u64>;
 
 /// The stored stamps that apply to all buckets.
@@ -99,7 +108,7 @@ pub(super) struct FeedStamps {
 /// The stored state of one bucket's feed.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The period that the record belongs to.
+    /// When the feed was turned on. A record with another time is left over from an earlier period, and is ignored.
     began_us: u64,
     /// The entries after this stamp are complete.
     pub(super) since: u64,
@@ -183,14 +192,15 @@ impl Ledger {
 
     /// Makes up a stamp for a key whose real entry may be lost, and which changed at some unknown time up to `stamp`.
     ///
-    /// The result is `stamp` plus a small number that differs with each call, but is not in the future. The stamps must
-    /// differ because a page cannot end in the middle of entries with the same stamp.
+    /// Successive calls with 100 return 100, 101, 102 and so on, but never more than a new stamp would be. The results
+    /// must differ because a page cannot end in the middle of entries with the same stamp.
     pub(super) fn estimate_stamp(&self, stamp: u64, now_us: u64) -> u64 {
         let offset = self.estimates.fetch_add(1, Ordering::Relaxed);
         stamp.saturating_add(offset).min(self.next_stamp(now_us))
     }
 
-    /// Notes which periods begin on an empty disk. Call it just before the `coming` rules replace the `current` ones.
+    /// Notes which feeds are turned on while the disk is empty, and so miss no earlier write. Call it just before the
+    /// `coming` bucket properties replace the `current` ones.
     pub(in crate::store) fn note_coming_rules(&self, engine: &dyn Engine, current: &BucketRules, coming: &BucketRules) {
         let before = periods_in(current);
         let after = periods_in(coming);
@@ -231,14 +241,17 @@ impl LedgerState {
         }
     }
 
-    /// Notes that this disk's stamps were far behind, and jump ahead to those of the other members. Readers that
-    /// resumed from the others' stamps have skipped this disk's earlier entries, so those entries count as lost.
+    /// Declares this disk's entries up to `stamp` lost.
+    ///
+    /// This is for the rare disk whose stamps are far behind those of the other members. If it is at 50 and they are at
+    /// 900, a reader that has resumed after 900 has skipped all its entries so far.
     pub(super) fn note_entries_lost_upto(&mut self, stamp: u64) {
         self.stamps.damaged_upto = self.stamps.damaged_upto.max(stamp);
         self.is_unsaved = true;
     }
 
-    /// Returns a bucket's record for the period that began at `began_us`, and creates it if there is none.
+    /// Returns a bucket's record for the period that began at `began_us`. If there is none, creates one, and queues its
+    /// write without waiting for it.
     pub(super) fn record(&mut self, store: &Arc<StoreCore>, bucket: &str, began_us: u64) -> Result<Record, StoreError> {
         if let Some(&record) = self.records.get(bucket)
             && record.began_us == began_us
@@ -251,8 +264,8 @@ impl LedgerState {
             return Ok(record);
         }
 
-        // This disk may have stored writes without entries before it knew the rule. So its entries are only complete
-        // from now on, unless it was empty.
+        // Until this node heard that the feed was turned on, it stored writes without entries. So its entries are only
+        // complete from now on, unless its disk was still empty then.
         let has_all_entries = self.began_on_empty_disk.contains(&(bucket.into(), began_us));
         let since = if has_all_entries { 0 } else { store.buckets.ledger.next_stamp(store.clock.now_us()) };
         let record = Record { began_us, since, tidied: [0; 2] };
@@ -272,8 +285,9 @@ impl LedgerState {
         self.records.remove(bucket);
     }
 
-    /// Queues the parts of the ledger that the disk may lack, and returns the engine's generation. The ledger is on
-    /// disk if the engine still has that generation when the queued writes are done.
+    /// Queues the parts of the ledger that the disk may lack, without waiting for them. Returns the engine's
+    /// generation. If that is still the same when the queued writes are done, none has failed, and the ledger is on
+    /// disk.
     pub(super) fn save(&mut self, store: &Arc<StoreCore>) -> Result<u64, StoreError> {
         let generation = store.engine.generation();
         let write_has_failed = generation != self.generation;
@@ -317,12 +331,13 @@ impl ChangeFeed<'_> {
         let mut state = self.core.buckets.ledger.state.lock();
         let rules = self.core.buckets.rules();
 
-        // The rules are *decided* once they come from the voters. Until then, a bucket that seems to have no feed may
-        // have one.
+        // The bucket properties (`rules`) are *decided* once they come from the voters. Until then, a bucket that seems
+        // to have no feed may have one, so every gap is kept.
         if rules.are_decided {
             state.gaps.retain(|bucket, stamp| {
                 let Some(rule) = rules.by_bucket.get(bucket) else { return false };
-                // The rule covers a gap once it says that the changes up to that stamp may be gone.
+                // `after_us` is the time after which the catalogue says that the feed is complete. A later gap is not
+                // in the catalogue yet.
                 rule.keep_changes.is_some() && rule.feed_start.after_us < *stamp
             });
         }
@@ -343,7 +358,8 @@ impl ChangeFeed<'_> {
         self.core.buckets.ledger.has_stamps.load(Ordering::SeqCst) || self.core.buckets.keeps_any_changes()
     }
 
-    /// Notes a gap in all buckets, if replicas have lost writes and this node cannot tell yet in which buckets.
+    /// Notes a gap in all buckets after replicas have lost writes, but only if this node does not have the voters'
+    /// bucket properties yet. With those, the server works out which buckets are affected, and calls `note_gaps`.
     pub(in crate::store) fn note_gap_of_unknown_buckets(&self) {
         if !self.core.buckets.rules().are_decided && self.may_have_readers() {
             // If the ledger cannot be saved now, the next page saves it.

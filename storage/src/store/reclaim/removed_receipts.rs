@@ -9,14 +9,19 @@
 //! asks for that time (`until_us`). Ann's retry says that her first attempt was no later, so it is refused with an
 //! unknown outcome. A request that began at 12:01 cannot have had a receipt in that row, and is carried out (V12).
 //!
-//! To save memory, the keys are hashed into groups, with one time for each group. The disk has only the latest time for
-//! each kind of [`Removal`], and after a restart that time counts for all keys. A time that is too late is safe: it
-//! only refuses more retries.
+//! The times are approximate. In memory, the keys are hashed into groups, with one time for each group. The disk has
+//! only the latest time of all groups, and after a restart that counts for all keys. A time that is too late is safe:
+//! it only refuses more retries.
 //!
-//! A row keeps a receipt for a *window* of time, in which its client may retry. Reaping waits until the windows are
-//! over. But a change of a bucket's mode *ends* its generation, and removes the rows at once. The requests whose window
-//! is still open, the *ended requests*, are then also remembered one by one, in memory. Their retries are refused even
-//! if they do not say when the first attempt was.
+//! A row keeps a receipt for a *window* of time, in which its client may retry. There are two kinds of [`Removal`]:
+//!
+//! - `Reaped`, the usual kind, waits until the windows are over.
+//! - `Ended` follows a change of the bucket's mode, which *ends* its generation and removes its rows at once. The
+//!   requests whose window is still open, the *ended requests*, are then also remembered one by one, in memory. Their
+//!   retries are refused even if they do not say when the first attempt was.
+//!
+//! Each kind has its own times, because the write path also knows how old a reaped receipt must be, and lowers the time
+//! of `Reaped` to that. It has no such bound for `Ended`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -43,7 +48,7 @@ const ENDED_REQUESTS_MAX: usize = 1 << 20;
 /// Why a row is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum Removal {
-    /// It is dead, and the [windows](Receipt::window_us) of its receipts are over.
+    /// It holds only deleted or expired values, and the [windows](Receipt::window_us) of its receipts are over.
     Reaped,
     /// Its bucket has begun a new generation. The row goes however recent its receipts are.
     Ended,
@@ -52,10 +57,10 @@ pub(in crate::store) enum Removal {
 /// The times before which receipts are gone, in µs since 1970.
 #[derive(Debug, Default)]
 struct RemovalTimes {
-    /// A time that counts for every key.
+    /// A time that counts for every key, because it is unknown which keys' rows were removed, as after a restart.
     of_all_us: u64,
     by_group: HashMap<u64, u64>,
-    /// The latest of all these times.
+    /// The latest of all these times. Only this one is saved to disk.
     latest_us: u64,
 }
 
@@ -85,14 +90,15 @@ fn group_of(key: &Key) -> u64 {
 struct Removals {
     reaped: RemovalTimes,
     ended: RemovalTimes,
-    /// The requests of ended generations, while their windows last.
+    /// The requests whose rows a change of mode has removed, although their clients may still retry them.
     ended_requests: HashSet<EndedRequest>,
 }
 
 /// Identifies a request to a key, by the key's token and the hash of the `Idempotency-Key`.
 ///
-/// A write id has a hash of the content in its low bits. That part is left out, because the same PUT has another
-/// content type once its bucket holds documents.
+/// The `id` in a receipt has a hash of the `Idempotency-Key` in its high bits, and one of the request's content in its
+/// low `CONTENT_BITS`. The latter is left out, because the same PUT has another content type once its bucket holds
+/// documents, and its retry must still match.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct EndedRequest {
     token: u64,
@@ -150,7 +156,8 @@ impl RemovedReceipts {
         }
     }
 
-    /// Whether the request was carried out in an ended generation, and is still within its window.
+    /// Whether the request with this `id` was carried out before its bucket changed mode, and may still be retried.
+    /// This also clears the remembered requests once they are all too old.
     pub(in crate::store) fn has_ended_request(&self, key: &Key, id: u64, now_us: impl FnOnce() -> u64) -> bool {
         if !self.has_ended_requests.load(Ordering::Acquire) {
             return false;
@@ -178,7 +185,8 @@ impl RemovedReceipts {
         if self.is_durable.load(Ordering::Relaxed) { queue(Some(row)) } else { queue(None) }
     }
 
-    /// Notes the receipts of an object in memory. Returns false if it has never had a receipt from a client.
+    /// Notes the receipts of an object in memory. Returns false if it has never had a receipt *from a client*: that of
+    /// a request with an `Idempotency-Key`.
     fn note(&self, key: &Key, object: &Object, removal: Removal, now_us: u64) -> bool {
         let receipts = object.receipts();
         let Some(latest_us) = receipts.latest_of_clients_us() else { return false };
@@ -188,9 +196,12 @@ impl RemovedReceipts {
             // The noted time is an exclusive bound, so it is 1 µs after the receipt.
             Removal::Reaped => state.reaped.raise(key, latest_us.saturating_add(1)),
             Removal::Ended => {
+                // This receipt may be very recent, and from a clock that is ahead, so its time is limited to the
+                // present.
                 state.ended.raise(key, latest_us.min(now_us) + 1);
 
-                // Clients may still retry these requests, so each is remembered.
+                // Clients may still retry these requests, so each is remembered. Those that do not fit are covered only
+                // by the time above.
                 let retriable = receipts.iter().filter(|receipt| may_be_retried(receipt, now_us));
                 let room = ENDED_REQUESTS_MAX - state.ended_requests.len();
                 state.ended_requests.extend(retriable.take(room).map(|receipt| EndedRequest::new(key, receipt.id)));

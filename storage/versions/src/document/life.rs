@@ -5,8 +5,10 @@
 //! replicas agree on the expiry, and readers get only the last *life*: the writes from one creation to the next expiry.
 //!
 //! A document is stored as *entries*, each with the dot of its write. Those that make up the JSON are its *fields*.
-//! Every write also leaves a [head](super::head), which replaces the heads that its replica held of the present life. A
-//! head has a *span* (when its life began, and when it expires) and, from cluster version 8 on, a *lineage* (the dots
+//! Every write also leaves an entry about itself, a [head](super::head), which replaces the heads that its replica held
+//! of the present life. So most documents have one head and one life, and most of this file is for the others.
+//!
+//! A head has a *span* (when its life began, and when it expires) and, from cluster version 8 on, a *lineage* (the dots
 //! of that life's writes). Lives are not stored. Every read, write and merge derives them from the heads:
 //!
 //! 1. At 10:00, Ann creates `{"a":1}` with a TTL of a minute. Her head spans 10:00 to 10:01.
@@ -15,12 +17,14 @@
 //! 3. A renewal arrives from a replica that was cut off. It was made before 10:01, and its head spans 10:00 to 11:00.
 //!    That overlaps Bob's span, so there is one life after all, and readers get `{"a":1,"b":2}`.
 //!
-//! Where overlapping heads disagree on the expiry, the one that was set last wins. It has the highest `precedence`.
+//! `Life::of` does this in three steps:
 //!
-//! A write that sets a TTL also leaves a *TTL mark*, an entry that is removed by the next write that sets a TTL or
-//! deletes the document. A write that leaves the TTL alone repeats it in its head, and names the mark. If a concurrent
-//! write has removed that mark, the repeated TTL is void. The head is then an *orphan*, and counts as having created
-//! the document.
+//! 1. `read_heads` decodes the heads, and discards any TTL that a concurrent write has made void.
+//! 2. `split_off_ended_lives` finds the expiry of the oldest life (`deciding_head`). If anything was written after
+//!    that, the life has ended, and the step is repeated with the later heads.
+//! 3. The remaining heads are the last life, and their lineages say which writes belong to it (`add_writes_of`).
+//!
+//! Throughout, `span.has_ended(t)` means that the span has an expiry, and that it is at or before the time `t`.
 
 use std::cmp::Reverse;
 
@@ -36,10 +40,12 @@ pub(super) struct Life {
     pub(super) span: LifeSpan,
     /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
-    /// For heads from before cluster version 8, which have no lineage: all writes from this dot counter on belong to
-    /// the life too. Unlike `span.since`, it is `None` if `writes` alone decides.
+    /// Only for heads from before cluster version 8, which have no lineage. All writes from this dot counter on belong
+    /// to the life, in addition to `writes`. A dot counter is close to the time of its write in µs.
+    ///
+    /// This is `None` if `writes` alone decides, whereas `span.since` is set for every life.
     pub(super) since: Option<u64>,
-    /// All heads but those of earlier lives.
+    /// The heads of the last life, and all heads of deletes.
     pub(super) heads: Vec<Head>,
     /// The earlier lives, the oldest first.
     pub(super) ended: Vec<EndedLife>,
@@ -59,10 +65,11 @@ impl Life {
         let has_no_lineage = unassigned.iter().all(|head| head.lineage.is_none());
 
         // The head of a write that has left no field is a *deletion*. It has no lifetime of its own, so it takes no
-        // part in the division, and is kept with the last life. It uses `born_us` for something else: the last expiry
-        // that had passed when it was written, or 0.
+        // part in the division, and is kept with the last life.
         let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
         let mut life = Self { heads: deletions, ..Self::default() };
+        // A deletion uses `born_us` for something else: the last expiry that had passed when it was written, or 0. If a
+        // document expires at 10:01 and is deleted at 10:05, this is 10:01.
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
 
         // Compatibility: if no head has a lineage, nodes of release 0.2 may hold the document too. This branch follows
@@ -90,12 +97,15 @@ impl Life {
     /// Moves the heads of expired lives from `heads` to `self.ended`, oldest first. Then sets the span of the last
     /// life, if any heads are left. `deleted_us` is the latest expiry that a delete is known to have followed, or 0.
     fn split_off_ended_lives(&mut self, heads: &mut Vec<Head>, deleted_us: u64) {
+        // The oldest life comes first. Among heads with the same beginning, the one whose TTL was set last comes first.
         heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
 
         // Each pass looks at the oldest life that is left in `heads`.
         while let Some(deciding) = deciding_head(heads) {
             let span = deciding.span;
             let deciding_dot = deciding.dot;
+            // `written_us` is the time of the head's write. The deciding head always belongs to its own life, even if
+            // its expiry had already passed when it was written.
             let is_after_expiry = |head: &Head| head.dot != deciding_dot && span.has_ended(head.written_us());
 
             // Any write after the expiry shows that the life has ended: one that has begun the next life, or a delete.
@@ -125,7 +135,8 @@ impl Life {
             return;
         };
 
-        // An orphan must not bring expired writes into this life (D4):
+        // An *orphan* is a head whose TTL a concurrent write has replaced (see `read_heads`). Its lineage must not
+        // bring expired writes into this life (D4):
         // 1. Ann shortens the TTL, and the document expires.
         // 2. Bob patches the document at a replica that has missed that, so his lineage lists the old writes.
         // 3. If those counted as part of his life, readers would get the expired fields back.
@@ -161,7 +172,7 @@ impl Life {
         self.heads.iter().chain(self.ended.iter().flat_map(|ended| &ended.heads))
     }
 
-    /// Whether the entry was written in this life.
+    /// Whether the entry, of any kind, was written in this life.
     pub(super) fn has(&self, entry: &Entry<'_>) -> bool {
         self.since.is_some_and(|since| entry.dot.counter >= since) || self.writes.contains(entry.dot)
     }
@@ -176,7 +187,7 @@ impl Life {
         ended_heads.any(|head| head.lineage.is_some() && head.claims(dot))
     }
 
-    /// Whether the entry is a field of this life.
+    /// Whether readers get the entry: it is part of the JSON, and was written in this life.
     pub(super) fn shows(&self, entry: &Entry<'_>) -> bool {
         entry.kind.is_field() && self.has(entry)
     }
@@ -191,19 +202,25 @@ impl Life {
     }
 }
 
-/// Decodes the heads, and finds the orphans among them: those whose TTL mark a concurrent write has removed.
+/// Decodes the heads, and finds the *orphans* among them: those that repeat a TTL which is no longer in force.
+///
+/// 1. Ann creates a document that expires at 10:00. A write that sets a TTL also leaves an entry called a *TTL mark*.
+/// 2. Bob patches it. A patch leaves the TTL alone, so his head repeats "expires at 10:00", and names Ann's mark.
+/// 3. Concurrently, Eve deletes the document or sets another TTL. Either removes the mark.
+/// 4. After the merge, Bob's head names a mark that is missing. His field must not expire with Ann's TTL, so his head
+///    becomes an orphan, and counts as if his write had created the document.
 fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
     // `is_summarized` is true for heads and TTL marks. They sort before all other entries.
     let heads_and_marks = entries.take_while(|entry| entry.kind.is_summarized());
     let mut heads: Vec<_> = heads_and_marks.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
 
-    // All replicas have seen every TTL that was set before `agreed_us`.
+    // Each head records a time before which all replicas had seen every TTL that was set. The latest of them counts.
     let lineages = heads.iter().filter_map(|head| head.lineage.as_ref());
     let agreed_us = lineages.map(|lineage| lineage.agreed_us).max().unwrap_or(0);
 
     for head in &mut heads {
-        // Skip a head that names no mark. Also skip one whose expiry all replicas agree on, because its mark may be
-        // missing only because a replica has reaped it.
+        // `ttl_mark` is the dot counter of the mark, and 0 if the head names none. A head that had expired by
+        // `agreed_us` is skipped too, because its mark may be missing only because a replica has reaped it.
         if head.span.ttl_mark == 0 || head.span.has_ended(agreed_us) {
             continue;
         }
@@ -222,7 +239,8 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
 fn deciding_head(heads: &[Head]) -> Option<&Head> {
     let (mut deciding, later_heads) = heads.split_first()?;
 
-    // Among the heads whose spans overlap, the expiry that was set last wins.
+    // A head that began before the current choice expires is of the same life. Of the two, the one whose TTL was set
+    // last has the higher `precedence`, and wins. A renewal can thus extend the life to overlap further heads.
     for next in later_heads {
         let overlaps = !deciding.span.has_ended(next.span.born_us);
         if overlaps && next.precedence() > deciding.precedence() {
@@ -230,6 +248,8 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
         }
     }
 
+    // Rare: the document was still being written after that expiry, on a replica that knew a longer TTL. Each pass
+    // chooses a later expiry, so the loop ends.
     while let Some(outlasting) = outlasting_head(heads, deciding.span) {
         deciding = outlasting;
     }
@@ -239,14 +259,17 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
 /// Finds a head that was written after the end of this span, but continues the same document under a longer TTL. That
 /// TTL then counts, even if the shorter one was set later:
 ///
-/// 1. Ann sets a TTL of a minute.
-/// 2. Bob sets a TTL of an hour at a replica that is cut off, and patches the document there two minutes later.
-/// 3. If his patch began another life, that life would have the old fields in his lineage, except for those that were
-///    replaced on Ann's side. Readers would get only a part of an object (D5).
+/// 1. At 10:00, Bob sets a TTL of an hour, at a replica that is cut off.
+/// 2. At 10:01, Ann sets a TTL of a minute at another replica, and replaces the field `a`. Her TTL is the later one, so
+///    the document would expire at 10:02.
+/// 3. At 10:05, Bob patches the document at his replica, where it is still alive.
+/// 4. Suppose that his patch began another life. His lineage has the old fields, so they would be in it. But the old
+///    `a` is replaced, and Ann's new `a` would have expired. Readers would get only a part of an object (D5).
 fn outlasting_head(heads: &[Head], span: LifeSpan) -> Option<&Head> {
     let is_after_expiry = |head: &Head| span.has_ended(head.written_us());
 
     let continues_life = |later: &&Head| {
+        // A head whose own span begins after the expiry has created a new document, and an orphan counts as that too.
         let creates_document = later.is_orphan || span.has_ended(later.span.born_us);
         let lasts_longer = !later.span.has_ended(span.expires_us);
         if creates_document || !lasts_longer {

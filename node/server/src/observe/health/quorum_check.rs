@@ -4,11 +4,22 @@
 //! are evaluated once. [`UsableMembers`] knows which members can serve reads and writes. It counts them with the same
 //! [`Quorum`] type as the coordinator does for a real request.
 //!
-//! Do not confuse that type with `Quorums`, which holds a bucket's settings: its N, R and W, and whether it is sloppy
-//! or linearizable.
+//! Three names are similar:
 //!
-//! Requests fail for one of three `Shortage`s. `Readers` means that too few replicas respond and have the data.
-//! `Writers` means that too few respond for a write. `Disks` means that too few can store a write.
+//! - `Quorums` is a bucket's settings: its N, R and W, and whether it is sloppy or linearizable.
+//! - A `QuorumGroup` is all buckets with the same `Quorums`.
+//! - A `Quorum` is the votes that one read or write needs in one partition.
+//!
+//! Requests fail for one of three `Shortage`s. With the replicas A, B and C, and a strict R = W = 2:
+//!
+//! ```text
+//! Readers   too few respond and have the data   A is down, and B waits for a refill
+//! Writers   too few respond for a write         A and B are down (reads fail too, so `Readers` is reported)
+//! Disks     too few can store a write           A is down, and B's disk is full
+//! ```
+//!
+//! A group whose requests fail is reported as a problem if it is in use. The whole cluster is *unavailable* only under
+//! the stricter rule of `QuorumAssessment::is_unavailable`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,8 +50,9 @@ pub(super) struct QuorumGroup {
     pub(super) quorums: Quorums,
     /// Whether these are the default quorums, which a bucket without properties has.
     pub(super) has_defaults: bool,
-    /// Whether clients may need these quorums: a bucket in the group has properties or may have data. In a cluster
-    /// where no bucket has properties, every group counts as used.
+    /// Whether clients may need these quorums. They do if a bucket in the group has properties or may have data. So the
+    /// defaults are unused if, say, all data is in buckets that set N=5. In a cluster where no bucket has properties,
+    /// every group counts as used.
     pub(super) is_used: bool,
     /// The buckets in the group that have properties.
     pub(super) names: Vec<String>,
@@ -51,14 +63,16 @@ impl QuorumGroup {
     pub(super) fn all(observer: &Observer<'_>, view: &View) -> Vec<Self> {
         let buckets = observer.buckets;
 
-        // No client uses the staging bucket of a conversion, and the conversion itself reports what it waits for.
+        // A conversion to another mode keeps a copy of the data in a *staging bucket*. No client uses that, and the
+        // conversion itself reports what it waits for.
         let mut names_by_quorums = buckets.by_quorums(view);
         for names in names_by_quorums.values_mut() {
             names.retain(|name| !Conversion::is_staging_bucket(name));
         }
         names_by_quorums.retain(|_, names| !names.is_empty());
 
-        // The name `Buckets::OTHERS` is no bucket. It stands for all buckets that the catalogue does not list.
+        // The name `Buckets::OTHERS` is no bucket. It stands for all buckets that the catalogue does not list, so the
+        // group with that name is the one with the default quorums.
         let known_data = observer.regions.data();
         let has_properties = |name: &String| buckets.get(name).state.has_properties && name != Buckets::OTHERS;
         let any_bucket_has_properties = names_by_quorums.values().flatten().any(has_properties);
@@ -101,11 +115,12 @@ impl QuorumAssessment {
 /// The members that requests can use.
 pub(super) struct UsableMembers<'a> {
     view: &'a View,
-    /// The members that respond, each with its findings if there are any.
+    /// The members that respond, each with its *findings*, the results of its checks of itself, if this node has them.
     serving: BTreeMap<NodeId, Option<&'a OwnFindings>>,
     /// The serving members that can store nothing.
     unwritable: BTreeSet<NodeId>,
-    /// The members that lack writes. They still count for a quorum, because it gets those writes from other replicas.
+    /// The members that have missed writes and are catching up. Unlike those that wait for a refill, they still count
+    /// for a quorum.
     behind: BTreeSet<NodeId>,
     links: &'a RegionLinks,
 }
@@ -127,7 +142,8 @@ impl<'a> UsableMembers<'a> {
                 continue;
             }
 
-            // A member that is silent only because of a broken link still serves the clients of other regions.
+            // A member that does not respond to this node is left out. The exception is one behind a broken link
+            // between two regions: if other regions reach it, it still serves their clients.
             let found = findings.get(&node);
             let is_silent = is_failing(node) || found.is_some_and(|found| found.is_silent);
             if is_silent && !links.is_reached_only_by_others(view, node) {
@@ -177,6 +193,7 @@ impl<'a> UsableMembers<'a> {
                 }
             }
 
+            // The two may be the same group. A partition in which only one of them fails is not below its quorum.
             if do_defaults_fail && does_used_group_fail {
                 counts.below_quorum += 1;
             } else if groups.iter().all(|group| self.is_fully_replicated(group, partition)) {
@@ -214,11 +231,13 @@ impl<'a> UsableMembers<'a> {
     /// Whether the layout assigns N replicas to a partition, which it cannot do in a cluster that is too small.
     fn has_n_replicas(&self, quorums: Quorums, partition: PartitionId) -> bool {
         let placement = quorums.placement(self.view, partition);
-        // While a bucket's N changes, the partition's phase in the move decides whether reads use the old or the new N.
+        // `read_n` is the bucket's N. While that changes, it is the old N or the new one, depending on how far this
+        // partition has moved.
         let (read_n, _) = placement.n.in_phase(placement.phase);
         placement.read_set().len() >= usize::from(read_n.get())
     }
 
+    /// Whether a replica responds, and the link from the client's site to the replica's region works.
     fn is_reachable_from(&self, site: &str, replica: NodeId) -> bool {
         if !self.serving.contains_key(&replica) {
             return false;
@@ -242,7 +261,7 @@ impl<'a> UsableMembers<'a> {
 
     /// Whether reads or writes of a partition fail from any of these sites.
     fn fails_in_any_site(&self, quorums: Quorums, sites: &BTreeSet<&str>, partition: PartitionId) -> bool {
-        // A shortage of writers is always a shortage of disks too, so it needs no test of its own.
+        // A replica that does not respond cannot store a write either, so `Disks` covers `Writers`.
         let has = |shortage, site| self.has_shortage(shortage, quorums, site, partition);
         sites.iter().any(|site| has(Shortage::Readers, site) || has(Shortage::Disks, site))
     }
@@ -290,6 +309,7 @@ impl<'a> UsableMembers<'a> {
         let fallbacks = self.view.fallbacks(first_token, quorums.n);
         let usable_fallbacks = fallbacks.into_iter().filter(|node| stores(*node)).count();
 
+        // `holders` has the replicas that writes go to, which during a move are both the old and the new ones.
         let replicas = self.view.holders(partition, quorums.n).into_iter();
         let missing = replicas.filter(|replica| !stores(*replica) && quorum.counts(*replica));
         let replaced = Vec::from_iter(missing.take(usable_fallbacks));
@@ -301,6 +321,7 @@ impl<'a> UsableMembers<'a> {
     fn has_data(&self, replica: NodeId, quorums: Quorums, partition: PartitionId) -> bool {
         // `before` and `after` differ only while the bucket's N changes.
         let n = quorums.n.before.max(quorums.n.after).get();
+        // A member whose findings are unknown is assumed to have its data.
         self.serving[&replica].is_none_or(|found| found.is_trusted(partition.0, n))
     }
 

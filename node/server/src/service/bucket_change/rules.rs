@@ -8,9 +8,12 @@
 //! 3. It *examines* the bucket: it lists it, to see whether it is empty.
 //! 4. It calls `finish`, whose edit makes or refuses the change, and lifts the fence.
 //!
-//! A bucket's *first N* is the N with which it got its data. It is either the bucket's own, or the cluster's default.
-//! If `n` goes from 3 to 5, an empty bucket simply gets the first N 5. A bucket with data keeps the first N 3 and
-//! records it in `resized_from`, and the cluster then moves its data in a *resize*.
+//! A bucket's `n` is the N that the operator wants, and its *first N* is the one with which it got its data. The first
+//! N is either the bucket's own, or follows the cluster's default. When `n` goes from 3 to 5:
+//!
+//! - An empty bucket simply gets the first N 5.
+//! - A bucket with data keeps the first N 3, and records it in `resized_from`. The cluster then moves its data in a
+//!   *resize*, whose progress is in the topology.
 //!
 //! An edit reads the latest `entries`, one for each bucket, and appends to `writes`. It is computed again if the voters
 //! decide on another edit first, so it does no I/O. `bucket.state` is the part of an entry that the cluster maintains
@@ -68,8 +71,8 @@ pub(super) enum Precondition {
     Nothing,
     /// The change affects the mode, or whether the values are documents. It is refused if the bucket has a key.
     NoKey,
-    /// The bucket gets this N, or starts or stops following the default N. If any replica has a value, the change is
-    /// still made, but needs a resize.
+    /// The bucket gets this N, or starts or stops following the default N. The change is made whatever the content, but
+    /// needs a resize unless the bucket is empty.
     NothingToMove(ReplicationFactor),
 }
 
@@ -182,7 +185,8 @@ impl Change {
 
     /// Fences the bucket, and returns the id of its fence. If it already has one, concurrent changes share that fence.
     ///
-    /// Returns `None` if the entries are those of the registry, or if the bucket has changed since it was `examined`.
+    /// `id` is used only for a new fence. Returns `None`, and writes nothing, if the entries are those of the registry,
+    /// or if the bucket's mode or N differs from that of `examined`, the properties with which the caller will list it.
     pub(super) fn fence(
         &self,
         examined: &Bucket,
@@ -225,7 +229,8 @@ impl Change {
     ) -> Result<ChangeStep, BucketError> {
         let is_catalogue = entries.are_decided();
         let current = self.current(entries);
-        // This writes the entry without the fence. If the change is made, its later write replaces that entry.
+        // `has_fence_held` says that the examination's fence was still there, so no client has written since the
+        // listing. `lift` writes the entry without it. If the change is made, its later write replaces that entry.
         let has_fence_held = self.lift(examination.fence, entries, writes);
 
         let defaults = self.defaults.with_entries(entries);
@@ -255,8 +260,9 @@ impl Change {
             Precondition::NoKey => self.check_mode_change(&current, &bucket, &examination.content, &defaults)?,
         }
 
-        // The bucket was found empty and has never been resized, so its new N becomes its first N. The same goes for
-        // any linearizable bucket, because registers cannot be resized.
+        // A bucket that was found empty and has never been resized gets its new N as its first N. So does any
+        // linearizable bucket, because registers cannot be resized. `give_first_n` records whether that N follows the
+        // default.
         let starts_afresh = depends_on_content && bucket.state.resized_from.is_none();
         if starts_afresh || bucket.is_linearizable() {
             defaults.give_first_n(&mut bucket);
@@ -266,14 +272,14 @@ impl Change {
         if changes_mode && is_catalogue {
             begin_generation(&current, &mut bucket);
         }
-        // See `last_loss`.
+        // A bucket that becomes linearizable had no registers in earlier losses of data, so those must not block it.
         if bucket.mode != current.mode {
             bucket.state.accepted_loss = if bucket.is_linearizable() { self.last_loss } else { 0 };
         }
         bucket.state.feed_start = self.feed_start(&current, &bucket);
 
-        // `bucket` was derived from `current`, so it still has any fence. That is removed, unless it belongs to a
-        // concurrent change and this change (of the TTL, say) does not depend on the content.
+        // `bucket` was derived from `current`, so it still has any fence. Our own fence is removed. A concurrent
+        // change's fence survives only a change that does not depend on the content, such as one of the TTL.
         if has_fence_held || depends_on_content {
             bucket.state.fence = None;
         }
@@ -334,7 +340,8 @@ impl Change {
         Some(FeedStart { after_us: old_start.after_us.max(oldest_kept_us), ..old_start })
     }
 
-    /// Refuses a change of the mode unless the bucket is empty, and can have its registers on their final replicas.
+    /// Refuses a change of the mode unless the bucket is empty. A bucket that becomes linearizable must also have no
+    /// resize ahead of it.
     fn check_mode_change(
         &self,
         current: &Bucket,
@@ -356,24 +363,27 @@ impl Change {
 
     /// Whether a resize could still change the bucket's replicas after this change.
     fn may_be_resized(&self, current: &Bucket, wanted: &Bucket, defaults: &Defaults) -> bool {
-        // The N of the bucket's replicas is the one in the topology, or `resized_from` until the topology has one. A
-        // bucket with neither was never resized, and simply starts afresh with the wanted N.
+        // The N of the bucket's replicas is the one in the topology (`self.resized`), or `resized_from` until the
+        // topology has one. A bucket with neither was never resized, and simply starts afresh with the wanted N.
         let marked_n = current.state.resized_from.map(Replication::from);
         let Some(n_in_force) = self.resized.or(marked_n) else { return false };
 
-        // An earlier resize is unfinished, or this change would need another one.
+        // `n_in_force` is a pair, such as 3 to 5 during a resize, and equals the wanted 5 only once it is 5 to 5. So
+        // this is true if an earlier resize is unfinished, or if this change would need another one.
         if n_in_force != wanted.n.into() || current.n != wanted.n {
             return true;
         }
 
-        // A bucket that began with the default N follows each resize of the default, unless the topology has an N of
-        // its own for it. So its replicas may still change if the default N has ever been changed.
+        // The bucket has reached its N. But one that began with the default N (`first_default`) takes part in each
+        // resize of the default, unless the topology lists it with an N of its own. `was_resized` says that the default
+        // has ever been changed, so that there may be such a resize.
         let began_with_default = current.state.first_default.is_some();
         let is_named_by_topology = self.resized.is_some();
         defaults.was_resized() && began_with_default && !is_named_by_topology
     }
 
-    /// The N that the registry has to remember for an eventual bucket that was once linearizable.
+    /// Only below cluster version 7: the N that the registry has to remember for an eventual bucket that was once
+    /// linearizable.
     ///
     /// The registry has no generations, so deleted registers stay on the replicas that they had. The bucket may
     /// therefore only be linearizable with the same N again, and any other N is refused.
@@ -430,9 +440,10 @@ fn begin_generation(current: &Bucket, changed: &mut Bucket) {
 
 /// The generation with which a bucket begins its new mode.
 ///
-/// The catalogue can branch if voters are restored from old disks, and two branches must never use one generation for
-/// different modes (G25). So the remainder of a generation divided by three says how the bucket is stored: 0 for plain
-/// values, 1 for documents, and 2 for registers. For example, generation 4 is followed by 6, 7 or 8.
+/// Voters that are restored from old disks can decide a second history of the catalogue, a *branch*. Two branches must
+/// never use one generation for different modes (G25). So the remainder of a generation divided by three says how the
+/// bucket is stored: 0 for plain values, 1 for documents, and 2 for registers. For example, generation 4 is followed by
+/// 6, 7 or 8.
 ///
 /// The higher generation wins when branches meet. Registers rank highest because they would be dropped if their
 /// generation lost, whereas values are kept as late writes.

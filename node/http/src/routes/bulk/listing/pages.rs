@@ -6,8 +6,8 @@
 //! 2. `wait_for_page` waits until the node has the capacity to read another page.
 //! 3. The coordinator lists the keys.
 //! 4. `resize_to_page` corrects the reservation to the page's real size.
-//! 5. In an index query of a linearizable bucket, `with_unsettled_hits_confirmed` reads each key on which the replicas differ, and keeps it
-//!    in the page only if it still matches. Other pages pass unchanged.
+//! 5. In an index query of a linearizable bucket, `with_unsettled_hits_confirmed` reads each key on which the replicas
+//!    differ, and keeps it in the page only if it still matches. Other pages pass unchanged.
 //!
 //! The first page is read before the response begins, and is refused if the node is overloaded. Later pages are not,
 //! and wait longer for memory, because a response that has begun should not fail.
