@@ -18,7 +18,19 @@
 //! A conditional write with `local-quorum` is a special case. By default, all sites send it to the key's one evaluator,
 //! which may be in Asia. It must find the writes of other sites too, so it reads as with `each-quorum`.
 //!
-//! This file decides whether a write stays in its site, and which replicas it reads.
+//! This file decides whether a write stays in its site, and which replicas it reads. `WriteRequest` is what the client
+//! has asked for, and `Write` is the state machine that carries it out. The read before the write is:
+//!
+//! ```text
+//! W               case                                       read
+//! local-quorum    the usual one                              a majority in the client's site
+//! local-quorum    a condition for the key's one evaluator    both majorities
+//! local-quorum    the key has too many siblings (rare)       both majorities
+//! each-quorum     always                                     both majorities
+//! any other       always                                     a majority of all replicas
+//! ```
+//!
+//! *Both majorities* are one in the client's site and one of all replicas: "4 of the 6, of which 2 are in Europe".
 
 use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
@@ -59,6 +71,7 @@ impl WriteRequest {
         if self.w != ConsistencyLevel::LocalQuorum {
             return false;
         }
+        // With `Conditions::Regional`, each region has its own evaluator.
         if self.change.condition.is_none() || self.locality.conditions == Conditions::Regional {
             return true;
         }
@@ -67,8 +80,9 @@ impl WriteRequest {
             return false;
         }
 
-        // The key has one evaluator for all sites, so a conditional write may have to leave its site. A renewal also
-        // has a condition, but it stays, because concurrent TTLs never conflict.
+        // The key has one evaluator for all sites, so a conditional write may have to leave its site. The exception is
+        // a renewal, which only sets a new TTL. It has a condition too, but it stays, because concurrent TTLs never
+        // conflict.
         self.change.renews()
     }
 }
@@ -82,9 +96,10 @@ impl Write {
     pub(super) fn reads_to_make_room(&self) -> bool {
         // `SiteMajority`: W is a majority in the client's site, but not of all replicas.
         let is_local_write = self.kind.quorum_size == QuorumSize::SiteMajority;
-        // For a write that neither edits a document nor has a condition, the store asks only when the key is full.
+        // A write normally goes to this node's store, which may refuse it and ask for a read of the replicas first. If
+        // the write neither edits a document nor has a condition, the only reason for that is a full key.
         let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();
-        // The store may ask for a read only once. `is_final` records that it has done so.
+        // `is_final` is set once the store has asked for that read. It tells the store that it may not ask again.
         let has_store_asked = self.instructions.findings.is_final;
         is_local_write && is_plain_value && has_store_asked
     }

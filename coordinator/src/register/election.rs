@@ -8,6 +8,9 @@
 //! 3. With a majority, it leads. If replicas *outvote* it, because they have promised that round or a higher one to
 //!    another node, it starts again with a still higher round.
 //!
+//! For example, n1 knows of round 4, and asks for 5. n2 is down, and n3 refuses because it has promised 7. n1 then asks
+//! for 8. n3 promises that, so n1 leads round 8 with two promises out of three.
+//!
 //! While the partition moves, the election needs a majority of the old replicas and a majority of the new ones. The
 //! promises hold only for these replicas, so the leader needs new promises when the next step of the move begins.
 //!
@@ -88,8 +91,13 @@ pub type ElectionActions = SmallVec<ElectionAction, 7>;
 #[derive(Debug)]
 pub struct Election {
     group: LeaderGroup,
-    /// The replicas, and the count of their promises (`plan.quorum`). `plan.this` is this node, `plan.leaders()` is the
-    /// order of preference, and `plan.scope.view` is the view of the cluster when the election began.
+    /// The replicas and their votes.
+    ///
+    /// - `plan.this` is this node, and `plan.scope.view` is its view of the cluster when the election began.
+    /// - The *write set* is the replicas that vote, old and new ones alike. `takes_writes` tests for one of them.
+    /// - `plan.leaders()` is the order of preference as leader.
+    /// - `plan.quorum` counts the promises of the current round. `ask` marks a replica as awaited, until `ack` records
+    ///   its promise or `fail` its refusal. The `decision` is `Impossible` once too few replicas are left.
     plan: Plan,
     /// The round for which promises are being collected.
     round: Round,
@@ -118,8 +126,10 @@ impl Election {
         working_time + travel_time
     }
 
-    /// How long this node holds back its own election after another node has asked it for a promise. The other node
-    /// needs that time to finish a request (L6).
+    /// How long this node holds back its own election after a rival has asked it for a promise.
+    ///
+    /// The rival needs that time to finish a request. An election is quicker than a request, so without the wait, two
+    /// distant replicas could depose each other for ever (L6).
     pub fn restraint(&self) -> Now {
         // Each replica waits a round trip longer than the one before it, so that they do not all start at once.
         let replicas_ahead = self.plan.leaders().iter().take_while(|node| **node != self.plan.this).count();
@@ -137,9 +147,10 @@ impl Election {
 
     /// Begins an election in which all replicas must promise, except lost members.
     ///
-    /// A node that was refilled needs such an election before its votes count again. Its disk may have lost a promise.
-    /// But at least one other replica has made the same promise, so a round that all replicas promise is higher than
-    /// the lost one.
+    /// This is rare. A node that was refilled needs such an election before its votes count again, because its disk may
+    /// have lost a promise. Say n1 has forgotten that it promised round 7 to n2. n2 promised that round to itself
+    /// first, and a mere majority of n1 and n3 would not ask n2. If all replicas must promise, the new round is above
+    /// 7.
     pub fn after_refill(group: LeaderGroup, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
         Self::start_at_level(ConsistencyLevel::All, group, above, view)
     }
@@ -192,6 +203,7 @@ impl Election {
         self.rounds_tried += 1;
 
         self.reset_votes();
+        // Too many replicas are known to be down.
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.fail(actions);
         }
@@ -237,6 +249,7 @@ impl Election {
                 self.has_moved = error == StoreError::Moved;
                 self.fail(&mut actions);
             }
+            // A late reply to an earlier round of this election.
             ElectionEvent::Reply { round, .. } if round != self.round => {}
             ElectionEvent::Reply { from, result, .. } => {
                 self.note_reply(from, result);
@@ -279,6 +292,7 @@ impl Election {
         match self.plan.quorum.decision() {
             Decision::Undecided => {}
             Decision::Satisfied => {
+                // The other replicas are asked only after this node's own promise, so that is not awaited any more.
                 assert!(!self.plan.quorum.is_asked(self.plan.this), "invariant: a leader has promised its own round");
                 actions.push(ElectionAction::Finish(Ok(self.round)));
             }
@@ -287,11 +301,13 @@ impl Election {
         }
     }
 
-    /// Whether a replica has refused the current round, but would promise a higher one.
+    /// Whether a replica has refused the current round, but would promise a higher one. A round begins above
+    /// `outvoted_by`, so only a refusal of this round can make the two equal, or `outvoted_by` higher.
     fn is_outvoted(&self) -> bool {
         self.outvoted_by >= self.round
     }
 
+    /// Handles a silence of `LATE_AFTER`: gives up, tries a higher round, or keeps waiting.
     fn on_late(&mut self, view: &Arc<View>, actions: &mut ElectionActions) {
         if self.has_disk_stalled(view) {
             return self.fail(actions);
@@ -299,7 +315,8 @@ impl Election {
 
         self.rounds_max = self.rounds_max_when_slow(view);
 
-        // The missing promises are unlikely to come, but a higher round can win the replica that has outvoted this one.
+        // The election is stuck if every replica that has yet to reply seems down or stalled. Their promises are
+        // unlikely to come, but a higher round can win the replica that has outvoted this one.
         let is_stuck = awaits_only_suspects(&self.plan, &self.plan.quorum, view);
         if is_stuck && self.is_outvoted() {
             self.try_next_round(actions);
@@ -326,8 +343,8 @@ impl Election {
             return false;
         }
 
-        // A node that had stepped down before the election carries on, because the other replicas were asked to lead
-        // first.
+        // A node that had stepped down before the election carries on. A request comes to such a node only after the
+        // other replicas were asked to lead.
         let had_stepped_down = self.plan.steps_down(&self.plan.scope.view);
         !had_stepped_down && self.plan.steps_down(view)
     }

@@ -1,7 +1,8 @@
 //! Carries out a request on a register when this node acts as the leader.
 //!
 //! The methods belong to `Register`, the state machine of one request. They do no I/O: they push actions, whose results
-//! come back as events. A *round* is a leader's term, a Paxos ballot.
+//! come back as events. `enter` changes the phase, after which the results of earlier actions are ignored. A *round* is
+//! a leader's term, a Paxos ballot.
 //!
 //! The leader first *proposes* the request to its own store, which evaluates it against the local copy. The store may
 //! demand two preparations, and the request is proposed again after each. So a new leader's first write goes like this:
@@ -15,10 +16,8 @@
 //! Further requests on the key need only step 3. This file makes the proposals, and dispatches the events of all
 //! phases.
 //!
-//! A leader is *overtaken* if a replica refuses it, because that replica has promised a higher round or has a newer
-//! topology. The leader need not give up at once. Suppose that n1 leads round 4, and n2 refuses because it has promised
-//! round 5. If n3 accepts, n1 still has a majority. But if n3 seems down or stalled, n1 stops waiting and starts again,
-//! because in round 6 it can have the vote of n2.
+//! The request comes either from a client, or from a peer that has *forwarded* it to this node. Only a client's request
+//! can be forwarded to another leader if this node cannot lead.
 
 use std::sync::Arc;
 
@@ -42,8 +41,9 @@ use crate::quorum::Quorum;
 pub(super) enum LeaderPhase {
     /// This node's store evaluates the request.
     Proposing {
-        /// Whether this node's commit of the version has succeeded. It is set only if the commit ends before the
-        /// store's result arrives, and then serves as this node's vote.
+        /// The store reports twice on a proposal, in either order: its result (`Proposed`), and whether the new version
+        /// has reached the disk (`Durable`). If `Durable` comes first, it is kept here, and later counts as this node's
+        /// vote.
         durable: Option<bool>,
     },
     /// A majority is asked to promise a new round.
@@ -88,8 +88,8 @@ impl Register {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
-            // Set if another attempt may have carried out the request: a version counter that the key had reached
-            // before. The store uses it to recognise that attempt's write.
+            // Set if another attempt may have carried out the request already. It is a version counter that the key had
+            // reached before that attempt, so the store looks for the attempt's write among later versions.
             attempted_after: self.attempted_after,
         });
         let begin_until = self.begin_until();
@@ -106,8 +106,12 @@ impl Register {
     ) {
         use RegisterEvent::{Durable, Elected, Reply, Wake};
 
-        // The leader is stuck if it is overtaken, and every replica that has yet to vote seems down or stalled.
-        // `elect_or_pause` then starts again, with an election or with a pause and a new plan.
+        // In rare cases the leader is *overtaken*: a replica has refused it, because of a higher round or a newer
+        // topology. Suppose that n1 leads round 4, and n2 refuses because it has promised round 5. If n3 accepts, n1
+        // still has a majority, so it keeps waiting.
+        //
+        // But if every replica that has yet to vote (n3) seems down or stalled, n1 is *stuck*. `elect_or_pause` then
+        // starts again, because in round 6 n1 can have the vote of n2.
         let is_stuck = self.votes_if_overtaken(now).is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
         let RegisterPhase::Leading(leading) = &mut self.phase else { return };
 
@@ -126,7 +130,8 @@ impl Register {
             (LeaderPhase::Consulting(_), Wake) => self.on_late_consultation(now, actions),
             (LeaderPhase::Consulting(_), Reply { from, result }) => self.on_consult_reply(from, result, now, actions),
 
-            // The replicas with room are late, so those with full disks may be asked to use their reserved space.
+            // Rare: some replicas have refused the version because their disks are full (`full_replicas`), and the
+            // others are late. The full ones may now be asked to use their reserved space.
             (LeaderPhase::Accepting { may_use_reserve: true, .. }, Wake) if !self.full_replicas.is_empty() => {
                 self.on_late_votes(now, actions);
             }
@@ -135,6 +140,7 @@ impl Register {
                 self.on_accept_reply(from, &result, now, actions)
             }
 
+            // Other events mean nothing in their phase.
             _ => {}
         }
 
@@ -163,10 +169,13 @@ impl Register {
             return None;
         }
 
-        // Starting again is normally useless after `begin_until`, when the sender of a forwarded write turns elsewhere.
-        // But if a *failover delay* applies, the sender may have allowed only that very short time, in order to leave a
-        // hung node early. It then keeps waiting and asks again, so a new round is useful for up to `forward_timeout`,
-        // the ordinary time limit, longer.
+        // A write that a peer has forwarded may be proposed only until `begin_until`, so starting again is normally
+        // useless after that. Other requests have no such limit.
+        //
+        // The exception is a cluster with a *failover delay*, a very short time after which senders leave a silent
+        // node. The sender may then have allowed only that time, say 20 ms. It keeps waiting after that and asks again,
+        // and its next attempt profits from a new round. So the limit is extended by `forward_timeout`, the ordinary
+        // time that a sender waits for one leader.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
         let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
         if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
@@ -184,26 +193,31 @@ impl Register {
 
     /// Handles a proposal that this node's own store has refused.
     fn on_refused(&mut self, error: StoreError, now: Now, actions: &mut RegisterActions) {
-        // Leave `Proposing`, in which a failure would be reported with an unknown outcome. Nothing was written.
+        // Nothing was written, so leave `Proposing`, in which a failure would be reported with an unknown outcome.
+        // `Pausing` is only a neutral phase here: no timer is set, and each arm below chooses what comes next.
         self.enter(RegisterPhase::Pausing);
 
         match error {
-            // This node needs a round above `by`, the highest that its store has promised. The election is told that
-            // round, and `tried_in`, the highest in which this request has failed here.
+            // This node does not lead, and needs a round above `by`, the highest that its store has promised. The
+            // driver skips the election if this node has meanwhile won a round that is at least `outvoted_by` and above
+            // `tried_in`. Raising both rules out `by` itself. `elect_or_pause` pauses instead of electing if the
+            // partition has moved, or to give a rival time to finish.
             StoreError::NotLeader(by) | StoreError::Outvoted(by) => {
                 self.outvoted_by = self.outvoted_by.max(by);
                 self.tried_in = self.tried_in.max(by);
                 self.elect_or_pause(now, actions);
             }
-            // This is the first request on the key in this round. `digest` is that of this node's own copy.
+            // This is the first request on the key in this round (step 2). `digest` is the checksum of this node's own
+            // copy, for comparison with those of the other replicas.
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
-            // The partition has other replicas. Plan the request again after a short pause.
+            // The remaining cases are rare. Here, the partition has other replicas, so the request is planned again
+            // after the shortest pause.
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
             // The key may have discarded the receipt of an earlier attempt, so it is unknown whether the write was
-            // applied. Older releases cannot decode this failure. So it is reported only if the request has something
-            // that they never send: a start time, or (`needs_version_8`) a retry flag, a series, a fingerprint or a step of a
-            // transaction.
+            // applied. Older releases cannot decode this failure, so it is reported only if the request shows that its
+            // sender is newer. It does so by a start time, or by one of the features of `needs_version_8`, such as a
+            // retry flag. Otherwise the last two arms apply.
             StoreError::OutcomeForgotten if self.request.operation.needs_version_8() || self.has_start_time() => {
                 self.answer_forgotten(actions);
             }

@@ -24,11 +24,13 @@
 //! read -> "b"                           |---|
 //! ```
 //!
-//! The only step that can see "a" begins at 2, so `write "a"` is *finished* from 2 on. The search can then put it and
-//! its read directly before `write "b"`, and need try no other position.
+//! `write "a"` is open from 1 to 8, so it could take effect in many places. But the only step that can see "a" begins
+//! at 2, so the write is *finished* from 2 on: no step that begins later needs it. The search can then put it and its
+//! read directly before `write "b"`, which hides "a" from all other steps, and need try no other position.
 //!
 //! If a compare-and-set had replaced "a" by "c", it would be the write's *follower*, and would have to move with it.
-//! The write would then be finished only once the follower and the reads of "c" had begun too.
+//! The write would then be finished only once the follower and the reads of "c" had begun too. A write, its follower,
+//! that step's follower and so on form a *chain*.
 
 use std::collections::HashMap;
 
@@ -39,9 +41,12 @@ use crate::step::{Effect, Guard, Moment, State, Step};
 pub(crate) struct Visibility {
     /// The moment from which a write is *finished*, which means that no step that begins later can depend on it.
     ///
-    /// It is the last begin among the write's chain of followers, and the steps that can see a value of that chain. It
-    /// is `Moment::MAX` (never) if some other step with a guard can replace such a value, and for every step that is
-    /// not a certain write without a guard.
+    /// It is the last begin among the steps of the write's chain, and those that can see a value of that chain.
+    ///
+    /// It is `Moment::MAX` (never) in two cases:
+    ///
+    /// - The step is not a certain write without a guard.
+    /// - A step with a guard that is not in the chain can replace one of the chain's values.
     pub(crate) finished_from: Vec<Moment>,
 
     /// The index of the step's *follower*: the step with an effect that must come next in every order. If only this
@@ -77,6 +82,7 @@ impl Visibility {
         let mut finished_from = 0;
         let mut current = write;
 
+        // `written_state` is the state after a step, if the step alone determines it. Otherwise it is `None`.
         while let Some(state) = steps[current].written_state() {
             finished_from = self.seen_until[current].max(finished_from);
 
@@ -97,6 +103,9 @@ impl Visibility {
 }
 
 /// The steps with a guard, indexed by the states that they can see.
+///
+/// A *reader* has no effect, and a *replacer* has one, like a compare-and-set. An *exact* step has the guard `Is`,
+/// which accepts only one state.
 #[derive(Default)]
 struct Observers {
     /// For each state, the steps without an effect that accept only this state.
@@ -141,6 +150,7 @@ impl Observers {
 
         for (index, step) in part.steps.iter().enumerate() {
             match (step.guard, step.effect) {
+                // These accept every state or none, so the value makes no difference to them.
                 (Guard::Anything | Guard::Impossible, _) => {}
                 (Guard::Is(state), Effect::Keep) => observers.exact_readers.entry(state).or_default().add(step),
                 (Guard::Is(state), _) => {
@@ -164,6 +174,9 @@ impl Observers {
     ///
     /// So the key can have the value only between the step's begin and this moment, and only steps that are open in
     /// that time can see it.
+    ///
+    /// For example, if `write "a"` is open from 1 to 2, and `write "b"` from 3 to 6, then "a" is gone by 6. A read that
+    /// begins at 7 cannot see it.
     fn overwritten_at(&self, step: &Step) -> Moment {
         let first_later = self.overwrites.partition_point(|overwrite| overwrite.begin < step.end);
         self.overwrites.get(first_later).map_or(Moment::MAX, |overwrite| overwrite.earliest_end)

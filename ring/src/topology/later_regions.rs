@@ -3,10 +3,18 @@
 //! The new replica of a partition, the *receiver*, normally copies from all other replicas, its *sources*, because any
 //! of them may have the last copy of a write. A *handover* is one receiver with its sources, an `IncomingReplica`.
 //!
-//! Suppose that a partition's replicas are `[e1, e2, e3, u1, u2, u3]`, three in `eu` and then three in `us`. A bucket
-//! uses the first N of them. e1 is lost, e4 replaces it, and `us` is cut off. For e4, `us` is a *later* region, because
-//! its slots come after those of `eu`. Buckets with an N of up to 3 have no replicas there, and should not have to wait
-//! for it. So the move passes through its [phases](super::Phase) like this:
+//! Suppose that a partition has three replicas in `eu` and then three in `us`. A bucket uses the first N of them. e1 is
+//! lost, e4 replaces it, and `us` is cut off:
+//!
+//! ```text
+//! old replicas    e1 e2 e3   u1 u2 u3
+//! new replicas    e4 e2 e3   u1 u2 u3
+//! small buckets   |------|               N up to 3
+//! large buckets   |-----------------|    N above 3
+//! ```
+//!
+//! For e4, `us` is a *later* region, because its slots come after those of `eu`. The small buckets have no replicas
+//! there, and should not have to wait for it. So the move passes through its [phases](super::Phase) like this:
 //!
 //! 1. `Filling`: e4 copies only from e2 and e3. That is all that the small buckets need. For the large buckets, its
 //!    responses to reads do not count until it has been refilled from `us`.
@@ -14,8 +22,12 @@
 //! 3. `New`: once `eu` has installed the topology of step 2, the small buckets *go ahead*, and use only the new
 //!    replicas.
 //!
-//! The large buckets stay `Filled` until `us` has installed that topology too. Until then, `us` and e1, which may still
-//! be running, can answer a read as the old replicas. That read would miss a write that only the new ones have.
+//! The large buckets stay `Filled` until `us` has installed that topology too. Otherwise:
+//!
+//! 1. A write reaches a quorum of the new replicas, with e4's help, but no quorum of the old ones.
+//! 2. A node in `us` that has not heard of the move reads from a quorum of the old replicas. That can include e1, which
+//!    is only declared lost and may still be running.
+//! 3. The read can miss the write.
 //!
 //! This file finds the later sources (u1 to u3), and the greatest N that does without them (3).
 
@@ -51,6 +63,7 @@ impl Topology {
         let in_later_regions = &old_replicas[region_end..];
 
         let nodes: NodeList = handover.sources.iter().copied().filter(|node| in_later_regions.contains(node)).collect();
+        // With no later source, there is nothing to skip. With only later ones, the receiver would have no source left.
         let is_every_source_later = nodes.len() == handover.sources.len();
         if nodes.is_empty() || is_every_source_later {
             return None;
@@ -60,7 +73,8 @@ impl Topology {
         Some(LaterSources { nodes, n_without })
     }
 
-    /// The handovers of a partition, without their sources in later regions.
+    /// The handovers of a partition, without their sources in later regions. These are all that steps 1 and 2 of the
+    /// move wait for.
     pub(super) fn essential_handovers(&self, partition: PartitionId) -> Vec<IncomingReplica> {
         let mut handovers = self.handovers(partition);
         for handover in &mut handovers {
@@ -71,8 +85,8 @@ impl Topology {
         handovers
     }
 
-    /// The greatest N of the buckets that need none of the partition's later sources. `None` if all later sources are
-    /// up, so that no bucket has to go ahead.
+    /// The greatest N of the buckets that may use only the new replicas while the others still wait for a later region.
+    /// `None` if all later sources are up, because all buckets can then end the move together.
     pub(super) fn n_that_can_go_ahead(
         &self,
         partition: PartitionId,

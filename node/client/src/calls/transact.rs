@@ -1,8 +1,10 @@
 //! Read-modify-write on several keys: [`Client::transact`].
 //!
 //! It reads the keys, calls the caller's function, and sends the calls that this returns as one transaction. Each key
-//! that was read gets the condition that it is unchanged. If a condition fails, it starts over, but only if the
-//! transaction can no longer be applied (K2).
+//! that was read gets the condition that it is unchanged. If a condition fails, it *starts over* with a new read.
+//!
+//! The client may also send one transaction several times, if a response is slow or lost. A *copy* is one such request.
+//! `transact` starts over only if no copy of the rejected transaction can still be applied (K2).
 //!
 //! A *line* is one call of a transaction, as JSON. Say `transact` reads a, with the ETag 7, and b, which has no value.
 //! If the function returns a put of a, the lines are:
@@ -59,21 +61,23 @@ impl Client {
                 return Ok(Vec::new());
             }
 
+            // Only a rejection (409 or 412) can be a reason to start over.
             let error = match self.commit_if_unchanged(calls, keys, &seen).await {
                 Ok(results) => return Ok(results),
                 Err(error) if error.has_status(409) || error.has_status(412) => error,
                 Err(error) => return Err(error),
             };
 
-            // Starting over could apply the change twice if an earlier attempt is still on its way (`maybe_applied`):
+            // In rare cases a copy of the rejected transaction is still on its way (`maybe_applied`). Starting over
+            // could then apply the change twice. Say b had no value when it was read:
             //
-            // 1. An attempt gets no response, because a node holds it up.
-            // 2. Another client creates b, so the retry is rejected.
+            // 1. The first copy gets no response, because a node holds it up.
+            // 2. Another client creates b, so the second copy is rejected.
             // 3. `transact` starts over, and commits.
-            // 4. b is deleted. The first attempt now finds b without a value, as it requires, and may commit too.
+            // 4. b is deleted. The first copy now finds b without a value, as it requires, and may commit too.
             //
-            // That cannot happen if the changed key had an ETag when it was read, because a replaced ETag never
-            // returns.
+            // That cannot happen if the changed key had an ETag when it was read (`has_lost_etag`). A replaced ETag
+            // never returns, so every copy will be rejected. In all other cases, the caller gets the error.
             let changed = index_of_changed_key(&error, keys);
             let has_lost_etag = changed.is_some_and(|index| seen[index].version.etag.is_some());
             if error.maybe_applied() && !has_lost_etag {
@@ -108,10 +112,10 @@ impl Client {
         let call_count = calls.len();
         let lines = with_conditions(calls, keys, seen)?;
 
-        // The client sends a slow request twice. If one attempt is rejected, it normally waits only briefly for the
-        // other, and then reports `maybe_applied`. `transact` can start over in spite of that only if the changed key
-        // had an ETag. So if any key has none, `needing_certainty` makes the client wait a whole timeout for the other
-        // attempt.
+        // The client sends a second copy of a slow request. If one copy is rejected, it normally waits only briefly for
+        // the other, and then reports `maybe_applied`. If the changed key had no ETag, `transact` would have to give up
+        // on that error. So if any key has none, `needing_certainty` makes the client wait a whole timeout for the
+        // other copy's outcome.
         let lacks_etag = seen.iter().any(|entry| entry.version.etag.is_none());
         let client = if lacks_etag { &self.needing_certainty() } else { self };
         let mut results = client.run_transaction(None, &lines).await?;

@@ -14,7 +14,16 @@
 //! but takes none of steps 2 to 4.
 //!
 //! These are methods of `Member`, the membership task's state. Its field `chain` is this node's part in the decisions
-//! on the topology, and has both the topology on disk (`durable()`) and the one in force.
+//! on the topology, and `task` has the node's other services, such as the store. `publish` passes the present state to
+//! the rest of the node.
+//!
+//! Up to three topologies are in play. With epoch 9 just decided, a node might have:
+//!
+//! ```text
+//! chain.durable()                epoch 9    on disk (after step 1)
+//! chain.in_force                 epoch 8    used for new requests (after step 3)
+//! chain.installation.installed   epoch 7    no operation from before it is still running (after step 4)
+//! ```
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +57,7 @@ pub(super) struct Installation {
 }
 
 impl Member {
-    /// Begins to install the latest durable topology, unless an installation is under way. Must be called often.
+    /// Begins to install the latest durable topology, unless step 2 is under way already. Must be called often.
     pub(super) fn install_topology(&mut self) {
         let now = self.now();
         let newer = self.newer_durable_topology();
@@ -104,7 +113,8 @@ impl Member {
         true
     }
 
-    /// Switches to a topology without installing it. A node that does not serve yet only needs it to know the members.
+    /// Sets `in_force` without taking steps 2 to 4. A node that does not serve yet only needs the topology to know the
+    /// members.
     fn follow_without_serving(&mut self, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.chain.in_force, topology);
         self.announce_topology();
@@ -116,9 +126,10 @@ impl Member {
     fn prepare(&self, topology: Arc<Topology>) {
         let transfers = self.task.transfers.clone();
         let events = self.task.events.clone();
-        // Which rows are leftovers depends on their bucket's N: a node in the fourth replica slot keeps the rows of
-        // buckets with N = 5, but not of those with N = 3. The topology has the N only of buckets that were resized, so
-        // `n_min` is the smallest N of all others.
+        // Which rows are leftovers depends on their bucket's N. A node that moves up from the fourth replica slot to
+        // the third has valid rows of buckets with N = 5, but any rows of those with N = 3 are leftovers. The topology
+        // has the N only of buckets whose N was changed. `n_min` is the smallest N of all others, which tells whether
+        // any of them can have leftovers.
         let n_min = self.task.buckets.never_resized().pop_first().unwrap_or(topology.n());
 
         rondo_host::spawn(async move {
@@ -131,6 +142,7 @@ impl Member {
     /// Ends step 2 by recording it on disk, and goes on to step 3.
     fn on_prepared(&mut self, topology: Arc<Topology>) {
         let epoch = topology.epoch();
+        // The first closure runs on the file thread, and the second afterwards on this task.
         self.write(
             move |files| files.save_installed(epoch),
             move |member, written| {
@@ -151,9 +163,11 @@ impl Member {
         self.task.buckets.follow_topology(&topology, &self.task.store);
         self.task.store.follow_cluster_version(topology.cluster_version());
         let before = std::mem::replace(&mut self.chain.in_force, topology);
+        // After a recovery, this lets the node propose topologies again without a pause.
         self.chain.note_replaced(&before);
         self.announce_topology();
 
+        // `note_changes` and `note_first_topology` only write to the log and the event history.
         let is_first = !self.serving;
         self.note_changes(&before);
         if is_first {
@@ -168,6 +182,7 @@ impl Member {
             self.gossip.begin(start.instance.0, start.counter);
         }
 
+        // From here on, coordinators get a view with the new topology.
         self.refresh_view();
         self.publish();
         self.forget_departed(&before);
@@ -224,6 +239,8 @@ impl Member {
         // The store's bookkeeping for reaping needs this node's replica slot in each partition.
         self.task.store.stability().follow_places(topology.places_of(this));
 
+        // A partition's *fence* tells the store which epochs it may still accept. `earlier` stands for the operations
+        // that it has accepted so far.
         let partitions = (0..topology.current().partitions().get()).map(PartitionId);
         let fences = partitions.map(|partition| (partition, Fence::of(topology, partition, this)));
         let earlier = self.task.store.partitions().raise_fences(topology.epoch(), fences);

@@ -4,6 +4,15 @@
 //! One of these intents, the *primary*, records whether the transaction commits. Any request can *resolve* an intent
 //! that is in its way: it reads the primary, and then applies or discards the change.
 //!
+//! A transaction that writes the keys `a` and `b` goes roughly like this:
+//!
+//! ```text
+//! prepare   write intents to a (the primary) and b
+//! commit    record the decision in a
+//! apply     turn b's intent into its value; the client then gets its response
+//! release   remove the intent from a
+//! ```
+//!
 //! The state machine works in steps. Each step is a list of *calls*, which are requests on single registers, and the
 //! machine gets all their replies at once. `Driver::call` makes a call, and `call_resolving` also resolves the intents
 //! of other transactions that block it.
@@ -13,8 +22,8 @@
 //! 1. `queue_transaction`: it waits for its *turn*, behind this node's other transactions on the same keys
 //!    (`transaction/queues.rs`).
 //! 2. `transaction`: it reserves memory for the rows that it touches (`transaction/sizes.rs`).
-//! 3. `coordinate`: it runs its steps in a task of its own. The client gets its response once the outcome is certain,
-//!    and the task goes on to remove the intents.
+//! 3. `coordinate`: it runs its steps in a task of its own, which goes on after the response until its intents are
+//!    removed.
 
 mod queues;
 mod resolving;
@@ -144,8 +153,9 @@ impl Driver {
         cluster_version: ClusterVersion,
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
-        // The request's receipts are dated no earlier than this, so a retry can tell whether a row may have forgotten
-        // them. The fastest clock of any member is used, so that the receipts of earlier writes are older.
+        // `asked_us` is when the request began. A key keeps *receipts* of its recent writes, to recognise retries, and
+        // this request's receipts are dated no earlier. So a retry can tell whether the key may have discarded them.
+        // The fastest clock of any member is used, so that the receipts of earlier writes are older.
         request.attempt.asked_us = self.local.store().clock().fastest_us();
 
         let keys = request.locked_keys(cluster_version);
@@ -186,9 +196,9 @@ impl Driver {
 
     /// Runs a transaction to its end, but lets it keep its turn only for a limited time.
     async fn coordinate_in_turn(self: Arc<Self>, admitted: AdmittedTransaction, turns: QueuePositions) {
-        // A transaction that is stuck on one key must not hold up those that only share another key with it. So it
-        // loses its turn after `patience`, the time after which others may abort an undecided transaction. Large rows
-        // get extra time.
+        // A transaction that is stuck on one key must not hold up those that only share another key with it. So after
+        // `patience`, the time after which others may abort an undecided transaction, it leaves this node's queues and
+        // runs on without its turn. That is safe, because the intents are the real locks. Large rows get extra time.
         let patience = self.patience() + admitted.sizes.time_to_write();
 
         let turns = Mutex::new(turns);
@@ -208,7 +218,8 @@ impl Driver {
     async fn coordinate(self: &Arc<Self>, admitted: AdmittedTransaction, turns: &Mutex<QueuePositions>) {
         let AdmittedTransaction { request, cluster_version, trace, mut sizes, memory, client } = admitted;
         let only_reads = request.lines.iter().all(Line::reads);
-        // `errand` holds what all calls of this transaction share, above all their deadline.
+        // `errand` holds what all calls of this transaction share, above all their deadline. A *line* is one operation
+        // of the client's request.
         let mut errand =
             CallContext { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client };
 
@@ -219,6 +230,8 @@ impl Driver {
         let terms = self.transaction_options(cluster_version, &sizes);
         let (mut transaction, mut step) = Transaction::start(request, terms, rondo_host::random(), self.moment());
         loop {
+            // A step can have the client's response, calls to make after a `pause`, or both. One without calls is the
+            // last.
             if let Some(answer) = step.answer.take() {
                 self.transactions.count(|status| status.restarts += u64::from(transaction.restarts()));
 
@@ -235,6 +248,7 @@ impl Driver {
             if only_reads && !sizes.are_known() {
                 let bytes = sizes.bytes_to_read(memory.budget());
                 if !self.resize_in_time(&memory, bytes, errand.deadline).await {
+                    // Sizes are unknown only until each key has been read once, which is before any response.
                     let client = client.expect("invariant: the first round precedes the answer");
                     drop(client.send(Err(over_budget())));
                     return;
@@ -253,8 +267,9 @@ impl Driver {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
 
-            // `key_still_locked` returns the primary's key in the step that applies the other intents, after the commit. Those
-            // keys are being unlocked, so the next transactions in their queues may start.
+            // After the commit, one step applies all intents but the primary. Only in that step does `key_still_locked`
+            // return a key, the primary's. The other keys are being unlocked, so the next transactions in their queues
+            // may start.
             //
             // The turn on the primary's key is kept until that intent is removed too. Otherwise this node's
             // transactions could lock a busy key without any pause, and other requests would starve.
@@ -274,7 +289,7 @@ impl Driver {
 
             let moment = self.moment();
             // Once the client has disconnected, no commit may be sent, because it could replace what that client writes
-            // next.
+            // next. `abandon` ensures that by moving the machine's deadline to the present. The loop goes on.
             let has_disconnected = client.as_ref().is_some_and(oneshot::Sender::is_closed);
             if has_disconnected {
                 transaction.abandon(moment.now);
@@ -294,8 +309,11 @@ impl Driver {
         }
     }
 
-    /// The conditions under which a transaction runs on this node: how many keys it may read at once to check them, how
-    /// often it may reread its unlocked keys to validate them, and whether the wall clock can be trusted for TTLs.
+    /// The settings for the state machine.
+    ///
+    /// It reads up to `checks_at_once` keys at a time to check their conditions. Keys that it does not write stay
+    /// unlocked at first, and are read again up to `validations_max` times, until two reads agree. `knows_time` says
+    /// whether this node's wall clock can be trusted for TTLs.
     fn transaction_options(&self, cluster_version: ClusterVersion, sizes: &TransactionSizes) -> TransactionOptions {
         TransactionOptions {
             cluster_version,
@@ -394,6 +412,8 @@ impl Driver {
         if let Some(intent) = read.object.intent()
             && transaction.has_laid(intent)
         {
+            // `Aborting`: if the transaction is still undecided, abort it at once. If it has committed, the intent is
+            // applied.
             self.resolve(&key, &intent.lock, AbortPolicy::Aborting, errand).await;
         }
     }

@@ -8,16 +8,15 @@
 //! so a reader that resumes after 500 does not get it again. A stamp that is too late only repeats a change, but one
 //! that is too early would hide it. So the source errs towards later stamps.
 //!
-//! [`ChangeFeed::origins`] runs on the source, and [`BucketState::moved_change`] on the receiver. A bucket's *rule* is
-//! its properties, and the *ledger* is the feed's bookkeeping on this disk.
+//! [`ChangeFeed::origins`] runs on the source. The receiver calls `Origin::inherited_stamp` and then
+//! [`BucketState::moved_change`].
 //!
 //! Entries are sorted by stamp, not by key, so the source looks in two places. A background job, `upkeep`, *tidies* the
 //! entries in order, and stores each key's latest stamp in a row that can be looked up. The entries that it has not
 //! reached yet have to be scanned.
 //!
-//! A key can also have changed without an entry of a write: if entries were lost, or if its row was copied here without
-//! an origin. Such a copy leaves a *mark*, a row with its partition and a stamp. The key may have changed at any time
-//! up to the loss or the mark, so the source reports a stamp just after that.
+//! In rare cases a key has changed without an entry: entries were lost, or its row was copied here without an origin.
+//! If that last happened at stamp 300, the source reports at least 300 for the key, even if its last entry says 100.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -46,8 +45,8 @@ const SCAN_ROWS: usize = 1_024;
 pub struct Origin {
     /// The key has not changed on the source after this stamp.
     stamp: u64,
-    /// An expiry is a change too, and a background job adds its entry shortly afterwards. The source has done that for
-    /// the expiries before this time, in µs since 1970, so `stamp` accounts for them.
+    /// The source's feed has entries for all expiries before this time, in µs since 1970, so `stamp` accounts for them.
+    /// An expiry is a change too, but no write makes it, so a background job adds its entry shortly afterwards.
     noted_us: u64,
 }
 
@@ -88,7 +87,9 @@ impl ChangeFeed<'_> {
             keys_by_bucket.entry(key.bucket()).or_default().push(key);
         }
 
-        // The entries of the most recent expiries may still be in the engine's queue, where the search misses them.
+        // The *ledger* is the feed's bookkeeping on this disk. It says how far the job for expiries has come. Go back
+        // by `SETTLED_US` (5 s), because the latest entries may still be in the engine's queue, where the search misses
+        // them.
         let noted_us = self.core.buckets.ledger.expiries_noted_us.load(Ordering::SeqCst).saturating_sub(SETTLED_US);
 
         let mut stamps_by_bucket = BTreeMap::new();
@@ -111,8 +112,11 @@ impl ChangeFeed<'_> {
         let ledger = &self.core.buckets.ledger;
         let entries = BucketEntries::of(bucket);
         let rule = self.core.buckets.gate(bucket).rule;
+        // `rule` is the bucket's properties, and `keep` is how long its feed retains changes. Without a feed there are
+        // no origins. The caller ignores which error that gives.
         let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
-        // The bucket's record says from which stamp on its entries are complete (`since`), and how far they are tidied.
+        // The bucket's *record* says from which stamp on this disk's entries are complete (`since`), and how far they
+        // are tidied. `began_us`, when the feed was turned on, selects the record of the present feed.
         let record = ledger.state.lock().record(self.core, bucket, rule.feed_start.began_us)?;
 
         // While a batch of `upkeep` is queued, the record in memory says that more is tidied than the engine shows.
@@ -120,16 +124,18 @@ impl ChangeFeed<'_> {
         let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut stamps = last_entries(engine, &entries, published, keys)?;
 
-        // This disk has no entries for the changes before `record.since`, when it learnt that the feed was on. Every
-        // disk learns that a little after the feed's start (`after_us`), which does no harm: no client gets a position
-        // before enough disks have. The missing entries matter only if this disk began much later. The limit is
-        // `write_span_us`, the time that a write can take to reach its replicas.
+        // The main work is done. The rest raises the stamps of keys that may have changed without an entry.
+        //
+        // First, this disk has no entries from before `record.since`, when it learnt that the feed was on. Say the feed
+        // offers the changes after 100 (`after_us`), and a write takes up to 10 to reach its replicas
+        // (`write_span_us`). A `since` of 103 is normal, and harmless because no client gets a position before enough
+        // disks have begun. With a `since` of 500, this disk has missed changes that readers expect.
         let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
         let missed_upto = if began_late { record.since } else { 0 };
-        // Entries up to `damaged_upto` may have been destroyed by damage to the disk.
+        // Second, damage to the disk may have destroyed entries up to `damaged_upto`.
         let lost_upto = ledger.state.lock().stamps.damaged_upto.max(missed_upto);
 
-        // A key may have changed without an entry until entries were last lost, or until its partition was last copied.
+        // Third, a row of the key's partition may have been copied here without an origin.
         let copied_at = last_copies(engine, &entries)?;
         let partitions = self.core.partitions()?;
         for key in keys {
@@ -138,8 +144,8 @@ impl ChangeFeed<'_> {
 
             let stamp = stamps.entry(key.key().as_bytes()).or_default();
             if *stamp < unknown_upto {
-                // Each key gets a slightly different stamp, because a page cannot end between entries with equal
-                // stamps.
+                // This is `unknown_upto` plus a few µs that differ for each key. Many equal stamps would be a problem,
+                // because a page of the feed cannot end between them.
                 *stamp = ledger.estimate_stamp(unknown_upto, self.core.clock.now_us());
             }
         }
@@ -153,7 +159,8 @@ impl BucketState {
         let entries = BucketEntries::of(key.bucket());
         let rule = self.gate(key.bucket()).rule;
 
-        // A change needs no entry if it is too old to be kept (`horizon`), or precedes the beginning of the feed.
+        // A change needs no entry if it is older than the feed's retention (`horizon`), or if the feed offers only
+        // later changes (`after_us`).
         let horizon = rule.keep_changes.map_or(0, |keep| horizon_us(keep, clock.now_us()));
         if stamp <= horizon.max(rule.feed_start.after_us) {
             return Vec::new();
@@ -177,7 +184,9 @@ fn last_entries<'a>(
 ) -> Result<StampsByKey<'a>, StoreError> {
     let mut stamps = StampsByKey::from_iter(keys.iter().map(|key| (key.key().as_bytes(), 0)));
 
-    // The scan comes first. If an entry is tidied meanwhile, the look-ups below find it.
+    // The scan comes first. If an entry is tidied meanwhile, the look-ups below find it. They read the rows in which
+    // `upkeep` stores the key's latest write and expiry, and the row with the stamp that the key inherited when it
+    // moved here.
     for kind in [EntryKind::Write, EntryKind::Expiry] {
         search_untidied(engine, entries, kind, record.tidied_upto(kind), &mut stamps)?;
     }
@@ -223,7 +232,7 @@ fn search_untidied(
 }
 
 /// The stamp at which each partition last received a row without an origin. Such a row may have changed at any earlier
-/// time.
+/// time. Its copy leaves a *mark* in the feed, with the partition and a stamp.
 fn last_copies(engine: &dyn Engine, entries: &BucketEntries) -> Result<BTreeMap<PartitionId, u64>, StoreError> {
     let [from, to] = entries.between(EntryKind::Mark, 0, u64::MAX);
     let marks = engine.scan_bytes(Keyspace::Names, &from, Some(&to), MARKS_MAX, usize::MAX)?;

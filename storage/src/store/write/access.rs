@@ -35,9 +35,9 @@ use crate::versions::{EnvelopeError, Object};
 
 /// The exclusive right to change a key. A write holds it from the read until the write is queued (S1).
 ///
-/// A write first counts itself as in flight, and only then reads the fence, the bucket's settings and the indexes. A
-/// task that changes one of those makes its change, and then waits for the writes in flight. So each write either sees
-/// the change, or is waited for (S5, S10).
+/// A write first counts itself as in flight, and only then reads the partition's replicas, the bucket's settings and
+/// the indexes. A task that changes one of those makes its change, and then waits for the writes in flight. So each
+/// write either sees the change, or is waited for (S5, S10).
 pub(in crate::store) struct KeyAccess<'a> {
     /// The key's lock, with the queued writes.
     pub(in crate::store) stripe: StripeGuard<'a>,
@@ -51,8 +51,9 @@ pub(in crate::store) struct KeyAccess<'a> {
     pub(in crate::store) indexing: Option<Indexing>,
     /// The length of the old envelope, for updating the bucket's size. Set by `stored_state`, and 0 if there is none.
     pub(super) stored_bytes: Cell<usize>,
-    /// The free space that the write needs. `Deletes`, the default, lets it use the disk's reserve. A caller that
-    /// stores a new value sets `Everything`, which leaves the reserve free.
+    /// What the disk must still have room for if this write is to be accepted. An almost full disk allows only
+    /// `Deletes`, which is the default here. A caller that stores a new value sets `Everything`, so that such a disk
+    /// refuses it.
     pub(in crate::store) room: Cell<AllowedWrites>,
 }
 
@@ -92,7 +93,8 @@ impl StoreCore {
             IoMode::Blocking => self.writes.stripes.lock(key),
         };
 
-        // A partition's *fence* records when its replicas last changed.
+        // A partition's *fence* is the epoch at which its replicas last changed. It stops a write that was planned
+        // before then. `enter` counts the write as in flight first, and runs this check second.
         let passes_fence = || self.accepts_write_of(key, planned);
         let entered = self.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
 
@@ -127,6 +129,9 @@ impl StoreCore {
         // Check the queue before the engine. In the other order, a write could be published between the two checks, and
         // be found in neither.
         //
+        // `latest` ignores writes that were queued under an older generation of the engine, because they have failed or
+        // will fail. Its `object` is the encoded envelope, which is empty if the write removes the row.
+        //
         // `decode_verified` skips the checksum. Queued and cached envelopes need none, because this process has already
         // encoded or decoded them.
         if let Some(latest) = access.stripe.latest(key, access.session.generation) {
@@ -139,12 +144,14 @@ impl StoreCore {
             return self.decode_state(access, latest.object, Some(queued_write), Object::decode_verified, mode);
         }
 
+        // Nothing is queued, so the published row counts. Try the cache, and then the engine.
         if let Some(envelope) = self.writes.value_cache.get(key.row()) {
             return self.decode_state(access, envelope, None, Object::decode_verified, mode);
         }
 
+        // This is `None` if the read needs the disk and `mode` is `NonBlocking`.
         match self.head_or_row_for_write(access, key, old_values, mode).ok_or(StoreError::NeedsDisk)? {
-            // The head was enough, and the row was not read.
+            // The head, which the engine keeps as the row's *summary*, was enough. The values were not read.
             HeadRead::InSummary(head) => {
                 access.stored_bytes.set(head.bytes);
                 Ok(StoredState::Head(head))

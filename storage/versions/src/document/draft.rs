@@ -17,14 +17,16 @@
 //! `write.rs` makes a [`Draft`] from the stored entries and calls [`Draft::finish`], which is the place to start
 //! reading. The draft only flags the entries that go and collects the new ones, so a refused write leaves no trace.
 //!
-//! There are three sorts of entries:
+//! There are three main sorts of entries:
 //!
-//! - A *field* contributes to the JSON: an object, a value, or a *tally*, the sum of one storage instance's increments
-//!   to a counter (`counter.rs`).
-//! - A *head* stands for a whole write, and holds the TTL. Every write adds one. A *life* is the writes from the
-//!   creation of a document to its expiry. Entries of expired lives can still be stored, because an absent replica may
-//!   have renewed the TTL in time (`draft/lives.rs`).
+//! - A *field* contributes to the JSON: an object, a value, or a *tally*. A tally is the sum of one storage instance's
+//!   increments to a counter. If n1 has added 10 and n2 has added 3, the counter is 13.
+//! - A *head* stands for a whole write, and holds the TTL. Every write adds one.
 //! - A *mark* tells concurrent writes what a write has done, such as removing an object (`draft/marks.rs`).
+//!
+//! A *life* is the writes from the creation of a document to its expiry. Readers get only the *current* entries, those
+//! of the present life. Expired entries can still be stored, because an absent replica may have renewed the TTL in
+//! time, which would make them current again (`draft/lives.rs`).
 //!
 //! From cluster version 8 on, writes are *exact* (`footing.is_exact`): they keep marks, and are refused if this node
 //! knows too little of what the client has seen to merge them correctly. Before that, they go on with a best guess.
@@ -49,23 +51,24 @@ const OBJECT_ENTRIES_MAX: usize = 16;
 
 /// A document while a write changes it.
 pub(super) struct Draft<'a> {
-    /// The entries before the write, sorted.
+    /// The stored entries before the write, sorted by path. They never change: `kept` and `added` record the edit.
     pub(super) held: &'a [Entry<'a>],
     /// Tells which of `held` are current at the time of the write, and which have expired.
     ///
     /// `life.has` is true for a current entry, and `life.shows` for a current field.
     pub(super) life: &'a Life,
-    /// The storage instance that writes, with its dots and its client's context (`seen`).
+    /// The storage instance that writes. `author.dot` is the dot of the new entries, and `author.seen` is the client's
+    /// context. A client without a context counts as having seen everything that is stored here.
     pub(super) author: &'a Author<'a>,
-    /// What the write can rely on in the other replicas, such as their cluster version.
+    /// What the write can rely on in the other replicas. `is_exact` is true from cluster version 8 on.
     pub(super) footing: ReplicaAssumptions,
     edit: &'a Edit,
     /// Hashes of the values that the client has read, and the totals of its counters. They come with its context.
     pub(super) seen_fields: &'a SeenFields,
     /// The row's records of the requests that have written it.
     receipts: Receipts,
-    /// A retried request can be carried out twice, under two dots. This has the dots of all attempts of each such
-    /// request of which the client has seen at least one.
+    /// The dots that count as seen although the client's context may lack them. If a retried request was carried out
+    /// under the dots 5 and 8, and the client has seen 5, this has both.
     duplicates: CausalContext,
     /// Whether the document had unexpired fields before the write.
     is_alive: bool,
@@ -73,9 +76,13 @@ pub(super) struct Draft<'a> {
     pub(super) is_behind: bool,
     /// The paths of the objects that the write leaves alone, although its client has removed them.
     ///
-    /// An object must be whole or gone (D5). Say Ann's PUT changes only `count` in `{"count":1,"price":3}`, so it
-    /// writes only that entry. Bob, who has not seen her PUT, removes the object. Removing just the entries that he has
-    /// seen would *tear* it, and leave `{"count":2}`. The caller detects that, and makes a second draft that spares it.
+    /// This is normally empty. An object must be whole or gone (D5):
+    ///
+    /// 1. Ann's PUT changes only `count` in `{"count":1,"price":3}`, so it writes only that entry.
+    /// 2. Bob, who has not seen her PUT, removes the object.
+    /// 3. Removing just the entries that he has seen would *tear* it, and leave `{"count":2}`.
+    ///
+    /// `write.rs` detects that in the result of a first draft, and makes a second one that spares the object.
     spared: Vec<&'a [u8]>,
     /// Like `spared`, but it protects only the entries of expired lives.
     spared_expired: Vec<&'a [u8]>,
@@ -106,8 +113,9 @@ impl<'a> Draft<'a> {
         author: &'a Author<'a>,
         footing: ReplicaAssumptions,
     ) -> Self {
-        // Find out whether the client has seen writes that this node lacks. Every replica has seen the writes in
-        // `stable`, so `settle` takes those out of the client's context, and the row must cover the rest.
+        // Find out whether the client has seen writes that this node lacks. `stable` has the writes that every replica
+        // has seen, so this node cannot lack those. `settle` takes them out of the client's context, and the row's own
+        // context must cover the rest.
         let mut unsettled = author.seen.cloned().unwrap_or_default();
         unsettled.settle(author.stable);
         let is_behind = !object.context.covers(&unsettled);
@@ -148,15 +156,17 @@ impl<'a> Draft<'a> {
     /// Applies the edit, and returns the entries after the write. `context` is the object's context before the write.
     pub(super) fn finish(&mut self, context: &CausalContext) -> Result<Entries, DocumentError> {
         // Clean up first: drop the heads that this write replaces, the lives that have certainly ended, and the
-        // bookkeeping that counters no longer need. Also find the expired objects that the edit would tear.
+        // bookkeeping that counters no longer need. Also find the objects in expired lives of which the edit would
+        // remove only some members, so that it leaves them whole.
         self.remove_obsolete_entries();
         self.spared_expired = self.torn_in_expired_lives();
         self.tidy_counters();
 
+        // The edit itself.
         self.apply_action()?;
 
-        // Mark the objects that the write has removed. A `Kind::Overruled` mark keeps one value from being reported as
-        // a conflict, so drop those marks whose value is gone.
+        // Add a mark for each object that the write has removed. `forget_overruled` drops marks that have become
+        // useless: those that keep a value from being reported as a conflict, once that value is gone.
         if self.footing.is_exact {
             self.mark_removed_objects();
             self.forget_overruled();
@@ -173,8 +183,8 @@ impl<'a> Draft<'a> {
         all.dedup();
 
         if self.footing.is_exact {
-            // Add a mark if the write has removed a field. A PUT that wrote only the changed values has left a mark
-            // too, which goes once none of those values is left.
+            // Add a mark if the write has removed a field. Then drop more useless marks: a PUT that wrote only the
+            // changed values has a mark, which is *spent* once none of those values is left.
             self.mark_removed_field(&mut all);
             marks::drop_spent_partial_put_marks(&mut all);
         }
@@ -192,14 +202,15 @@ impl<'a> Draft<'a> {
             Action::Refresh if !self.is_alive => Err(DocumentError::Missing),
             // The new TTL is in the head, which every write adds.
             Action::Refresh => Ok(()),
+            // A JSON Patch works only in a linearizable bucket, whose values are not stored as entries.
             Action::JsonPatch(_) => Err(DocumentError::NeedsRegister),
         }
     }
 
     /// Carries out a PUT without a context, whose client counts as having seen everything that is stored here.
     fn replace_blindly(&mut self, fields: &Fields) -> Result<(), DocumentError> {
-        // An object that keeps one of its members also keeps its own entry, so that a concurrent PUT does not conclude
-        // that the object was removed.
+        // An object *lasts* if the new JSON has a member of it that is stored already. It then keeps its own entry, so
+        // that a concurrent PUT does not conclude that the object was removed. All other fields are replaced.
         let is_stored = |field: &Entry<'_>| self.current_at(field.path).any(|entry| entry.kind.is_field());
         let lasting_objects = path::enclosing(fields.0.iter().filter(is_stored).map(|field| field.path));
 
@@ -348,9 +359,12 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // A tally also includes the earlier increments of its instance, and a reset must not remove unseen ones. So it
-        // counts as seen only if the client has also seen all earlier requests of that instance, which the instance's
-        // head records. A head has a dot of its own, and `fields_dot` gives the dot of the same write's fields.
+        // A tally needs more, because it also includes the earlier increments of its instance. Say n1 has added 10 and
+        // then Bob's 1, and Ann has seen only n2's attempt of Bob's increment. She has not seen the 10, so she must not
+        // remove n1's tally of 11.
+        //
+        // So the client must also have seen all earlier requests of that instance, which the instance's head lists. It
+        // lists them by the dots of their heads, and `fields_dot` gives the dot of the same write's fields.
         let is_seen = |head_dot| self.author.has_seen(fields_dot(head_dot));
         let mut heads_of_instance = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
         heads_of_instance.any(|head| head.are_earlier_requests_known(&self.receipts, is_seen))
@@ -364,7 +378,8 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Removes `held[index]` if the client has seen it.
+    /// Removes `held[index]` if the client has seen it. This applies only to the client's data, which is the fields and
+    /// the user's metadata (`is_replaceable`), and never to heads or marks.
     fn replace_if_seen(&mut self, index: usize) -> Result<(), DocumentError> {
         let entry = self.held[index];
         if !self.kept[index] || !entry.is_replaceable() || self.is_spared(&entry) {
@@ -379,8 +394,8 @@ impl<'a> Draft<'a> {
             return self.take_seen(&Tally::of(entry), seen);
         }
 
-        // If the write gives an expired field a new value, the old one may have to stay (`keeps_expired_value`). An
-        // absent replica may have renewed the old document, which must then be whole.
+        // Rare: if the write gives an expired field a new value, the old one may have to stay (`keeps_expired_value`).
+        // An absent replica may have renewed the old document, which must then be whole.
         if self.has_seen(&entry) && !self.keeps_expired_value(&entry) {
             self.remove(index);
         }
@@ -390,9 +405,9 @@ impl<'a> Draft<'a> {
     /// Whether the entry is part of an object that must stay whole (D5).
     fn is_spared(&self, entry: &Entry<'_>) -> bool {
         let is_part_of = |object: &&[u8]| {
-            // The paths of an object's members begin with the object's path. But a value or a counter (`kind >
-            // Kind::Object`) at exactly that path is not a part of the object: a concurrent write has put it there
-            // instead. If it were spared, the client that has removed it would still find it as a conflict.
+            // The paths of an object's members begin with the object's path. But a value or a counter at exactly that
+            // path is not a part of the object: a concurrent write has put it there instead. If it were spared, the
+            // client that has removed it would still find it as a conflict. Those kinds sort after `Kind::Object`.
             let is_concurrent_value = entry.path == *object && entry.kind > Kind::Object;
             entry.path.starts_with(object) && !is_concurrent_value
         };

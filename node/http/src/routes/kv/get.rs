@@ -1,7 +1,16 @@
 //! Reads of one key: the handler for GET and HEAD, and the functions with which other handlers read.
 //!
-//! [`fetch`] asks the coordinator for the key's versions. [`read`] adds admission and builds the [`Reply`], for which
-//! [`versions`] chooses between a value, a list of siblings and an error.
+//! A GET passes through these functions:
+//!
+//! ```text
+//! get                              parses the request
+//!   get_plain or get_siblings      accounts for the memory of the response
+//!     read                         admits the read; lines of a batch start here
+//!       fetch_within               asks the coordinator for the key's versions
+//!       reply                      builds the reply: a value, a list of siblings or an error
+//! ```
+//!
+//! [`fetch`] is for other handlers that need only the versions, without admission or a [`Reply`].
 //!
 //! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first. But
 //! their size is known only once they have been read. Suppose that a key has 20 siblings of 1 MiB:
@@ -175,8 +184,9 @@ pub(crate) async fn read(
         Err(failure) => return Err(failed(state, failure, request, RequestKind::Read).into()),
     };
 
-    // Without a reservation, the size goes into the estimate that `Class::Download` uses. With one, it updates this
-    // node's record of the keys that have large siblings, or removes the key from it.
+    // Learn from the size, for later reads. After an ordinary read, it goes into the estimate of how large responses
+    // are, which `get_plain` is admitted by. After a read with reserved memory, it updates this node's record of the
+    // keys that have large siblings, or removes the key from it.
     let bytes = read.object.values_bytes();
     if siblings == ExpectedSiblings::default() {
         state.shared.in_flight.note_read(bytes, &request.client, now);
@@ -205,7 +215,8 @@ async fn reply(
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, request.context.as_ref());
 
-    // Listing versions, also in a 409, checks whether each value is JSON. For large values, another thread does that.
+    // A response that lists several versions, as a 409 does, checks whether each value is JSON. For large values
+    // (`may_list_much`), that would block this thread, so `run_aside` does the same work on another.
     let bytes = live_bytes(&read, now_us);
     let may_list = read.object.siblings.len() > 1 || matches!(format, ResponseFormat::List(_));
     let may_list_much = may_list && bytes > LARGE_JSON_BYTES;
@@ -222,6 +233,7 @@ async fn reply(
         narrowed.map_err(|problem| add_acks(problem, &read))?;
     }
 
+    // `present` chooses between the value, a list of siblings, and a status such as 304, 404 or 409.
     let reply = if may_list_much {
         let format = format.clone();
         let conditions = conditions.clone();
@@ -313,8 +325,10 @@ pub(crate) fn fetch(
     fetch_within(state, request, None, timing)
 }
 
-/// Like [`fetch`], but an ordinary quorum read fails if the key has larger siblings than the `reserved` ones. `None`
-/// means no limit.
+/// Like [`fetch`], but an ordinary quorum read fails with `NeedsMemory` if the key has more bytes of large siblings
+/// than are `reserved`.
+///
+/// `None` means no limit. `Some` of the default means that nothing is reserved, so any large siblings fail the read.
 async fn fetch_within(
     state: &HttpState,
     request: &ObjectRequest,
@@ -366,6 +380,8 @@ fn read_request(state: &HttpState, request: &ObjectRequest) -> ReadRequest {
         n: request.bucket.first_n(),
         r: state.service().level(request.key.bucket(), &request.bucket, request.options.r),
         quorum: request.options.quorum,
+        // If the client has sent a context, the result must be at least that new. The driver derives `unsettled` from
+        // it.
         at_least: request.context.clone(),
         unsettled: None,
         siblings_bytes_max: None,

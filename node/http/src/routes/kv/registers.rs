@@ -38,7 +38,8 @@ pub(crate) async fn read(
     }
 }
 
-/// Replaces a register's context with the one that its reader gets, which names only the current version.
+/// Replaces a register's stored context with the one that its reader gets. That names only the current version, and
+/// also has `NO_VALUE` if the version is deleted or expired. A key that has no version gets an empty context.
 pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
     let Some(version) = register.register() else {
         register.context = CausalContext::default();
@@ -79,9 +80,12 @@ pub(super) async fn write(
 /// The operation that the key's leader runs for a write.
 pub(crate) fn operation(change: Box<Change>, kind: WriteKind) -> Operation {
     match kind {
-        // `change.edit` is set if the write changes the JSON in the register, as an increment of a field does. An
-        // increment is sent as `Add` if it has no such edit to do the adding, or if it has a `min` or `max` to check.
-        // Otherwise it is an ordinary write, which is the form that earlier releases know.
+        // An increment takes one of two forms. `change.edit` is set if it adds to a JSON field or keeps the TTL, and
+        // that edit then does the adding.
+        //
+        // - Without an edit, it is an `Add`: the leader adds `amount` to the whole value.
+        // - With an edit and a `min` or `max`, it is an `Add` too, because only that form carries `bounds`.
+        // - With an edit and no bounds, it is an ordinary `Write`, the form that earlier releases know.
         WriteKind::Add(amount, bounds) if change.edit.is_none() || bounds != Bounds::NONE => {
             Operation::Add(amount, bounds, change)
         }
@@ -112,9 +116,9 @@ async fn carry_out(
     operation: Operation,
     timing: &mut RequestTiming,
 ) -> Result<RegisterAnswer, Failure> {
-    // The versions of a register are numbered by one counter. `reached` is a number that the key had before the
-    // request's first attempt, or 0 if none is known. If it is 7, the leader need only look for an earlier attempt
-    // among the versions from 8 on.
+    // A write must not be applied twice, so the leader may have to look for an earlier attempt of it. The versions of a
+    // register are numbered by one counter, and `reached` is a number that the key had before the first attempt, or 0
+    // if none is known. If it is 7, the leader need only look among the versions from 8 on.
     //
     // Normally this is the first attempt, and the number is the latest that this node knows. But if the client says
     // that it retries an increment, `repeats` holds the context that it had before its first attempt, and the number
@@ -133,6 +137,7 @@ async fn carry_out(
         // With a lease, the leader can answer reads by itself.
         is_leased: request.bucket.lease_reads,
         deadline: request.deadline,
+        // Only writes in eventual buckets use this id. A register's write is known by `change.metadata.write_id`.
         origin: Origin::Client { write_id: state.ids().write_id() },
     };
 
