@@ -15,14 +15,8 @@
 //! A node must never appear to lack a row that it has merely lost or cannot read, because the other node could conclude
 //! that the row was deleted (A10). So it refuses after a read error, and reports when a partition may be incomplete.
 //!
-//! A `ReplicaPair` is this node's store and view, together with the asking node (`peer`). Its checks are:
-//!
-//! - `shares`, `shares_row`: both nodes take the writes of the partition or row.
-//! - `reads_from_this`, `takes_row`: this node serves the reads of the partition or row. From a node that the cluster has
-//!   forgotten, `takes_row` also accepts a row of which this node only takes writes.
-//! - `is_in_table`: the layout lists a node as a replica, before or after a move.
-//!
-//! A `LeafSpan` is a run of adjacent Merkle leaves, and a *page* is the rows in one message.
+//! Every function takes a `ReplicaPair`: this node's store and view, together with the asking node (`peer`). The
+//! functions are in the order of the three purposes.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -128,7 +122,8 @@ fn required_epoch(request: &AntiEntropyRequest) -> Option<Epoch> {
     }
 }
 
-/// Whether this node still has every write that it has acknowledged in the partition.
+/// Whether this node still has every write that it has acknowledged in the partition. If not, it awaits a refill, and
+/// answers a transfer with `Recovering`. This is unrelated to a `CompleteRound`.
 fn is_complete(pair: &ReplicaPair<'_>, partition: PartitionId) -> bool {
     pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete
 }
@@ -158,6 +153,7 @@ fn digest_count(group: &DigestRequest) -> usize {
 
 /// The encoded digests of a group, or `None` if its partition cannot be compared.
 fn packed_digests(pair: &ReplicaPair<'_>, group: &DigestRequest) -> Option<Bytes> {
+    // Two nodes *share* a partition or a row if both take its writes. A round repairs only what they share.
     if !pair.shares(group.partition) {
         return None;
     }
@@ -171,7 +167,8 @@ fn packed_digests(pair: &ReplicaPair<'_>, group: &DigestRequest) -> Option<Bytes
     Some(packed(&digests))
 }
 
-/// Lists the row keys in the spans, each with the digest of its object, after the row `after` and up to `upto`.
+/// Lists the row keys in the spans, each with the digest of its object, after the row `after` and up to `upto`. A
+/// *span* is a run of adjacent Merkle leaves.
 fn versions(
     pair: &ReplicaPair<'_>,
     spans: &[LeafSpan],
@@ -188,7 +185,10 @@ fn versions(
     }
 }
 
-/// The requested objects that contain something which the asking node lacks, as many as fit in a page.
+/// The requested objects that contain something which the asking node lacks, as many as fit in a *page* (one message).
+///
+/// Each request has a `summary`: the asking node's own object, without its values. `examined` in the response says how
+/// many of the requests were handled.
 fn values(pair: &ReplicaPair<'_>, wanted: &[ValueRequest]) -> AntiEntropyResponse {
     if wanted.is_empty() || wanted.len() > ROWS_MAX {
         return AntiEntropyResponse::Refused;
@@ -228,8 +228,8 @@ fn merge_shared_rows(pair: &ReplicaPair<'_>, mut rows: Vec<(Bytes, Bytes)>) -> R
     Reply::Merge(rows)
 }
 
-/// The rounds (term numbers of leaders, unrelated to rounds of anti-entropy) that this node has promised for the
-/// registers of a partition. A new replica takes these promises over.
+/// The term numbers of leaders that this node has promised to follow, for the registers of a partition. A new replica
+/// takes these promises over. They are called rounds too, but have nothing to do with anti-entropy.
 fn promised_rounds(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntropyResponse {
     if !is_complete(pair, partition) {
         return AntiEntropyResponse::Recovering;
@@ -254,6 +254,7 @@ fn leaves(pair: &ReplicaPair<'_>, partition: PartitionId) -> AntiEntropyResponse
 
 /// Rows that the asking node copies from this one, in a page as large as `pages` ordinary ones.
 fn rows(pair: &ReplicaPair<'_>, spans: &[LeafSpan], after: Option<Bytes>, pages: usize) -> AntiEntropyResponse {
+    // The asking node must be a replica of each partition, either before or after the move.
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.is_in_table(pair.peer, span.partition)) {
         return AntiEntropyResponse::Refused;
     }
@@ -280,8 +281,10 @@ fn lacking(pair: &ReplicaPair<'_>, offered: &[ValueRequest]) -> AntiEntropyRespo
     }
 
     // A former replica offers its rows to one node, and then removes them. If one of them did not belong here, it could
-    // be lost, so the whole offer is refused. The exception is a node that the cluster has forgotten, because the
-    // decision that admitted it was lost. It offers its rows to every replica, so each can take just its own.
+    // be lost, so the whole offer is refused. A row belongs here if this node serves its reads (`takes_row`).
+    //
+    // The rare exception is a node that the cluster has forgotten, because the decision that admitted it was lost. It
+    // offers its rows to every replica, so each can take just those whose writes it takes.
     let belongs_here = |offer: &ValueRequest| pair.takes_row(&offer.row);
     if !pair.is_peer_forgotten() && !offered.iter().all(belongs_here) {
         return AntiEntropyResponse::Refused;
@@ -317,7 +320,7 @@ fn keep_rows(pair: &ReplicaPair<'_>, rows: Vec<(Bytes, Bytes)>) -> Reply {
 }
 
 /// Ensures that no new version of a register in each partition gets a counter up to the given one. A stable context may
-/// then cover that counter.
+/// then cover that counter. `Merged` is the general answer for "done".
 fn seal_registers(pair: &ReplicaPair<'_>, counters: Vec<(PartitionId, u64)>) -> AntiEntropyResponse {
     for (partition, upto) in counters {
         if pair.store.registers().seal(partition, upto).is_err() {
@@ -328,12 +331,15 @@ fn seal_registers(pair: &ReplicaPair<'_>, counters: Vec<(PartitionId, u64)>) -> 
     AntiEntropyResponse::Merged
 }
 
+/// Returns the stable contexts of these partitions: the writes that every replica has seen.
 fn stable_contexts(pair: &ReplicaPair<'_>, partitions: &[PartitionId], their_replication: u64) -> AntiEntropyResponse {
     let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
 
     // The other node drops a version that the context covers and this node lacks, because it must have been replaced or
-    // reaped. That is right only if this node stores the version's bucket, so both must agree on every bucket's N
-    // (`replication` is a hash of them). If they disagree, it gets an error. With empty contexts instead, it would
+    // reaped. That is right only if this node stores the version's bucket. So both must agree on every bucket's N, of
+    // which `replication` is a hash.
+    //
+    // If they disagree, the answer is the error `NotInstalled`. With empty contexts instead, the other node would
     // continue, and keep versions that were replaced here.
     if their_replication != pair.replication && contexts.iter().any(|context| !context.seen.is_empty()) {
         return AntiEntropyResponse::NotInstalled;
@@ -345,6 +351,7 @@ fn stable_contexts(pair: &ReplicaPair<'_>, partitions: &[PartitionId], their_rep
 /// The stable context of a partition, or an empty one if this node may lack some of the writes that it covers.
 fn stable_context(pair: &ReplicaPair<'_>, partition: PartitionId) -> StableContext {
     let context = pair.store.stability().context(partition);
+    // A node that does not serve the partition's reads may still be copying it.
     let has_all_writes = pair.reads_from_this(partition) && is_complete(pair, partition);
 
     if has_all_writes { (*context).clone() } else { StableContext::default() }
@@ -357,6 +364,7 @@ fn join_stable(
     configuration: Configuration,
     instance: ActorId,
 ) -> Reply {
+    // A configuration is the topology's epoch and a hash of every bucket's N. They determine the replicas of each key.
     if configuration != pair.configuration() {
         return Reply::Answer(AntiEntropyResponse::Refused);
     }

@@ -1,9 +1,15 @@
 //! One replica's part in a listing: the keys that it holds of some partitions, in order, page by page.
 //!
-//! A listing merges the streams of several replicas. A replica *votes* on a key by reporting what it holds up to that
-//! key, even if it does not have the key itself. A key is *decided* once R replicas have voted on it. A
-//! [`ReplicaStream`] checks each page, buffers its rows until their keys are decided, and tracks how far the replica
-//! votes.
+//! A listing merges the streams of several replicas. A replica *votes* on a key once its pages have reached that key,
+//! even if it does not have the key itself. A key is *decided* once R replicas have voted on it. With R=2:
+//!
+//! ```text
+//! n1 has sent   a  b  c  d     and votes up to d
+//! n2 has sent   a  b           and votes up to b, so a and b are decided; c and d wait for its next page
+//! ```
+//!
+//! The listing gives each page to `on_page`, asks `votes_through` how far the replica votes, takes the rows of decided
+//! keys with `head` and `pop`, and calls `drop_decided_through`. It requests another page when `needs_page` says so.
 //!
 //! A `Position` is a point between two keys, in the listing's order, and it `covers` the keys before it. Normally a
 //! replica votes up to `reported`, the end of its last page. Two things hold it back:
@@ -16,9 +22,10 @@
 //!
 //! # Queries
 //!
-//! In a *query* of an index, the "keys" of a stream are *positions* in that index: the indexed values, followed by the
-//! key. A write can move a key from `(30, ann)` to `(10, ann)`, in a page that was already sent, and the query would
-//! miss the key. So a page also names the *departed* positions, such as `(30, ann)`, which keys have recently left.
+//! In a *query* of an index, each "key" of a stream is a string of the indexed values, followed by the real key. It is
+//! called a position in the index, and is not a `Position`. A write can move a key from `(30, ann)` to `(10, ann)`, in
+//! a page that was already sent, and the query would miss it. So a page also names the *departed* positions, such as
+//! `(30, ann)`, which keys have recently left.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -44,6 +51,7 @@ struct Hole {
 /// What a replica holds of a key.
 #[derive(Debug)]
 pub(super) struct ReportedRow {
+    /// The object without its values.
     pub(super) summary: Object,
     /// The object with its values, if the listing has asked for them.
     pub(super) envelope: Option<Bytes>,
@@ -68,8 +76,8 @@ impl PendingPage {
         let Some(since) = self.must_know_since else { return false };
         let Some(departed) = &page.departed else { return false };
 
-        // `looked_back` is for how long before its read the replica remembers departures. That read was before `now`,
-        // so the page covers at least the time from `now - looked_back` on. Moves may be missing if `since` is earlier.
+        // `looked_back` is for how long before its read the replica remembers departures. If that is 3 s, and `now` is
+        // second 10, the replica knows at least those from second 7 on. Moves may be missing if `since` is earlier.
         departed.looked_back.saturating_add(since) < now
     }
 }
@@ -143,6 +151,7 @@ impl ReplicaStream {
             return true;
         }
 
+        // A hole is a skipped part of a folder. The stream may have to go back into it, so it does not read on yet.
         let is_used_up = self.head().is_none() && self.holes.is_empty();
         let has_more = self.reported != Position::End && !self.partitions.is_empty();
         is_used_up && has_more
@@ -163,7 +172,7 @@ impl ReplicaStream {
             None => &self.reported,
         };
 
-        // With unclear keys, the replica votes on no further key.
+        // While the replica is being asked for its tombstones of `unclear` keys, it votes on no undecided key.
         if self.unclear.is_empty() { known } else { decided.min(known) }
     }
 
@@ -178,7 +187,7 @@ impl ReplicaStream {
         !self.has_row(key) && !self.clarified.contains(key)
     }
 
-    /// Returns true for a fallback that has reported everything up to this key, and no row of it.
+    /// Returns true for a fallback whose pages have reached this key without a row for it. It keeps no hint of the key.
     pub(super) fn has_no_hint_of(&self, key: &str) -> bool {
         let is_voting_fallback = self.is_fallback && self.is_alive();
         is_voting_fallback && self.reported.covers(key) && !self.has_row(key)
@@ -370,9 +379,9 @@ impl ReplicaStream {
             self.holes.pop_front();
         }
 
-        // If the folder's first key had been shown, the whole folder would be decided and its hole dropped above. So if
-        // `through` is inside a hole, that key was not shown, and the keys that the replica has left out are needed.
-        // The stream goes back, and its next page begins at the start of the hole.
+        // Say the replica has sent `x/1`, and skipped the rest of the folder `x/`. Usually `x/1` is shown, so the whole
+        // folder is decided and its hole was dropped above. If `through` is inside the hole, `x/1` was not shown, for
+        // example because it is deleted. The skipped keys are then needed, so the next page begins after `x/1`.
         if let Some(hole) = self.holes.front()
             && hole.begin <= *through
         {

@@ -1,20 +1,27 @@
 //! Decides what the client of a write is told, and when.
 //!
-//! The methods belong to `Write`, the state machine of one write to an eventual bucket. The write goes through these
-//! phases: it may be forwarded to another coordinator (`Forwarding`), or read the replicas first (`Reading`). This
-//! node's store then makes a version (`Updating`), which is sent to the replicas (`FirstRound`). Their acknowledgements
-//! can reveal *concurrent versions*, which this node lacked. A blind write replaces those in a `SecondRound`.
+//! The methods belong to `Write`, the state machine of one write to an eventual bucket. Its phase determines the
+//! outcome of a failure:
+//!
+//! ```text
+//! Unwritten     nothing has begun here                                  NotApplied, unless it was forwarded before
+//! Forwarding    another node is asked to coordinate                     depends on that node's reply
+//! Reading       the replicas are read first                             as in Unwritten
+//! Updating      this node's store makes a version                       Unknown
+//! FirstRound    the version is sent to the replicas                     Unknown
+//! SecondRound   it is sent again, to replace versions that they had     Unknown
+//! ```
 //!
 //! A write succeeds at W durable acknowledgements. It fails when W has become impossible, or when its deadline passes.
 //! Each failure carries an [`Outcome`]: `NotApplied` promises that no replica has the write, and `Unknown` means that
 //! some replica may have it.
 //!
-//! If this node's store refuses the write, `on_store_error` chooses by the cause. For example:
+//! The main path is `decide`, `succeed` and `answer`. The second half of the file, from `on_store_error` on, is for a
+//! write that this node's store refuses:
 //!
 //! - A condition is false. The client gets that failure.
 //! - This node's copy is damaged. The write is forwarded to another replica.
-//! - The bucket is fenced. The write is forwarded too, with `Stall::Seen`: if no other node does better, it begins
-//!   again after a pause.
+//! - The bucket is fenced. The write is forwarded too. If no other node does better, it begins again after a pause.
 
 use rondo_ring::ClusterVersion;
 use rondo_ring::view::NodeList;
@@ -46,6 +53,8 @@ impl Write {
         match self.plan.quorum.decision() {
             Decision::Undecided => {}
             Decision::Impossible => self.answer_unavailable(actions),
+            // Replicas have reported *concurrent versions*, which this node lacked and the write should replace. That
+            // usually takes a second round.
             Decision::Satisfied if self.has_concurrent_versions_left() => self.settle_concurrent_versions(now, actions),
             Decision::Satisfied => self.succeed(actions),
         }
@@ -61,6 +70,7 @@ impl Write {
         // found them has failed. Siblings may then remain, so the response is marked as sloppy.
         let is_incomplete = self.request.quorum == QuorumKind::Sloppy
             && (self.has_concurrent_versions_left() || self.has_missed_its_read());
+        // The response counts the siblings here, and those that only other replicas have (`unseen_siblings`).
         let siblings_here = u32::try_from(version.siblings).unwrap_or(u32::MAX);
 
         let answer = WriteAnswer {
@@ -124,9 +134,11 @@ impl Write {
             return;
         }
 
-        // One replica may have reported success while a second one, which was asked too, could still begin the write.
-        // The success was then held back, because that late attempt would replace what the client writes next. No
-        // replica begins after the deadline, so it can be reported now.
+        // A forwarded write can have a success that was held back:
+        //
+        // 1. n2 is slow, so the write is forwarded to n3 too. n3 reports success.
+        // 2. n2 could still begin the write, and replace what the client writes next. So the client is not told yet.
+        // 3. The deadline passes. No replica begins after it, so the success can be reported.
         if let Phase::Forwarding(forwarding) = &mut self.phase
             && let Some(answer) = forwarding.take_written()
         {
@@ -140,6 +152,7 @@ impl Write {
     /// Answers the client. Every answer passes through here.
     pub(super) fn answer(&mut self, result: Result<WriteAnswer, Failure>, actions: &mut Actions) {
         assert!(!self.is_answered, "C6: a write is answered once");
+        // A failure may claim `NotApplied` only if the phase of the write bears that out.
         if let Err(failure) = &result
             && failure.outcome() == Outcome::NotApplied
         {
@@ -166,8 +179,8 @@ impl Write {
     /// Handles an operation that this node's store has refused without beginning it.
     pub(super) fn on_store_error(&mut self, error: StoreError, now: Now, actions: &mut Actions) {
         self.plan.quorum.fail(self.plan.this);
-        // Without a version, this returns to `Phase::Unwritten`. In a second round, it stores hints with the first
-        // round's version for the replicas that have missed it.
+        // `fail_here` changes the phase, and with it `outcome()`: a write without a version goes back to `Unwritten`.
+        // In a second round, it instead stores hints of the first round's version for the replicas that have missed it.
         self.fail_here(actions);
         if self.is_answered {
             return;
@@ -198,7 +211,8 @@ impl Write {
 
             // A timeout tells the sender that it may also ask this node again.
             StoreRefusal::Temporary if is_forwarded => self.time_out(actions),
-            // With no candidates, forwarding only pauses, and then begins the write again.
+            // With `Stall::Seen`, the write pauses and begins again if all candidates decline. A fallback has none, so
+            // it does that at once.
             StoreRefusal::Temporary if self.is_fallback() => self.forward(NodeList::new(), Stall::Seen, now, actions),
             StoreRefusal::Temporary => self.forward(self.other_coordinators(), Stall::Seen, now, actions),
         }

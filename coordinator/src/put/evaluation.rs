@@ -6,10 +6,12 @@
 //! least one learns of the other. This file is the step between that read and the evaluation:
 //!
 //! 1. B has read the key for Bob's write, and asks its own record of evaluators for permission (`evaluate`). Usually
-//!    that is granted at once, without any message.
+//!    that is granted at once, without any message, and the store evaluates the condition. The rest of this file is
+//!    for the rare other case.
 //! 2. This time the record names A, which is working on Ann's write. B asks A again and again (`MayEvaluate`).
 //! 3. A gives permission once a majority has Ann's write (`is_evaluating`).
-//! 4. B reads the key again, finds her version, and goes back to step 1. This time A counts as `asked`.
+//! 4. B reads the key again, finds her version, and goes back to step 1. It passes A as `asked`, so that it does not
+//!    wait for A again.
 //!
 //! An evaluator that does not reply is *left out*: the write continues without its permission, because a dead or frozen
 //! node must not hold up its successor.
@@ -55,6 +57,9 @@ pub(super) struct OtherEvaluators {
 }
 
 /// An evaluator whose permission the write still needs.
+///
+/// If it does not reply, it is left out once both `sent_at + patience` and `awaited_until` have passed. If a request to
+/// it fails, only `awaited_until` must have passed. If it keeps refusing, the write keeps waiting.
 #[derive(Clone, Copy, Debug)]
 struct AwaitedEvaluator {
     node: NodeId,
@@ -93,8 +98,8 @@ impl Write {
         self.coordinate(now, actions);
     }
 
-    /// Requests permission to evaluate the condition, now that this node's store holds what a majority holds. The
-    /// store evaluates it as part of the update.
+    /// Requests this node's permission to evaluate the condition, now that its store holds what a majority holds. The
+    /// decision arrives in `on_permission`. The evaluation itself is part of `update`.
     pub(super) fn evaluate(&mut self, actions: &mut Actions) {
         if !self.excludes_other_evaluators() {
             return self.update(actions);
@@ -132,13 +137,14 @@ impl Write {
 
     /// Whether another replica could evaluate the condition if this node stopped.
     fn can_leave_to_successor(&self) -> bool {
-        // The write was already offered to the other replicas (`Avoided`), or one of them may have begun it
-        // (`Unknown`).
+        // A write is offered to the other replicas only once, and `Avoided` says that this has happened. `Unknown` says
+        // that one of them may have begun it.
         if self.own_disk == OwnDisk::Avoided || self.outcome() == Outcome::Unknown {
             return false;
         }
 
-        // The count includes this node, and one other replica alone is no majority.
+        // The successor needs a majority without this node, and one replica alone is none. So there must be at least
+        // two other replicas. The count includes this node.
         let candidates = self.plan.read_set.iter().filter(|replica| self.may_coordinate(replica.node)).count();
         candidates > 2
     }
@@ -163,7 +169,8 @@ impl Write {
 
         let mut others = OtherEvaluators { ticket, awaited: Vec::new(), asked: NodeList::new(), check_at: now };
         for &evaluator in evaluators {
-            // If each region evaluates conditions by itself, a write waits for no other site (C19).
+            // A write that stays in the client's site waits for no evaluator in another site (C19). `counts` is false
+            // for those, because their votes do not help a local quorum.
             if self.request.stays_in_site() && !self.plan.quorum.counts(evaluator.node) {
                 others.asked.push(evaluator.node);
             } else {
@@ -206,7 +213,7 @@ impl Write {
     /// Leaves out the evaluators that are overdue, and asks again those that have refused or failed.
     pub(super) fn on_evaluators_wake(&mut self, now: Now, actions: &mut Actions) {
         // A late wake-up means that this node was stopped or starved. A reply may have arrived and still be unread, so
-        // the lost time does not count against the evaluators.
+        // `sent_at` moves forward by the lost time, which then does not count against the evaluators.
         if let Some(others) = &mut self.other_evaluators {
             let lost = now.saturating_sub(others.check_at);
             for evaluator in &mut others.awaited {
@@ -344,6 +351,7 @@ impl Write {
         }
 
         let level = if self.request.stays_in_site() { ConsistencyLevel::LocalQuorum } else { ConsistencyLevel::Quorum };
+        // Build the quorum that a majority write would have, and test it against the votes of this write.
         let majority = self.plan.with_fresh_votes(QuorumPurpose::Write(level)).quorum;
         // The acknowledgement of a fallback does not count, because it does not put the version on a replica.
         majority.is_met_by(|replica| self.plan.quorum.has_voted_itself(replica))
@@ -352,10 +360,11 @@ impl Write {
 
 /// How long an evaluator may take to reply. It replies from memory, so a slow disk is no excuse.
 fn patience_with(node: NodeId, view: &View, timers: &Timers) -> Duration {
+    // The timeouts grow with the round trip to the node (`distance`).
     let timers = timers.reaching(view.distance(node));
 
-    // A node that seems to be gone is still asked briefly. It may have just started, and this node may be the last to
-    // notice.
+    // A node that is down, or does not even answer reads (`is_silent`), is still asked briefly. It may have just
+    // started, and this node may be the last to notice.
     if view.is_silent(node) || liveness(view, node) == Liveness::Down {
         return STALL_CHECK_INTERVAL + 2 * view.distance(node);
     }

@@ -12,9 +12,12 @@
 //! *precedence*: it aborts the transactions of a lower *rank* that are in its way (N13). A transaction ranks higher if
 //! it was aborted before, and otherwise if it locks more keys.
 //!
+//! Without conflicts, the path is: `lock_keys` prepares the primary, `on_prepared` prepares the secondaries, and
+//! `on_prepared` runs again and calls `validate`. That reads the keys that were left unlocked, and then commits.
+//!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
-//! methods return a `TransactionStep`, the calls on registers that the driver makes next. Once all intents are laid,
-//! `validate` reads the keys that were left unlocked, and the transaction commits.
+//! methods return a `TransactionStep`: the calls on registers that the driver makes next, usually one for each of some
+//! entries (`call_each`). Their replies arrive together, in `on_prepared` or `on_given_way`.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -47,8 +50,8 @@ struct PrepareSetbacks {
 impl Transaction {
     /// Begins to lay the intents of an attempt, on the entries whose `locks` is set.
     ///
-    /// That is every write. A check or a read locks its key only after it has met busy writers, and is otherwise
-    /// validated by reading the key. If no entry locks, this goes straight to that validation.
+    /// `locks` is set for every write. A check or a read normally leaves its key unlocked, and `validate` reads it. It
+    /// locks its key only after it has met busy writers. If no entry locks, this goes straight to `validate`.
     pub(super) fn lock_keys(&mut self, moment: ClockReading) -> TransactionStep {
         let Some(lowest) = self.entries.iter().position(|entry| entry.locks) else { return self.validate(moment) };
 
@@ -69,7 +72,8 @@ impl Transaction {
         }
     }
 
-    /// Prepares one entry, and waits for its key if that is locked.
+    /// Prepares one entry. If another transaction holds the key, the driver waits for it (`waits`). Any other prepare
+    /// fails with `Locked` instead, unless it has precedence over the holder.
     fn wait_for(&mut self, entry: usize) -> TransactionStep {
         if !mutant("waits with higher keys") {
             let holds_higher = !self.intents_above(entry).is_empty();
@@ -93,9 +97,9 @@ impl Transaction {
         let is_secondary = entry != self.primary;
         let primary = if is_secondary { Some(self.intent_id(self.primary)) } else { None };
 
-        // From cluster version 10 on, each key replies whether it may have discarded the receipt of an earlier commit
-        // (`Lay`). At version 9, only the primary's key checks that, and refuses a retry if it cannot tell
-        // (`LayOrRefuse`).
+        // A key's *receipts* show whether an earlier attempt has committed, but old ones are discarded. From cluster
+        // version 10 on (`can_ask_any_key`), each key replies whether it may have discarded this request's (`Lay`). At
+        // version 9, only the primary's key checks that, and refuses a retry if it cannot tell (`LayOrRefuse`).
         let purpose = if self.can_ask_any_key() {
             // A transaction with unlocked keys takes effect when it validates them, which is before its commit. So
             // reads must wait for its intents, instead of returning the old values (N12).
@@ -107,6 +111,7 @@ impl Transaction {
 
         let prepare = Prepare { line: self.entries[entry].operation.clone(), attempt: self.attempt, primary, purpose };
         let mut call = RegisterCall::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)));
+        // `attempt` also serves as the rank.
         if is_secondary && self.has_precedence() {
             call.precedence = Some(self.attempt);
         }
@@ -119,13 +124,20 @@ impl Transaction {
             return false;
         }
 
-        // A transaction that only reads or checks takes locks only after it has already met busy writers.
+        // A transaction that only reads or checks has precedence at once. It takes locks only after it has already met
+        // busy writers.
         let is_reader = self.kind != TransactionKind::Writes;
         // `conflicts` counts how often this attempt has found a secondary's key locked.
         is_reader || self.conflicts > 1
     }
 
+    /// Handles the replies to some prepares, each with its entry, and decides what follows.
+    ///
+    /// An attempt can end here in two ways. `fail` answers the client at once, and then removes the intents. `abort`
+    /// aborts the primary first. If the primary was still there, the attempt has held its locks throughout, so what it
+    /// has found, such as a false condition, is valid (N9).
     pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: ClockReading) -> TransactionStep {
+        // `note_prepared` counts conflicts, which can give the transaction precedence.
         let had_precedence = self.has_precedence();
         let PrepareSetbacks { has_committed_before, refused, failed, locked } = self.note_prepared(replies);
 
@@ -164,7 +176,8 @@ impl Transaction {
             return self.call_each(TransactionPhase::Preparing, unprepared, Self::prepare_call);
         }
 
-        // If every written key may have forgotten an earlier commit, this attempt could apply the request twice (N8).
+        // All intents are laid. But if this may be a retry, and every written key may have forgotten an earlier commit,
+        // a commit could apply the request twice (N8). The client is then told that the outcome is forgotten.
         if !self.is_known_to_be_new() {
             return self.abort(AbortReason::Answer(Err(self.forgotten())), moment);
         }

@@ -13,11 +13,11 @@
 //! the backup copies `b`. A snapshot prevents that. Without one, the *witness* compares the members' transaction
 //! activity before and after the copy, which can show that no transaction ran in between.
 //!
-//! A backup can be made while regions are unreachable. Its *gaps* then say which buckets it lacks entirely, and of
-//! which regions it lacks the latest writes.
+//! A backup has partitions of its own, each of which covers one or more of the cluster's. Say it has 4, and only
+//! partition 2 has changed since the base. It then gets files for partition 2, and shares 0, 1 and 3.
 //!
-//! A backup has partitions of its own, each of which covers one or more of the cluster's. `catalogue` here is the list
-//! of the stored backups, not the cluster's catalogue.
+//! Rarely, a backup is made while regions are unreachable. Its *gaps* then say which buckets it lacks entirely, and of
+//! which regions it lacks the latest writes.
 
 mod workers;
 
@@ -96,6 +96,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     // The definitions are the bucket properties, the access tokens and the gaps.
     let mut definitions = source.definitions().await?;
     let gaps = definitions.gaps.clone().unwrap_or_default();
+    // This is the list of the backups in the target, not the cluster's catalogue.
     let catalogue = verifier.catalogue().await?;
     check_target(source, &verifier.target, &catalogue, &options, &gaps).await?;
 
@@ -116,9 +117,9 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
         witness.settle(source).await?;
     }
 
-    // A continued backup already has some partitions. Report their values as progress. `missing` lists the partitions
-    // that have no files yet.
+    // A continued backup already has files for some partitions. `copied` reports their values as progress.
     source.copied(writer.live());
+    // `missing` lists the partitions that have no files yet. In a new backup, that is all of them.
     let is_continued = writer.missing().len() < usize::from(writer.partitions());
     // The manifest needs the number and size of the values in the shared partitions, which are not read. These counts
     // begin as the base's totals, and the workers subtract each partition that has changed.
@@ -159,6 +160,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     witness.end(source).await?;
     refresh_definitions(source, &mut definitions).await?;
 
+    // `has_left_snapshot` says that a page was requested from the snapshot, but did not come from it.
     let evidence = TransactionEvidence {
         is_from_snapshot: snapshot.is_some() && !page_flags.has_left_snapshot.into_inner(),
         has_copied_commit: page_flags.has_commit.into_inner(),
@@ -205,7 +207,7 @@ async fn check_target<S: Source>(
         "choose another location or, if that cluster is permanently gone, run `rondo backup` once with --take-over"
     };
 
-    // Besides failing, report the problem so that the cluster shows it.
+    // Besides failing, report the other cluster's backups as a *finding*, a problem that the cluster shows.
     source.found(Finding::Foreign);
     let why = format!("this location holds another cluster's backups ({}); {advice}", latest.cluster);
     Err(Error::Target { target: target.to_string(), why }.into())
@@ -216,6 +218,7 @@ async fn check_target<S: Source>(
 fn new_plan(base: Option<&Manifest>, options: &CopyOptions, gaps: &Gaps) -> Plan {
     let partitions = match base {
         Some(base) => base.partitions,
+        // A number that suits the size of the data, or else the cluster's number.
         None => options.fitting_partitions().unwrap_or(options.partitions),
     };
 
@@ -303,8 +306,8 @@ fn shared_buckets(
         return Some(BTreeMap::new());
     }
 
-    // Buckets without live keys stay in the list. They may still have rows in an unchanged partition, and a restore
-    // reads only the listed buckets.
+    // Buckets without live keys stay in the list. They may still have rows in a shared partition, and a restore reads
+    // only the listed buckets.
     Some(counts)
 }
 
@@ -356,7 +359,7 @@ struct TransactionEvidence {
 impl TransactionEvidence {
     /// Decides whether each transaction is whole in the backup (B8). Returns `None` if the cluster has seen none.
     fn verdict(&self, witness: &TransactionWitness) -> Option<Transactions> {
-        // No transaction is half done in a snapshot. A committed primary there is only waiting to be released.
+        // No transaction is half done in a snapshot. One with a committed primary there only has yet to remove it.
         if self.is_from_snapshot {
             return Some(Transactions::Whole);
         }

@@ -10,13 +10,11 @@
 //!
 //! This file has the types of these calls, and the side of the other replicas.
 //!
-//! The calls share three arguments. `planned` is the epoch of the topology with which the request was planned; the call
-//! fails if the key's replicas have changed since. `mode` says whether the call may wait for the disk. `claim` is
-//! called just before the write is queued, and returns the callback that acknowledges it, or `None` if the caller has
-//! given up.
+//! Rarely, a replica has not yet promised the leader's round, or the leader has not touched the key in this round. The
+//! call then fails with an error that tells the coordinator what to do first.
 //!
 //! A *counter* is the number in a version's dot. It consists of the round and a sequence number, so a later version of
-//! a key has a higher counter.
+//! a key has a higher counter, even under another leader.
 
 mod leader;
 pub(super) mod snapshot;
@@ -86,10 +84,10 @@ pub struct LeaderResponse {
     pub outcome: RegisterOutcome,
     /// The version that the outcome is based on, as an envelope. `None` if the key was never written.
     pub object: Option<Bytes>,
-    /// Whether a majority has this version already. Otherwise a majority must accept it first.
+    /// Whether the client can get its response at once. Otherwise a majority must first accept or confirm the version.
     pub is_decided: bool,
-    /// Set if the request has written nothing, and the present version is from this round. It is that version's dot.
-    /// The other replicas most likely have the version, and need only [confirm](Registers::confirm) that.
+    /// The dot of the present version, if the request has written nothing and that version is from this round, as in
+    /// most reads. The other replicas most likely have the version, and need only [confirm](Registers::confirm) that.
     pub kept: Option<Dot>,
     /// The leader's round, in which the version is sent to the replicas.
     pub round: Round,
@@ -108,15 +106,16 @@ impl LeaderRequest {
 
     /// Which level of free disk space the request needs.
     ///
-    /// `Everything` means that the disk must still accept all kinds of writes, including new values. `Nothing` means
-    /// that the request runs even on a full disk. In a transaction, `Prepare` stores an intent, and `Resolve` applies
-    /// or removes one.
+    /// The result is named after what the disk must still allow. So `Everything` is the strictest: there must be room
+    /// even for new values. `Nothing` means that the request runs even on a full disk. In a transaction, `Prepare`
+    /// stores an intent, and `Resolve` applies or removes one.
     fn required_space(&self) -> AllowedWrites {
         match self.operation {
             // Even the intent of a check or a delete makes the replicas store the present value again.
             Operation::Prepare(_) => AllowedWrites::Everything,
             // These only finish what was admitted before. Refusing them would leave the key unreadable.
             Operation::Read | Operation::Resolve(_) => AllowedWrites::Nothing,
+            // A value needs `Everything`. A delete needs less.
             _ => AllowedWrites::for_values(self.change().map(|change| &change.value)),
         }
     }
@@ -201,6 +200,12 @@ impl Store {
 impl Registers<'_> {
     /// Writes a version that the leader of a round sends, unless this node has a later one. `object` is its envelope.
     ///
+    /// - `planned` is the epoch of the topology with which the request was planned. The call fails if the key's
+    ///   replicas have changed since.
+    /// - `mode` says whether the call may wait for the disk.
+    /// - `claim` is called just before the write is queued. It returns the callback that acknowledges the write, or
+    ///   `None` if the caller has given up. So `Ok` does not mean that the version is durable yet.
+    ///
     /// # Errors
     /// [`StoreError::NotPromised`]: first call [`promise`](Self::promise).
     #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
@@ -276,8 +281,8 @@ impl Registers<'_> {
             return Err(behind());
         }
 
-        // The row may have come with a partition transfer, whose writes may not even be in the commit log. Only an
-        // fsync then makes it as durable as a client's write.
+        // A confirmation counts like an acceptance, so the version must be durable. But the row may have come with a
+        // partition transfer, whose writes may not even be in the commit log. It then needs an fsync.
         let durability = if core.writes.sync_progress.has_unsynced_copies() { Durability::Fsync } else { durability };
 
         let done = claim().ok_or(StoreError::GivenUp)?;
@@ -299,7 +304,9 @@ impl StoreCore {
     ) -> Result<Bytes, StoreError> {
         let Some(envelope) = local.envelope.clone() else { return Err(StoreError::NotLeader(Round(0))) };
 
-        // `acknowledge_stored` hands `done` back if the copy may be less durable than required, or if its write may have failed.
+        // Usually the copy is durable, or its write is queued, and `acknowledge_stored` sees to `done`. It hands `done`
+        // back if the copy may be less durable than required, or if its write may have failed. The same row is then
+        // written again, with unchanged index entries.
         if let Err(done) = self.acknowledge_stored(&access, local.queued_write, durability, done) {
             let entries = IndexEntries::of(&local.object);
             let row = QueuedRow {

@@ -8,9 +8,10 @@
 //! row, which is stored and replicated as after any write: the client needs W acknowledgements, and the other replicas
 //! may lack the first attempt.
 //!
-//! The context in a response must not cover a concurrent version that the client has not seen, or the client's next
-//! write would replace that version. So it is built from the client's own context and the dot of its write, by
-//! `Object::answer_context` for plain values, and by `Object::context_of_retry` for documents.
+//! The hard part is the context in the response. Say Ann's write has the dot 5, and Bob writes a sibling with the dot 6
+//! before her retry. If her context covered 6, her next write would replace a value that she has never seen. So she
+//! gets only the context that she has sent, plus the dot 5. Without such a sibling, she gets the row's whole context.
+//! `Object::answer_context` applies this rule to plain values, and `Object::context_of_retry` to documents.
 
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
 
@@ -22,8 +23,8 @@ pub(super) fn for_retry(row: &Object, change: &Change, earlier: &Receipt, now_us
     let metadata = Metadata { modified_us: earlier.at_us, expires_us, ..Metadata::default() };
     let stand_in = Sibling { dot: earlier.dot, value: None, metadata };
 
-    // A line of a batch can store several siblings at once: its own version and the `further_versions`, each under its
-    // own write id. The context must cover them all.
+    // Rare: a line of a batch can store several siblings at once. They are its own version and the `further_versions`,
+    // each under its own write id. The context must cover them all.
     if change.further_versions.is_some() {
         let context = context_of_all(row, change, earlier);
         return Updated { context, ..for_version(row, change, &stand_in, now_us) };
@@ -37,8 +38,8 @@ pub(super) fn for_retry(row: &Object, change: &Change, earlier: &Receipt, now_us
         return Updated { context, expires_us, ..for_version(row, change, &stand_in, now_us) };
     }
 
-    // A renewal has no version of its own. It has changed the TTL of a version that readers get (`shown`), and that
-    // was written no later than the renewal (`is_not_before`). Any other write finds its version by its write id.
+    // The usual case is a plain value, whose version is found by its write id. A renewal has no version of its own. It
+    // has changed the TTL of a version that readers get (`shown`), and that was written no later than the renewal.
     let version = if change.renews() {
         row.shown(now_us, change.conflict).find(|version| earlier.is_not_before(version))
     } else {
@@ -49,8 +50,8 @@ pub(super) fn for_retry(row: &Object, change: &Change, earlier: &Receipt, now_us
 
 /// The context for the retry of a write that stores several versions.
 ///
-/// It leaves out the request's own context, which comes from a node's read and may cover versions that the client has
-/// never seen.
+/// It is built from the dots of those versions alone. `change.context` is left out, because in such a write it comes
+/// from a node's read and not from the client. It may cover versions that the client has never seen.
 fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalContext {
     let receipts = row.receipts();
     let other_ids = change.further_versions.iter().flatten().map(|version| version.metadata.write_id);
@@ -63,6 +64,7 @@ fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalCon
         return row.answer_context(&other_dots, earlier.dot);
     }
 
+    // A document has merged them all into one version, so their dots come from their receipts.
     let mut context = row.context_of_retry(None, earlier);
     for other in other_ids.filter_map(|id| receipts.of(id)) {
         context.join(&row.context_of_retry(None, &other));

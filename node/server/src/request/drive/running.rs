@@ -16,8 +16,8 @@
 //! Reply from n3, an error         HintHere, in the task of its own
 //! ```
 //!
-//! Actions whose names end in `Here` work on this node's own store. Each event carries the *step*, the number of the
-//! action that caused it. `planned` is the epoch of the topology for which the request chose its replicas.
+//! Actions whose names end in `Here` work on this node's own store. Each action has a number, its *step*, and the event
+//! with its result carries the same number.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -97,6 +97,7 @@ impl<M: Machine> Drop for PendingAnswer<M> {
             return;
         }
 
+        // The future is dropped before its result, so the client has disconnected.
         if !running.has_answered {
             running.machine.abandon();
         }
@@ -124,7 +125,7 @@ struct RunningMachine<M: Machine> {
     began: Now,
     /// The time of the last event.
     now: Now,
-    /// What the request has waited for, for the log of slow requests.
+    /// A timeline of what the request has waited for, for the log of slow requests. It is unrelated to step numbers.
     steps: RequestSteps,
 }
 
@@ -201,8 +202,8 @@ impl<M: Machine> RunningMachine<M> {
             self.driver.commits.record(self.now, elapsed, 1);
         }
 
-        // The replica may have failed only for lack of time. If the measurements show that the others are no quicker,
-        // the machine gives it more.
+        // The reply is a failure that may only mean that the replica ran out of time. If the measurements show that the
+        // other replicas are no quicker, the machine gives it more time.
         if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
             self.compare_replicas();
         }
@@ -215,8 +216,11 @@ impl<M: Machine> RunningMachine<M> {
         self.carry_out(actions);
     }
 
-    /// Carries out actions. If the key can be updated without the disk, the machine gets the result at once, so the
-    /// write is sent to the other replicas before this returns.
+    /// Carries out actions. It handles the client's response and `UpdateHere` itself, and passes the others to
+    /// `start_action`.
+    ///
+    /// `UpdateHere` is special because its result can be there at once, if the store need not read the disk. The
+    /// machine then gets it without the mailbox, so the write is sent to the other replicas before this returns.
     fn carry_out(&mut self, actions: Actions) {
         // The conditional write has ended, so those of other nodes may go ahead.
         if self.ticket.is_some() && !self.machine.is_evaluating() {
@@ -229,12 +233,15 @@ impl<M: Machine> RunningMachine<M> {
             match M::answer(action) {
                 Ok(answer) => self.answer = Some(answer),
                 // Apply the client's write to this node's row, unless `begin_until` has passed. The result is also kept
-                // as a hint for the unreachable replicas in `hint_for`.
+                // as a hint for the unreachable replicas in `hint_for`. `planned` is the epoch of the topology for
+                // which the request chose its replicas.
                 Err(Action::UpdateHere { step, key, change, n, hint_for, begin_until }) => {
                     let planned = self.machine.planned();
                     let may_begin = self.may_update(&key, n, begin_until);
 
-                    // The store either returns the result, or passes it to `on_updated` from a disk thread.
+                    // An update has two results: the new version, and later that it is durable. The store either
+                    // returns the first, or passes it to `on_updated` from a disk thread. Each way needs its own copy
+                    // of the function that turns it into an event.
                     let to_event = self.update_event(&key, n);
                     let on_updated = self.deliver(step, self.update_event(&key, n));
                     let on_durable = self.deliver_commit(step, Event::Durable);
@@ -266,6 +273,7 @@ impl<M: Machine> RunningMachine<M> {
                 let on_durable = self.deliver_commit(step, Event::Durable);
                 local.update_hints(key, *change, hint_for, planned, is_in_time, on_updated, on_durable);
             }
+            // The replica `target` has missed the write, so this node keeps a hint for it.
             Action::HintHere { target, key, object, durability, .. } => {
                 let on_kept = self.deliver_commit(step, Event::Hinted);
                 local.keep_own_hint(target, key, object, durability, on_kept);
@@ -288,6 +296,7 @@ impl<M: Machine> RunningMachine<M> {
                 };
                 local.read_hints(key, self.deliver(step, to_event));
             }
+            // A write reads the other replicas first, for example to evaluate a condition.
             Action::CatchUp(_, read) => self.start_nested_read(step, *read),
             // Finds out whether a conditional write may go on, or must first ask other evaluators of the key.
             Action::RequestPermission(_, evaluation) => {
@@ -353,7 +362,8 @@ impl<M: Machine> RunningMachine<M> {
     }
 
     /// Returns a function that turns the result of an operation on this node's store into an event. It uses `to_event`,
-    /// unless the store has refused the operation because the key's partition has moved.
+    /// unless the key's partition has moved since the epoch for which the request was `planned`. The store then refuses
+    /// the operation, and the event names the new replicas.
     fn store_event<T, E>(
         &self,
         key: &Key,
