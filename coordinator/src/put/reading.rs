@@ -6,8 +6,9 @@
 //! - **A write that may be a retry** must find the receipt of every attempt that was acknowledged (C17). The read also
 //!   keeps a node that is cut off from storing a version that could surface later.
 //! - **An edit** of a document needs the current fields, TTL or sum.
-//! - **The store** has refused the write until a read is made. It may lack a part of a document that the client has
-//!   seen, or the key may have so many versions that expired ones must go, and only a quorum can confirm their expiry.
+//! - **The store** has refused the write until a read is made (rare). It may lack a part of a document that the client
+//!   has seen, or the key may have so many versions that expired ones must go, and only a quorum can confirm their
+//!   expiry.
 //!
 //! The read is a state machine of its own, `Read`, which the driver runs for the write:
 //!
@@ -19,9 +20,16 @@
 //! The last two are in other files. `evaluate` waits for other nodes that evaluate a condition on the key, and `update`
 //! has this node's store make the write's version. `fail_here` records instead that the store will not make it.
 //!
-//! A conditional write stores the result of its read first, so that a later request sees every version that a failed
-//! condition has reported. Any other write passes the result to the store together with the write, in
-//! `instructions.findings`.
+//! A conditional write (first line) stores the result of its read first, so that a later request sees every version
+//! that a failed condition has reported. Any other write (second line) passes the result to the store together with the
+//! write, in `instructions.findings`:
+//!
+//! | field | tells the store |
+//! |---|---|
+//! | `learnt` | the merged object that the read has returned |
+//! | `is_weak` | no majority was read, so the receipt of an earlier attempt may have been missed |
+//! | `is_local` | the majority was that of this site only |
+//! | `is_final` | it has had the read that it asked for, and may not ask again |
 //!
 //! If the read fails, so does a write that has a condition or needs a strict majority. For any other write the read is
 //! *optional*: the write waits only briefly and then continues, so that it works on both sides of a network partition.
@@ -46,8 +54,9 @@ impl Write {
     /// Reads what a quorum holds, before the condition is evaluated.
     pub(super) fn read_for_condition(&mut self, now: Now, actions: &mut Actions) {
         let mut read = self.quorum_read(None, self.request.deadline, now);
-        // Two replicas may both be evaluating conditions on the key. `for_condition` makes this read reveal the other
-        // one, so that the write can wait for it.
+        // Normally one replica evaluates all conditions on a key, but two may do so while nodes disagree on which is
+        // up. `for_condition` makes this read reveal the other one, so that the write can wait for it.
+        // `excludes_other_evaluators` is false only at old cluster versions, and for a renewal within one site.
         if self.excludes_other_evaluators() {
             read = read.for_condition();
         }
@@ -60,8 +69,8 @@ impl Write {
         let is_for_store = missing.is_some();
         reached(if is_for_store { "documents read before a write" } else { "reads before a write" });
 
-        // `is_final` forbids the store to ask for another read. Otherwise a context that no replica has would make it
-        // ask for ever. The rest of this file takes the flag to mean "the store has asked for the read".
+        // The store may ask only once. Otherwise a context that no replica has would make it ask for ever. So
+        // `is_final` is true exactly if the store has asked for this read.
         self.instructions.findings.is_final = is_for_store;
 
         let mut deadline = self.request.deadline;
@@ -80,9 +89,9 @@ impl Write {
 
     /// Whether the write may fail as busy rather than hold a large value in memory.
     ///
-    /// A batch runs very many operations at once on the assumption that their values are small, and marks those as
-    /// `is_extra`. If one fails as busy, the batch runs it again as an ordinary request. So it must certainly have
-    /// written nothing.
+    /// This is only for lines of a batch. A batch runs very many at once on the assumption that their values are small,
+    /// and marks those as `is_extra`. If one fails as busy, the batch runs it again as an ordinary request. That is
+    /// safe only if it has certainly written nothing (`NotApplied`).
     fn may_fail_as_busy(&self) -> bool {
         self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
@@ -107,8 +116,9 @@ impl Write {
     /// Creates the state machine of a strict read of the write's key. With `at_least`, the result must cover that
     /// context, or the read fails with `ContextNotReached`.
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
-        // The read has the same replicas as the write, but counts its own votes. It needs a majority of all replicas,
-        // of the client's site, or both. This plan decides that, and not `r` below.
+        // The read has the same replicas as the write, but counts its own votes. `votes_to_read` chooses a quorum that
+        // overlaps those of earlier writes: a majority of all replicas, of the client's site, or both. The read goes by
+        // this plan, and not by `r` below.
         let plan = self.plan.with_fresh_votes(self.votes_to_read());
         let request = ReadRequest {
             key: self.request.key.clone(),
@@ -133,8 +143,8 @@ impl Write {
 
     /// Whether the read is mandatory, so that the write fails if its read does. That is so if W is a strict majority.
     ///
-    /// The exception (`reads_to_make_room`) is a `local-quorum` write whose store has asked for a read of all sites, only to
-    /// remove expired versions from a full key. That write must not depend on the other sites.
+    /// The rare exception (`reads_to_make_room`) is a `local-quorum` write whose store has asked for a read of all
+    /// sites, only to remove expired versions from a key with too many. That write must not depend on the other sites.
     fn is_read_mandatory(&self) -> bool {
         self.kind.needs_majority && !self.reads_to_make_room()
     }
@@ -145,12 +155,13 @@ impl Write {
     /// write must begin before that. So the read normally gets half of that timeout. It gets more if it needs more
     /// distant replicas than the write does.
     fn optional_read_timeout(&self, now: Now) -> Now {
-        // `reach` is the round trip to the farthest replica that the read needs, and `reaching` extends the timeouts by
-        // it.
+        // `reach` is the round trip to the farthest replica that the read needs. `reaching` gives the timeouts of a
+        // request that goes that far. Without distant replicas, `wanted` equals `shortest`.
         let read_distance = self.plan.with_fresh_votes(self.votes_to_read()).reach();
         let wanted = self.timers.reaching(read_distance).forward_timeout() / 2;
 
-        // Leave an eighth of the time in which the write must begin, but never wait less than the normal half.
+        // A forwarded write must begin by `begin_until`; a client's own has no such limit. Leave an eighth of that
+        // time, but never wait less than the normal half.
         let time_to_begin = self.begin_until().saturating_sub(now);
         let longest = time_to_begin / 8 * 7;
         let shortest = self.timers.forward_timeout() / 2;
@@ -165,7 +176,8 @@ impl Write {
         // 2. The client gives up, and writes a newer value through another node.
         // 3. This node wakes. If the write began now, it would replace the newer value.
         //
-        // `exclusive_until` is set to zero when the client closes its connection.
+        // For a write that comes straight from a client, an `exclusive_until` of zero means that the client has closed
+        // its connection. `is_answered` means that the write has already been given its response, such as a timeout.
         let is_abandoned = matches!(self.request.origin, Origin::Client { .. }) && self.exclusive_until == Now::ZERO;
         if self.is_answered || is_abandoned || now >= self.request.deadline {
             self.fail_here(actions);
@@ -208,7 +220,7 @@ impl Write {
     /// Keeps what the quorum holds, so that the store gets it together with the write.
     fn keep_read_result(&mut self, quorum_object: Object) {
         let findings = &mut self.instructions.findings;
-        // `is_weak` tells the store that the write goes on without having read a majority. This write has read one.
+        // A write that needs no majority begins as `is_weak`, but this one has now read a majority.
         findings.is_weak = false;
 
         // There is an earlier result if the store has asked for a second read.
@@ -241,8 +253,11 @@ impl Write {
         }
     }
 
-    /// Whether the write should have read a quorum, but may have been stored without the result. Siblings may then
-    /// remain, so the response to a sloppy write says that it was sloppy.
+    /// Whether the write should have read a quorum, but may have been stored without the result.
+    ///
+    /// It may then have left siblings that it would have replaced, so the response to a sloppy write says that it was
+    /// sloppy. `first_read` is the read that was planned when the write began, as opposed to one that the store asked
+    /// for later.
     pub(super) fn has_missed_its_read(&self) -> bool {
         let findings = &self.instructions.findings;
         match self.kind.first_read {

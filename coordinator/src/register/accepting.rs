@@ -12,10 +12,14 @@
 //! 2. A sends `Accept` or `Confirm` to B and C, while its own disk may still be storing the version.
 //! 3. A counts the replies (`on_accept_reply`) and its own disk's report (`on_own_vote`). With two votes, `conclude`
 //!    answers the client.
-//! 4. If two votes become impossible, A starts an election for a higher round. But if full disks are the only obstacle,
-//!    it asks those replicas to use their reserved space, or fails the request.
+//! 4. Rarely, two votes become impossible. A then starts an election for a higher round. But if full disks are the only
+//!    obstacle, it asks those replicas to use their reserved space, or fails the request.
 //!
-//! `Register` is the state machine of one request, and `plan.this` is this node.
+//! `Register` is the state machine of one request, and `plan.this` is this node. Its `phase` is `Proposing` during step
+//! 1, and `Accepting` in steps 2 and 3. Each handler ignores an event that arrives in another phase. The *write set* is
+//! the key's replicas, both old and new ones while its partition moves; `reachable_in_write_set` leaves this node out.
+//! A `quorum` is the tally of their votes: `ask` marks a replica as asked without sending anything, and `ack` and
+//! `fail` record its reply.
 
 use bytes::Bytes;
 use rondo_ring::view::NodeList;
@@ -34,8 +38,9 @@ impl Register {
     /// Handles the store's result. Unless a majority already has the version, it goes to all replicas.
     pub(super) fn on_proposed(&mut self, proposed: LeaderResponse, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Leading(LeaderPhase::Proposing { durable }) = self.phase else { return };
+        // This lists the replicas that refuse the version for lack of disk space.
         self.full_replicas.clear();
-        // If the request needs an election later, the driver is told which rounds it has already tried.
+        // If the request has to start over, it needs a round above `tried_in`.
         self.tried_in = self.tried_in.max(proposed.round);
 
         // A majority is already known to have this version.
@@ -44,7 +49,8 @@ impl Register {
             return self.conclude(&proposed, acks, now, actions);
         }
 
-        // Without an object, there is no version that the replicas could accept.
+        // `object` is the encoded version. It is `None` only if the key was never written, which leaves nothing to
+        // accept.
         let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
         self.note_own_attempt(&proposed.outcome);
 
@@ -72,7 +78,8 @@ impl Register {
             None => quorum.ask(self.plan.this),
         }
 
-        // Full disks keep a reserve for requests that only complete an earlier write, such as a read.
+        // A full disk keeps some space for requests that only complete an earlier write: a read, which may have to
+        // write the latest version again, or the commit or abort of a transaction's intent.
         let may_use_reserve = self.may_use_reserve();
         let accepting = LeaderPhase::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
         // The phase is set directly. `Register::enter` would discard the events that are still outstanding, among them
@@ -83,11 +90,12 @@ impl Register {
 
     /// If the store has carried out the request, notes that the write may take effect from now on (L4).
     fn note_own_attempt(&mut self, outcome: &RegisterOutcome) {
-        // If another leader has to repeat the request, it must not apply it twice (L3). It checks whether any version
-        // above `counter_before` came from this request, so that counter must be below this attempt's version.
+        // If another leader has to repeat the request, it must not apply it twice (L3). So it checks whether any
+        // version above `counter_before` came from this request. If this attempt has made version 8, that counter must
+        // be 7 or less.
         //
-        // The outcome for a transaction's intent, which was stored (`Laid`) or removed, has no dot. `request.reached`,
-        // a counter that the key had when the request began, is low enough too.
+        // Storing (`Laid`) or removing a transaction's intent reports no dot. There, `request.reached` serves: a
+        // counter that the key had when the request began. Any other outcome has written nothing.
         let counter_before = match outcome {
             RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. } => {
                 dot.counter.saturating_sub(1)
@@ -98,6 +106,7 @@ impl Register {
             _ => return,
         };
 
+        // From now on, a failure of the write is reported as "outcome unknown", and not as "not applied".
         self.note_attempt(counter_before);
         self.has_proposed = true;
     }
@@ -164,6 +173,7 @@ impl Register {
         };
 
         match result {
+            // The replica has stored the version, or has confirmed that it has it.
             Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => quorum.ack(from),
             // The replica cannot confirm a version that it lacks, so it is sent the value after all.
             Ok(ReplicaReply::Value(ReplicaValue::Missing)) if confirming.contains(&from) => {
@@ -184,6 +194,7 @@ impl Register {
             _ => quorum.fail(from),
         }
 
+        // If the replica has promised a higher round to another leader, this raises `outvoted_by` to that round.
         self.note_higher_round(result);
         self.count_votes(now, actions);
     }
@@ -199,6 +210,7 @@ impl Register {
                 let acks = quorum.acked();
                 self.conclude(&proposed, acks, now, actions);
             }
+            // The replicas with full disks would complete the majority, and none has reported a higher round.
             Decision::Impossible if self.lacks_only_space() => self.use_reserve_or_fail(now, actions),
             // Too many replicas have refused or failed, perhaps because another node has taken over. `elect_or_pause`
             // usually starts an election for a round above `outvoted_by`, so raising that rules out the failed round.

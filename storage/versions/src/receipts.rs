@@ -16,13 +16,18 @@
 //! - **V15** A retry says how long ago its first attempt began. That age includes the time that it may have spent in
 //!   transit (`gossip/src/health/pauses.rs`).
 //!
-//! A request usually has one receipt. It has two if Ann's retry went to n2 before n2 had heard of her attempt at n1.
-//! The two attempts are then *duplicates*, and the merged row keeps both receipts. If a merge finds that the version of
-//! one attempt is gone, it concludes that a client has replaced it, and removes the version of the other (V11).
+//! A request usually has one receipt. When a row meets a second one with the same id, there are two cases:
 //!
-//! A row forgets its oldest receipts first, and records the time of the last one forgotten: its *horizon*. Receipts go
-//! earlier if a client sends numbered requests one at a time, in a *series*. Request 8 then shows that the client has
-//! the response to request 7, and will not retry it.
+//! | the attempts | example | the row keeps |
+//! |---|---|---|
+//! | did not know of each other | Ann's retry reached n2 before her attempt at n1 did | both receipts |
+//! | did: the later `stands_for` the earlier | n1 wrote the same PUT again on purpose | the later receipt |
+//!
+//! In the first case the attempts are *duplicates*. If a merge finds that the version of one is gone, it concludes that
+//! a client has replaced it, and removes the version of the other (V11).
+//!
+//! A row forgets its oldest receipts first. It records up to which time it has done so, its *horizon*, so that a merge
+//! with another replica does not bring them back.
 //!
 //! This file adds and merges receipts, and `row/retry.rs` consults them before a write. `docs/internals/retries.md` has
 //! all the races in one place.
@@ -72,12 +77,14 @@ pub struct Receipt {
     /// Whether the request is known to have had several attempts, by its client or by a forwarding node. An absent
     /// replica may then hold a duplicate, so the receipt stays until every replica has seen it (V12).
     pub is_retried: bool,
-    /// Whether an attempt was applied that the client itself had marked as a retry.
+    /// Whether an attempt was applied that the client itself had marked as a retry. This is narrower than `is_retried`.
+    /// It lets a delayed first attempt of a renewal be recognised, so that it does not undo a later TTL.
     pub is_resent: bool,
     /// Whether this attempt's version was dropped in favour of another attempt of the same request. A merge must then
     /// not conclude from the missing version that a client has replaced it.
     pub is_superseded: bool,
-    /// The series of the request, if its client has named one.
+    /// The request's place in a *series*, if its client sends numbered requests one at a time. Request 8 shows that the
+    /// client has the response to request 7 and will not retry it, so that receipt can go early.
     pub series: Option<Series>,
     /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The `id` has only 47 bits for the
     /// `Idempotency-Key` and 16 for the content, which is too few to be sure that a write is a retry and can be
@@ -110,7 +117,8 @@ impl Receipt {
     /// Whether the version was written no later than this attempt. A retried renewal uses this to tell the version that
     /// it has renewed from a newer one.
     ///
-    /// The version's `name` is its first dot. That differs from `dot` if a register's leader has written it again.
+    /// `name()` is the dot under which the version was first written. A register's new leader may write it again under
+    /// another dot, which does not make it a newer value.
     pub fn is_not_before(&self, version: &Sibling) -> bool {
         version.name().counter <= self.dot.counter
     }
@@ -127,6 +135,7 @@ impl Receipt {
     /// replaced. It writes the PUT again as n1:8. That is still one write, and needs only the receipt of n1:8. Attempts
     /// at n1 and n2 are duplicates instead, and both receipts stay (V11).
     fn stands_for(&self, earlier: &Self) -> bool {
+        // These are two copies of one receipt.
         if self.dot == earlier.dot {
             return true;
         }
@@ -144,14 +153,15 @@ impl Receipt {
             return true;
         }
 
-        // An attempt stands for an earlier one only if its node still knew of that attempt. A fallback may have
-        // forgotten it:
+        // Both attempts are from one storage instance. The later stands for the earlier only if the instance still knew
+        // of it, which a replica always does (`knows_after` is 0). A fallback may have forgotten it:
         //
         // 1. The replicas are down, so a fallback takes Ann's PUT of `a`. Her response is lost.
         // 2. The replicas return. The fallback hands the write over, and forgets it.
         // 3. Bob replaces `a` with `b`.
         // 4. The replicas are down again. Ann retries at the same fallback, which applies the request again.
-        // 5. The replicas get the second attempt. If they took it for a correction of the first, `a` would be back.
+        // 5. The replicas get the second attempt. If they dropped the first receipt for it, nothing would show that Bob
+        //    has replaced this request, and `a` would be back.
         earlier.dot.counter > self.knows_after
     }
 }
@@ -165,8 +175,8 @@ pub struct Receipts {
     /// The latest time and the highest counter among the forgotten receipts. Requests with an `Idempotency-Key` have
     /// one such horizon, and those whose id a forwarding node has chosen have another.
     forgotten: Horizons,
-    /// The receipt of a retried request stays even if it is older than the horizon, until every replica has seen it.
-    /// This is the time up to which they have, so such receipts up to it may go (V12).
+    /// The time up to which every replica has seen the row's receipts. The receipt of a retried request is dropped only
+    /// once this has passed it too, and not by the horizon alone (V12).
     settled_us: u64,
     /// Up to this time, the row has dropped the receipts of *answered* requests: those whose client has gone on to a
     /// later request of the same series, and so must have the response (V13).
@@ -251,8 +261,8 @@ impl Receipts {
         self.forgotten.join(other.forgotten);
         self.settled_us = self.settled_us.max(other.settled_us);
         self.answered_us = self.answered_us.max(other.answered_us);
-        // Receipts that either replica has forgotten are dropped, so that a merge does not bring them back. `answered`
-        // finds the requests whose series has a later one here.
+        // Drop what the three merged times now cover, so that receipts which either replica has forgotten do not come
+        // back. `answered()` finds the requests whose series has a later one in this row.
         self.drop_forgotten(&self.answered());
     }
 
@@ -288,6 +298,7 @@ impl Receipts {
         let mut ids: SmallVec<u64, 2> = receipts.iter().map(|receipt| receipt.id).collect();
         ids.sort_unstable();
 
+        // `known_ids` are the requests that have a receipt both here and among the new ones.
         let own_ids = self.iter().map(|own| own.id);
         let mut known_ids: Vec<u64> = own_ids.filter(|id| ids.binary_search(id).is_ok()).collect();
         known_ids.sort_unstable();

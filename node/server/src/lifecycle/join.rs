@@ -7,14 +7,19 @@
 //!    begins to serve requests.
 //! 3. It waits until the other members have connected to it.
 //! 4. It refills its *untrusted* partitions: those that may have lost writes, and whose reads do not count meanwhile.
-//! 5. It reports itself as ready.
+//!    Usually there are none. Otherwise it waits for them for up to a minute.
+//! 5. It reports itself as ready. If it still lacks data, it does so only while clients need it.
 //!
 //! Throughout, the node's [`Readiness`] tells the operator what it is waiting for.
 //!
 //! A disk is an *old copy* if it lacks writes or starts that the other members remember, as after a restore from a
-//! snapshot. Step 2 ends in a `StartVerdict`. `Confirmed` means that the disk is up to date. `Unconfirmed` means that
-//! this could not be established, so the node takes a new storage instance. `Stale` means an old copy: the node takes a
-//! new instance, its partitions become untrusted, and it stops voting, because it may have forgotten earlier votes.
+//! snapshot. Step 2 ends in a `StartVerdict`:
+//!
+//! | verdict | the disk is | the node |
+//! |---|---|---|
+//! | `Confirmed` | up to date | goes on as before |
+//! | `Unconfirmed` | not known to be up to date | takes a new storage instance |
+//! | `Stale` (rare) | an old copy | takes a new instance, distrusts its partitions, and stops voting |
 //!
 //! The task goes on after step 5, to refill any partition that becomes untrusted later.
 
@@ -58,8 +63,8 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes this node a member of its cluster.
 pub(crate) struct Joining {
-    /// The setting `restored`, with which an operator declares that a disk comes from a snapshot. Each restore has a
-    /// *label*, on which the node acts only once.
+    /// The setting `restored`, with which an operator declares that a disk comes from a snapshot. The operator gives
+    /// each restore a *label*. The node acts on a label only once, so the setting can stay for later starts.
     pub(crate) restores: Restores,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) clock: Clock,
@@ -85,6 +90,7 @@ impl Joining {
         self.inherit_events(&bootstrap_record);
 
         self.wait_for_first_refill(&ready).await;
+        // The refill goes on beside `become_ready`, and `keep_refilling` never returns.
         let ((), never) = tokio::join!(biased; self.become_ready(&ready), self.keep_refilling());
         never
     }
@@ -138,6 +144,8 @@ impl Joining {
     async fn check_disk_and_serve(&self, bootstrap_record: &BootstrapRecord) -> Result<(), ServerError> {
         let directory = self.store.directory().expect("invariant: a server's store has a directory");
         let disk_records = DiskRecords::new(&self.store, &self.peers, &self.shared.membership);
+        // A member's *record* of this disk has the last start and the last durable write that this node reported to it.
+        // Members that do not respond are left out.
         let records = disk_records.ask_all_members().await;
 
         let other_members = self.shared.membership.now().members.len() - 1;
@@ -148,11 +156,13 @@ impl Joining {
             return Err(refusal);
         }
 
+        // This only warns if the setting `restored` names a node that is not a member.
         self.restores.check_names(&self.shared.membership.now().members);
         let verdict = self.verdict_on_disk(directory, &records, other_members)?;
 
-        // Store that votes may be missing before the store acts on the verdict. In the other order, a crash in between
-        // would leave a disk that looks up to date at the next start, and the node would vote with it.
+        // An old copy may have forgotten its votes on the topology and the catalogue, so it must stop voting. Record
+        // that before the store acts on the verdict. In the other order, a crash in between would leave a disk that
+        // looks up to date at the next start, and the node would vote with it.
         if matches!(verdict, StartVerdict::Stale { .. }) {
             self.shared.membership.distrust_disk().await?;
         }
@@ -160,14 +170,18 @@ impl Joining {
         let starts = self.begin_store(directory, verdict, bootstrap_record.layout.partitions()).await?;
         // The store needs the N of each bucket, to know of which keys this node is a replica.
         follow_replication(&self.store, &self.shared.buckets.factors());
+        // A record also has the writes that this node sent to that member before they were durable here. A crash may
+        // have lost those, so they are fetched back.
         disk_records.merge_missing_writes(records).await;
         tracing::info!(cluster = %format_args!("{:032x}", bootstrap_record.cluster), ?verdict, "serving");
 
-        // The start is read from memory, because the directory's own record may still be waiting for the disk.
+        // `start` is the number and storage instance of the current start, which `serve` announces. It comes from the
+        // store's memory, because the directory's own copy may still be waiting for the disk.
         let start =
             self.store.peer_disks().starts().last().expect("invariant: a store that has begun has counted its start");
         self.shared.membership.serve(start, starts);
 
+        // Members that did not respond are asked when they come back. They can still reveal an old copy then.
         rondo_host::spawn(disk_records.ask_absent_members());
         Ok(())
     }
@@ -179,18 +193,21 @@ impl Joining {
         records: &BTreeMap<NodeId, DiskRecord>,
         other_members: usize,
     ) -> Result<StartVerdict, ServerError> {
-        // The operator has declared a restore on which this node has not acted yet.
+        // True if the operator has declared a restore on which this node has not acted yet. A disk that has never
+        // served cannot have lost writes.
         let is_restored = directory.starts().has_served() && self.restores.has_new_label(directory)?;
         let mut verdict = assess_start(&directory.starts(), records.values().map(|record| record.reported));
 
         if is_restored {
             tracing::warn!("the settings mark this disk as restored, so it joins no read quorum until it is refilled");
             let reported = records.values().filter_map(|record| record.reported);
+            // The store numbers this start above all that the members remember.
             let highest_seen = reported.map(|disk| disk.start.counter).max().unwrap_or(0);
             verdict = StartVerdict::Stale { highest_seen };
         } else if verdict == StartVerdict::Confirmed && records.len() < other_members {
-            // A member that did not respond may hold later writes of this storage instance, and new dots of the same
-            // instance would cover them. An unconfirmed start takes a new instance.
+            // A member that did not respond may hold writes of this storage instance that the disk lacks. A new write
+            // of the same instance would seem to have seen and replaced them. An unconfirmed start takes a new
+            // instance.
             verdict = StartVerdict::Unconfirmed;
         }
 
@@ -227,9 +244,12 @@ impl Joining {
 
     /// Waits until the other members have connected to this node.
     ///
-    /// Once this node is ready, the next one may be stopped, so the other members must know its address by then. If
-    /// some members that seem alive stay silent for [`REACHED_BY_ALL_MAX`], a majority is enough. Without a majority
-    /// this node could form no quorum, unless its site works by itself.
+    /// In a rolling restart, the next node may be stopped once this one is ready, so the others must know this node's
+    /// address by then. The wait ends when both of these hold:
+    ///
+    /// - A majority has connected, of all members or of a site that works by itself. Otherwise there could be no
+    ///   quorum.
+    /// - All members that seem alive have connected, or [`REACHED_BY_ALL_MAX`] has passed.
     async fn wait_until_reached(&self, ready: &watch::Sender<Readiness>) {
         let mut changes = self.shared.membership.changes();
         let mut deadline = pin!(tokio::time::sleep(REACHED_BY_ALL_MAX));
@@ -295,8 +315,10 @@ impl Joining {
         rondo_host::spawn(older_events::inherit(self.shared.history.clone(), self.peers.clone(), others));
     }
 
-    /// Waits for the refill, up to [`CATCH_UP_MAX`]. If all nodes refill at once, as after a restore, their reads fail
-    /// until it has finished.
+    /// Runs the refill until it ends, for at most [`CATCH_UP_MAX`]. `keep_refilling` continues an unfinished one.
+    ///
+    /// During this time the node stays unready even if no other node could take its clients. If all nodes refill at
+    /// once, as after a restore, their reads would fail anyway.
     async fn wait_for_first_refill(&self, ready: &watch::Sender<Readiness>) {
         let untrusted = self.store.recovery().untrusted().len();
         if untrusted == 0 {
@@ -327,8 +349,11 @@ impl Joining {
         }
     }
 
-    /// Reports this node as ready once it has its data, however long the copy takes. Until then it is ready only while
-    /// clients need it, for example because the copy waits for a region that does not respond.
+    /// Reports this node as ready once it has its data, however long that takes.
+    ///
+    /// It lacks data while it has untrusted partitions, or is still taking over from a lost member that it replaces.
+    /// Meanwhile it switches between ready and waiting. It is ready while clients need it: if no other member of its
+    /// region can take them, or if some region does not respond, so that the copy may not end.
     async fn become_ready(&self, ready: &watch::Sender<Readiness>) {
         loop {
             let Some(view) = self.shared.membership.now().view.clone() else { break };

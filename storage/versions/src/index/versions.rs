@@ -6,11 +6,20 @@
 //! For example, `{"tags":["a","b"],"size":1}` has two entries in an index on `/tags` and `/size`: the terms of `a` and
 //! 1, and those of `b` and 1. A *plain* value is one that is neither an array nor an object.
 //!
-//! A version that lacks a field has no entries, unless the index lets it lack that field (`may_lack`: the option
-//! `keep_missing`, for any field but the first). It then gets the term `MISSING` there, which sorts before all others.
-//!
 //! Every stored version is indexed, including those that readers do not get, because after a merge readers may get any
 //! of them (X1). A document has no whole versions, so each combination of its fields' concurrent values counts as one.
+//! There are thus two levels of combinations. Say concurrent writes have set a document's `size` to 1 and to 2:
+//!
+//! ```text
+//! stored                         versions               entries
+//! tags: ["a","b"]  size: 1, 2    ["a","b"] with 1       (a, 1) (b, 1)
+//!                                ["a","b"] with 2       (a, 2) (b, 2)
+//! ```
+//!
+//! `Versions::add_combinations` makes the second column, and `Versions::add` the third.
+//!
+//! A version that lacks a field has no entries, unless the index lets it lack that field (`may_lack`: the option
+//! `keep_missing`, for any field but the first). It then gets the term `MISSING` there, which sorts before all others.
 //!
 //! No write fails because of an index (X4). If a key has too many entries or too long a value, it is *skipped*: it gets
 //! a special entry, by which a query can list such keys.
@@ -81,7 +90,8 @@ impl Terms {
         different
     }
 
-    /// The term of one value. If that is too long, this sets `has_too_long` instead.
+    /// The term of one value. `None` for a value that has none, such as an object. If the term would be too long, this
+    /// also sets `has_too_long`.
     fn term_of(&mut self, json: &[u8], field: &Field) -> Option<String> {
         let json = std::str::from_utf8(json).ok()?;
         let mut term = term::of_value(json).transpose()?;
@@ -93,8 +103,8 @@ impl Terms {
         term.ok()
     }
 
-    /// The terms that entries use for the field: these, or the term of a missing field. `None` if the field is missing
-    /// although it is required, so that the version has no entries.
+    /// The terms that entries use for the field: `self` if the field is there, and otherwise the term `MISSING` if the
+    /// version `may_lack` it. `None` if it may not, so that the version has no entries.
     fn in_entry(&self, may_lack: bool) -> Option<&Self> {
         static LACKING: LazyLock<Terms> =
             LazyLock::new(|| Terms { all: SmallVec::from([MISSING.into()]), has_too_long: false });
@@ -159,10 +169,13 @@ impl Versions {
 
     /// The entries to store: those of all versions, and the entry of a key that exceeds a limit.
     ///
-    /// Each comes with its `Neighbours`, the beginnings of the same version's previous and next entries. `[2, 5, 9]`
-    /// has three entries, but a search for 4 to 10 must return the key once. It skips the entry for 9 without reading
-    /// the row, because the previous entry is in its range too. An entry that several versions share keeps the
-    /// `farthest` neighbours, so that it is skipped only if that is right for all of them.
+    /// Each comes with its `Neighbours`, the first bytes of the same version's previous and next entries. They let a
+    /// search return a key only once. The array `[2, 5, 9]` has three entries, and a search for 4 to 10 meets two. It
+    /// returns the key at 5. It skips the entry for 9 without reading the row, because the previous entry, 5, is in its
+    /// range too.
+    ///
+    /// An entry that several versions share keeps the `farthest` neighbours, so that it is skipped only if that is
+    /// right for all of them.
     pub fn entries(&self) -> BTreeMap<&str, Neighbours> {
         let mut all = BTreeMap::new();
         if self.has_skipped {
@@ -265,8 +278,10 @@ impl<'a> EntryCollector<'a> {
 
     /// Adds a document. Each combination of the values that its fields store counts as a version.
     fn add_document(&mut self, document: &Object) {
-        // `stored_at` returns, for each field, all values that the document stores there, including concurrent ones.
-        // The closure picks the field with this `number` out of a stored piece of JSON.
+        // `stored_at` returns, for each field, all values that the document stores there, including concurrent ones. A
+        // document is stored in pieces of JSON, and the closure picks a field's value out of one. For the field
+        // `/tags/0` and the piece `["a","b"]` at `/tags`, `json` is the piece, `names` is the rest of the path (`0`),
+        // and `part` is `"a"`.
         let pointers = self.pointers();
         let stored =
             document.stored_at(&pointers, |number, part, json, names| found_at(self.fields[number], part, json, names));
@@ -277,7 +292,7 @@ impl<'a> EntryCollector<'a> {
             choices.push(Vec::from_iter(values.iter().map(|json| Terms::of(json, field))));
         }
 
-        // If an index lets a version lack any field, it lets it lack the last one.
+        // `keep_missing` covers all fields but the first, so testing the last field shows whether it has any effect.
         let keeps_missing_fields = self.indexes.iter().any(|index| index.may_lack(index.all().len() - 1));
         if keeps_missing_fields {
             self.add_missing(document, &mut choices);
@@ -294,6 +309,7 @@ impl<'a> EntryCollector<'a> {
     /// A field that the JSON shows does not get that choice. If it did, every document would have an entry with
     /// `MISSING`. Those entries sort first, so a query would read all of them before it reached its first real match.
     fn add_missing(&self, document: &Object, choices: &mut [Vec<Terms>]) {
+        // `render` computes the JSON that readers get.
         let mut rendered = document.clone();
         rendered.render();
         let shown = rendered.values().next().and_then(|json| self.terms_in(json));

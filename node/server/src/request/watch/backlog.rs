@@ -15,9 +15,12 @@
 //! 14      n2: key x   x is sent (resume after 10), and then y (resume after 14)
 //! ```
 //!
-//! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys. A
-//! `ChangePosition`, or *point*, can lie between them. If keys a, b and c all change at stamp 8, the point before b is
-//! "after all of stamp 7, and after 1 of the 3 changes of stamp 8".
+//! After x, the client cannot resume after 14, or it would miss y. Its position, or *point*, is always just before the
+//! first report that is still queued.
+//!
+//! Rarely, changes have the same stamp, because they are from different disks. They are *tied*, and are ordered by
+//! their keys. A point (`ChangePosition`) can lie between them. If keys a, b and c all change at stamp 8, the point
+//! before b is "after all of stamp 7, and after 1 of the 3 changes of stamp 8".
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -37,7 +40,7 @@ const CHANGE_BYTES: usize = 1_200;
 const BYTES_PER_KEY_BYTE: usize = 5;
 const BYTES_PER_OBJECT_BYTE: usize = 4;
 
-/// Which writes of a key get an event.
+/// Which writes of a key get an event. This is about what the client gets, and not about the replicas' reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reporting {
     /// Every write gets its own event. This is used for the members' in-memory logs of recent writes.
@@ -60,7 +63,8 @@ pub(super) struct Backlog {
     /// One item for each report that has not been handled, in order, each with the point before it. It decides the
     /// order of the events, while `due` supplies their contents.
     queue: VecDeque<(ChangePosition, Change)>,
-    /// For each key, the states whose events are due but wait for earlier changes in `queue`, oldest first.
+    /// For each key, the *states* (the object after a write) whose events are due but wait for earlier changes in
+    /// `queue`, oldest first.
     due: HashMap<String, Vec<Object>>,
 }
 
@@ -83,8 +87,9 @@ impl Backlog {
         self.fit_limit_to(changes);
 
         for tied in changes.chunk_by(|(_, one), (_, next)| one.stamp == next.stamp) {
-            // A change's index is its rank among the tied changes. Reports of the same key from several nodes share one
-            // index, but an expiry has its own.
+            // Usually `tied` has one change, whose index is 0. Otherwise the index is its rank among the `subjects`:
+            // the different writes and expiries with this stamp. Reports of the same key from several nodes are one
+            // subject.
             let subjects = BTreeSet::from_iter(tied.iter().map(|(_, change)| (&change.key, change.expired_us)));
 
             for (node, change) in tied {
@@ -94,8 +99,8 @@ impl Backlog {
                     continue;
                 }
 
-                // The write's wait for further reports begins at its stamp. `id` is unused, because the positions come
-                // from `queue`. `add` ignores expiries, which are due at once.
+                // Count the report. The five seconds of waiting for further ones begin at its stamp. `id` is unused,
+                // because the positions come from `queue`. `add` ignores expiries, which are due at once.
                 self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, visibility_of);
                 let before = ChangePosition::before(change.stamp, index, subjects.len());
                 self.queue.push_back((before, change.clone()));
@@ -130,14 +135,15 @@ impl Backlog {
         // makes every waiting write due.
         let is_overfull = self.queue.len() > 2 * self.changes_max;
         let now_us = if is_overfull { u64::MAX } else { now_us };
+        // Collect the writes that have become due, in any order. The loop below sends them in the order of `queue`.
         for (key, object) in self.keys.events(now_us) {
             self.due.entry(key).or_default().push(object);
         }
 
         let mut events: Vec<(WatchEvent, ChangePosition)> = Vec::new();
         while let Some((before, change)) = self.queue.pop_front() {
-            // A client cannot resume between two writes of one key that have the same stamp. So they get one event,
-            // once both are due.
+            // The first branch is the usual one. The other two are for a key with two different writes at one stamp. A
+            // client cannot resume between those, so they get one event, once no write of the key is waiting.
             let event = if !self.has_tied_write(before, &change) {
                 self.event_for(&change, self.reporting)
             } else if self.awaits_reports(&change) {
@@ -149,8 +155,10 @@ impl Backlog {
             match event {
                 Some(event) => {
                     self.drop_same_reports(before, &change);
+                    // `before` is only a placeholder, which the end of this iteration replaces.
                     events.push((event, before));
                 }
+                // The write is not due yet, and holds up all later changes.
                 None if self.awaits_reports(&change) => {
                     self.queue.push_front((before, change));
                     break;
@@ -168,7 +176,7 @@ impl Backlog {
         events
     }
 
-    /// Whether the change is a write, and reads can still miss a write of its key.
+    /// Whether the change is a write, and some write of its key, not necessarily this one, is not due yet.
     fn awaits_reports(&self, change: &Change) -> bool {
         change.expired_us.is_none() && self.keys.is_waiting(&change.key)
     }
@@ -180,8 +188,11 @@ impl Backlog {
         tied.any(|(_, other)| other.key == change.key && other.object != change.object)
     }
 
-    /// Drops what other replicas have reported of this key at the same point. Otherwise such a report could wait in the
-    /// queue for a later write, and keep the client's position before an event that it already has.
+    /// Drops what other replicas have reported of this key at the same point, because the event that was just made
+    /// covers it.
+    ///
+    /// Left in the queue, such a report would be held up if a later write of the key is not due yet (`awaits_reports`).
+    /// The client's position would then stay before an event that it already has.
     fn drop_same_reports(&mut self, before: ChangePosition, change: &Change) {
         while let Some((point, other)) = self.queue.front() {
             let is_same = *point == before && other.key == change.key && other.expired_us == change.expired_us;

@@ -1,9 +1,12 @@
 //! Chooses the *witnesses* of a watch: the members whose logs of writes it depends on.
 //!
-//! A watch learns of a write if it can read the log of one member that has stored it. With W = 2, every acknowledged
-//! write is on two members, so the watch misses nothing while one is silent. If two are silent, it may. So it must know
-//! which members may have the writes of its *scope* (a whole bucket, or one partition of it), and on how many of them
-//! each write is (`writes_min`).
+//! Each member logs the writes that it stores, and a watch reads those logs. It covers a *scope*: a whole bucket, or
+//! one partition of it. When witnesses are silent, the watch has two separate questions. With six witnesses and W = 2:
+//!
+//! - May it miss a write? Yes, once `writes_min` witnesses are silent, here two. An acknowledged write is on at least
+//!   that many, so with one silent, another log still has it.
+//! - Should this node serve the watch at all? Yes, while enough witnesses respond (`are_enough`), here three. With
+//!   fewer, this node counts as cut off, and the client should try another one.
 //!
 //! Two kinds of member do not count, so that their silence does not disturb the watch:
 //!
@@ -32,24 +35,24 @@ pub(super) struct Witnesses {
     outsiders: Vec<NodeId>,
     /// The fewest witnesses that an acknowledged write is on, unless its request set a lower W than the bucket's.
     pub(super) writes_min: usize,
-    /// For a scope of one partition, how many witnesses a read needs, if that is a fixed number. A watch of that
-    /// partition can go on with as few, even if they are less than half.
+    /// For a scope of one partition: how many replicas a read needs, if that is a fixed number such as R = 1. This node
+    /// serves the watch while that many witnesses respond, as it would serve a read.
     reads_min: Option<usize>,
 }
 
 impl Witnesses {
-    /// All members are witnesses.
+    /// All members are witnesses, and each acknowledged write is on at least `writes_min` of them.
     pub(super) fn all(writes_min: usize) -> Self {
         Self { far: Vec::new(), outsiders: Vec::new(), writes_min, reads_min: None }
     }
 
     /// The witnesses of a scope. With regions or `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, scope: &WatchScope, bucket: &Bucket) -> Self {
-        // The topology derives the N in force from the N with which the bucket began.
+        // `n` is the bucket's N as the topology has it: `n.before` and `n.after`, which differ only while N changes.
         let n = view.replication(&scope.bucket, bucket.first_n());
         let replicas = fewest_replicas(view, n, bucket);
 
-        // `Self::all` takes the number of replicas that a write needs. The remaining levels need at least a majority.
+        // Turn W into `writes_min`. The levels in the last arm all need at least a majority.
         let witnesses = match bucket.w {
             ConsistencyLevel::Count(w) => Self::all(replicas.min(w.into())),
             ConsistencyLevel::One => Self::all(1),
@@ -57,8 +60,8 @@ impl Witnesses {
             _ => Self::all(replicas / 2 + 1),
         };
 
-        // `r.count` is `None` for a level that is no fixed number. A sloppy read needs only one real replica, because
-        // fallbacks make up the rest.
+        // `r.count` is `None` for a level that depends on sites, such as `local-quorum`. A sloppy read needs only one
+        // real replica, because fallbacks make up the rest.
         let reads_min = match bucket.quorum {
             _ if scope.is_whole() || bucket.is_linearizable() => None,
             QuorumKind::Strict => bucket.r.count(bucket.n).map(usize::from),
@@ -69,6 +72,9 @@ impl Witnesses {
     }
 
     /// The fewest members that an acknowledged write is on, in whichever site it was made.
+    ///
+    /// It differs from `writes_min` only if there are far members. Say `local-quorum` needs two replicas in this site,
+    /// and one in another. Then `writes_min` is 2, but this is 1.
     pub(super) fn writes_min_anywhere(view: &View, scope: &WatchScope, bucket: &Bucket) -> usize {
         // `of` leaves out other sites only if reads are local, so pretend that they are not.
         let with_global_reads = Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() };
@@ -88,13 +94,14 @@ impl Witnesses {
             return Self { far, ..Self::all(smallest_write_quorum(view, n, bucket, own_site)) };
         }
 
-        // Otherwise the watch must see the writes of the site in which a write needs the fewest replicas.
+        // Otherwise all members are witnesses. A write can be made in any site, so the smallest quorum of any site
+        // counts.
         let quorums = sites(topology, |_| true).into_iter().map(|site| smallest_write_quorum(view, n, bucket, site));
         Self::all(quorums.min().unwrap_or(1))
     }
 
-    /// Whether a watch can go on with `count` out of `all` witnesses. It needs half of them, or as many as a read. This
-    /// does not mean that it misses nothing, which `writes_min` decides.
+    /// Whether this node can serve a watch while `count` out of `all` witnesses respond. It needs half of them, or as
+    /// many as a read. The watch may still miss writes, which `writes_min` decides.
     pub(super) fn are_enough(&self, count: usize, all: usize) -> bool {
         2 * count >= all || self.reads_min.is_some_and(|min| count >= min)
     }
@@ -112,7 +119,7 @@ impl Witnesses {
 
 /// The lowest number of replicas that a key of the bucket may have, also while its N is changing.
 fn fewest_replicas(view: &View, n: Replication, bucket: &Bucket) -> usize {
-    // `n.before` and `n.after` differ only during a change of N.
+    // `n` has the N before and after a running change. `bucket.n` is the N that was last requested.
     let lowest_n = n.before.min(n.after).min(bucket.n);
     let replicas = usize::from(lowest_n.get()).min(view.topology().members().len());
 

@@ -1,12 +1,17 @@
 //! Sends events and comments to the client of a watch. Both live and missed events pass through here.
 //!
-//! Events that the client has not asked for are dropped. For some of the others, `reader` first reads the key, several
-//! at a time: if the client wants values, or if the event may be outdated, as an expiry or an entry of one replica's
-//! change feed may be. An event with an empty key is a *gap*: it says that writes may be missing.
+//! A `Watcher` serves one client, and `pieces` is the channel to the body of its response. Each event takes three
+//! steps:
 //!
-//! Each event carries an *id*, from which the client can resume. While a replica is down, the id stays behind, because
-//! that replica may have earlier changes. The client's *position* is the id plus a cursor, which says how far it has
-//! read the other replicas' change feeds.
+//! 1. It is dropped if the client has not asked for its key or its kind. A *gap*, which has an empty key and says that
+//!    writes may be missing, is never dropped.
+//! 2. `reader` reads its key, if the client wants values, or if the event may be outdated. That is so for an expiry,
+//!    and for an entry of one replica's change feed.
+//! 3. It is sent, unless it would tell the client nothing new.
+//!
+//! Each event carries an *id*, from which the client can resume. Usually that is the client's whole *position*. But
+//! while a replica is down, the id stays behind, because that replica may have earlier changes. The position then also
+//! has a cursor, which says how far the client has read the other replicas' change feeds.
 //!
 //! Reading a key can find later writes than its event:
 //!
@@ -43,7 +48,8 @@ impl Watcher {
         let mut positions = positions.into_iter();
 
         while !remaining.is_empty() {
-            // A read can wait a long time for the rate limits of its bucket or token, so notice a disconnect meanwhile.
+            // Read the keys of the first `count` events concurrently, as far as they need a read. That can wait a long
+            // time for the rate limits of the bucket or token, so notice a disconnect meanwhile.
             let (count, reads) = tokio::select! {
                 biased;
                 read = self.reader.read_first_keys(remaining) => read,
@@ -78,20 +84,21 @@ impl Watcher {
         position: WatchPosition,
         reads: &ReadResults,
     ) -> Result<(), Stopped> {
-        // Only a few watchers may catch up at a time, so they take turns. During a turn, this waits until the client
-        // can take more, and fails if the turn is over. The position moves only afterwards, so that the next turn
-        // begins with this event.
+        // This returns at once for live events. But only a few watchers may catch up on missed events at a time, so
+        // those take *turns*. During a turn, this waits until the client can take more, and fails if the turn ends
+        // first. The position moves only afterwards, so that the next turn begins with this event.
         self.wait_for_client_in_turn().await?;
         self.position = position;
 
-        // After a gap, writes may be lost and a key may return to an older state. `sent_ahead` must not suppress that
-        // event.
+        // After a gap, writes may be lost and a key may return to an older state. The event for that must not be
+        // skipped as one that the client has already got.
         let is_gap = event.key.is_empty();
         if is_gap {
             self.reader.sent_ahead.clear();
         }
 
-        // `None` means that the event is skipped.
+        // `None` means that the event is skipped. `reader.text` builds the text from the key as it was read, and notes
+        // that state as sent. It returns `None` too if the client would learn nothing new.
         let text = if self.reader.needs_read(event) {
             self.reader.text(event, reads).await
         } else if self.reader.was_sent(event) {
