@@ -5,8 +5,18 @@
 //! result to the other replicas while its own fsync runs (Dynamo, section 4.5). It answers the client at W durable
 //! acknowledgements. The other replies arrive later. A *round* is one such sending of the version to the replicas.
 //!
-//! A plain PUT at a replica takes the short path: `start`, `begin`, `coordinate` and `update` return the action for the
-//! store, whose result reaches `on_result` and begins the round. Everything else here serves the less common cases.
+//! A plain PUT at replica A, with W=2, takes the short path. Everything else here serves the less common cases.
+//!
+//! ```text
+//! call or event       handled in                  the write returns
+//! start               begin, coordinate, update   UpdateHere: A's store gives the write its dot
+//! Updated             on_updated                  a Send to B and to C
+//! Durable             on_durable_here             nothing: one vote
+//! Reply from B        on_reply                    the answer to the client: two votes
+//! Reply from C        on_reply                    nothing: the write is finished
+//! ```
+//!
+//! This file has the state, the start, and the dispatch of events. The `on_…` handlers are in the submodules.
 //!
 //! # Kinds
 //!
@@ -97,10 +107,11 @@ pub struct Write {
     /// The request as it arrived. It changes only if its bucket gets another N.
     request: WriteRequest,
     kind: WriteKind,
-    /// How replicas recognise other attempts of the request: its id, its series, and whether it is a retry.
+    /// How replicas recognise other attempts of the request: its id, whether it is a retry, and its *series*, if the
+    /// client numbers its writes.
     identity: RequestIdentity,
     /// What this node's store gets in addition to the client's change: what the write has read, and whether it is a
-    /// plain overwrite.
+    /// *plain overwrite*, an unconditional blind PUT to a strict majority.
     instructions: StoreInstructions,
     phase: Phase,
     /// The actions whose results are outstanding, each with its node and its `ReplicaTask`.
@@ -149,8 +160,9 @@ impl Write {
 
         let mut identity = RequestIdentity::of(&request.change);
         let kind = WriteKind::of(&request, &identity, &plan);
-        // A write of a series lets replicas forget the receipts of earlier ones. That is unsafe if it may reach only a
-        // minority.
+        // Write 2 of a series lets replicas forget their record of write 1, by which they recognise its duplicates.
+        // That is unsafe if write 2 may reach only a minority, because a duplicate on another replica would then
+        // surface as a write of its own. So unless W is a strict majority, the write leaves its series.
         if !kind.needs_majority {
             identity.leave_series(request.origin);
         }
@@ -182,8 +194,9 @@ impl Write {
             request,
         };
 
-        // The read for a condition may need more distant replicas than W does, so the timeouts must allow for them.
-        // `with_fresh_votes` makes a second plan, for the quorum of that read. `distances` is empty if all members are near.
+        // Only in a cluster with distant members (`distances` is empty otherwise): the read for a condition may need
+        // farther replicas than W does, so the timeouts must allow for them. `with_fresh_votes` makes a second plan,
+        // for the quorum of that read.
         if kind.is_conditional() && !view.distances().is_empty() {
             let read_distance = write.plan.with_fresh_votes(write.votes_to_read()).reach();
             write.timers = write.timers.reaching(read_distance);
@@ -203,17 +216,19 @@ impl Write {
     /// Coordinates the write, or forwards it to a node that may.
     fn begin(&mut self, now: Now, actions: &mut Actions) {
         if self.avoids_own_disk(&self.plan.scope.view) {
-            // This node's disk is full or slow, so it forwards the write to the other replicas first.
+            // Rare: this node's disk is full or slow, so it forwards the write to the other replicas first.
             self.hand_over(now, actions);
         } else if self.plan.owns() && !self.is_evaluated_elsewhere() {
-            // This node is in the read set, and is the evaluator if the write needs one. If it is shutting down, it
-            // still forwards a conditional write to the next replica.
+            // This node is a replica that serves reads (`owns`), and is the evaluator if the write has a condition. The
+            // call leads to `coordinate`, except that a node which is shutting down forwards a conditional write to the
+            // next replica.
             self.coordinate_unless_stopping(now, actions);
         } else if self.is_sent_to_fallback() {
             // The sender has reached no replica, and has chosen this node as a fallback.
             self.coordinate_as_fallback(actions);
         } else {
-            // `Stall::None` says that no node has declined as too slow so far.
+            // This node is no replica, or another replica evaluates the condition. `coordinators` lists the nodes to
+            // try in turn, and `Stall::None` says that none of them has declined as too slow so far.
             self.forward(self.coordinators(), Stall::None, now, actions);
         }
     }
@@ -223,6 +238,7 @@ impl Write {
     fn coordinate(&mut self, now: Now, actions: &mut Actions) {
         assert!(self.plan.owns(), "C14: only a replica that serves reads coordinates a write");
 
+        // A replica that is down casts no vote. In a sloppy quorum, `assign` lets a fallback vote in its place.
         for replica in self.plan.down_in_write_set() {
             self.plan.quorum.fail(replica);
             self.fallbacks.assign(replica, &mut self.plan.quorum);
@@ -235,6 +251,7 @@ impl Write {
         // Of concurrent versions that are marked as plain overwrites, readers see only the latest.
         self.decide_overwrite_mark(now);
 
+        // `None` is the usual case. The other two read a quorum, and come to `update` afterwards.
         match self.kind.first_read {
             FirstRead::None => self.update(actions),
             FirstRead::Quorum => self.read_replicas(None, now, actions),
@@ -250,7 +267,9 @@ impl Write {
     /// Asks this node's store to make a version. The same batch stores a hint for each replica that is down, unless a
     /// fallback keeps that hint.
     fn update(&mut self, actions: &mut Actions) {
+        // A second round can call `update` too, to get a later dot. Its phase then stays as it is.
         self.phase.enter_before_version(Phase::Updating);
+        // Records that this node's vote is outstanding.
         self.plan.quorum.ask(self.plan.this);
 
         // If a fallback stands in for a replica that is down, that replica's vote does not count as failed.
@@ -300,6 +319,7 @@ impl Write {
         } else if matches!(self.phase, Phase::Forwarding(_)) {
             self.on_forward_wake(now, actions);
         } else if self.awaits_evaluators() {
+            // A conditional write is waiting for the permission of other evaluators.
             self.on_evaluators_wake(now, actions);
         } else if self.awaits_own_sync() {
             // This node's store is syncing what the write has read for its condition, and may have stalled.
@@ -312,6 +332,11 @@ impl Write {
         }
     }
 
+    /// Dispatches the result of an action. `step.task` says what the action has asked for.
+    ///
+    /// `Update` asks this node's store to make the version, and `Merge` asks a replica to store it. That replica is
+    /// this node only if the event is `MergedHere`. `Hint` asks a fallback to keep a hint, and `HintHere` asks this
+    /// node's store.
     fn on_result(&mut self, step: OpenStep, event: Event, now: Now, actions: &mut Actions) {
         match (step.task, event) {
             // Replies from other nodes.
@@ -323,7 +348,9 @@ impl Write {
             (ReplicaTask::Probe, Event::Reply { result: Ok(_), .. }) => {}
             (ReplicaTask::Probe, Event::Reply { from, result: Err(_) }) => self.on_probe_failed(from),
 
-            // The read before the write.
+            // The read before the write. `CaughtUp` brings what a quorum holds. A conditional write then has this
+            // node's store merge that (`MergeRead`), checks whether another node evaluates conditions on the key
+            // (`RequestPermission`), and if so, asks that node (`AskEvaluator`).
             (ReplicaTask::Read, Event::CaughtUp(read)) => self.on_read(*read, now, actions),
             (ReplicaTask::MergeRead, Event::MergedHere(result)) => self.on_read_merged(result, now, actions),
             (ReplicaTask::RequestPermission, Event::Permission(permission)) => {
@@ -390,6 +417,8 @@ impl Write {
             return false;
         }
 
+        // A hint is stored as soon as the write is durable here and a replica has missed it. Both are results of steps,
+        // so none can be owed once the steps are done.
         assert!(!self.phase.owes_hints(), "C10: each replica that missed the write has its hint");
         true
     }

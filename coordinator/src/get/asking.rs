@@ -11,7 +11,19 @@
 //! it is done. If they differ, it fetches B's object. If B exceeds its usual latency, it is *late*, and the read asks C
 //! too, provided that the driver's budget for hedges has room.
 //!
-//! `self.replicas` records what each replica has reported (`holds`) and which request it has yet to answer (`pending`).
+//! The methods belong to the state machine `Read`. While it lacks R votes, it calls `ask_as_needed` and `fetch` after
+//! each event. Its timer calls `check_late_replicas`, and the driver's permission to hedge leads to `ask_one_more`.
+//!
+//! `self.replicas` has the nearest replica first. Each has the fields `pending`, the request that it has yet to answer,
+//! and `holds`, what it has reported. If B's digest differs from A's object, B goes through these states:
+//!
+//! | B | `pending` | `holds` |
+//! |---|---|---|
+//! | at the start | `Unasked` | `NoReply` |
+//! | is asked for its digest | `Digest` | `NoReply` |
+//! | has sent the digest 77 | `Nothing` | `Digest(77)` |
+//! | is asked for its object | `Object` | `Digest(77)` |
+//!
 //! `self.merged` is the merge of the objects received so far. `self.plan.quorum` is the tally of votes, and answers two
 //! questions about a replica that was not asked yet:
 //!
@@ -55,8 +67,8 @@ impl Read {
         }
     }
 
-    /// What to ask the next replica for. A digest is enough if the read has an object, has already asked for one, or is
-    /// frugal.
+    /// What to ask the next replica for. A digest is enough if the read has an object or has already asked for one. A
+    /// frugal read, which must save memory, never asks for an object.
     fn next_want(&self) -> ReplyContent {
         let is_fetching = self.replicas.iter().any(|replica| replica.pending == PendingRequest::Object);
         if is_fetching || !self.merged.is_empty() || self.is_frugal {
@@ -80,8 +92,9 @@ impl Read {
         }
         let Some(late) = first_late else { return };
 
-        // `before_write` is set if this read is the first step of a write. No slow replica may delay a write, so such a
-        // read needs no permission: `widen` makes it ask all replicas.
+        // `before_write` is set if this read is the first step of a write, and `Fastest` means that it has not asked
+        // all replicas yet. No slow replica may delay a write, so such a read needs no permission: `widen` makes it ask
+        // them all. Any other read asks the driver, which responds with an event.
         if self.before_write == Some(ReplicasToAsk::Fastest) {
             self.widen();
         } else if self.can_hedge() {
@@ -142,6 +155,7 @@ impl Read {
             return;
         }
 
+        // Only suspect or down replicas are left, if any. Their time begins at the first call that gets here.
         let awaits_any_replica = self.replicas.iter().any(ReplicaState::is_waiting);
         let give_up_at = *self.give_up_at.get_or_insert(now + self.timers.down_patience());
         if !awaits_any_replica || now >= give_up_at {
@@ -153,9 +167,9 @@ impl Read {
     pub(super) fn fetch(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         let may_wait = mode == FetchMode::Wait;
 
-        // An object is on its way from a replica that has not reported anything yet, and may turn out to match the
-        // digests. Once the client has its answer, the read continues only for read repair, and does not wait for that
-        // object.
+        // In the example at the top, B's digest may arrive before A's object. That object usually matches it, so
+        // nothing is fetched yet. But once the client has its answer, the read continues only for read repair, and does
+        // not wait for that object.
         let awaits_first_object = self
             .replicas
             .iter()
@@ -169,6 +183,7 @@ impl Read {
             if !self.needs_fetch(replica) {
                 continue;
             }
+            // Another replica with the same digest is already sending the object.
             if may_wait && self.is_fetching(replica.holds) {
                 continue;
             }
@@ -214,6 +229,7 @@ impl Read {
             self.request.deadline
         };
         let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
+        // A replica has at most one outstanding request, so a read needs no step numbers to match the replies.
         actions.push(Action::Send { step: StepNumber::default(), to, request, deadline });
     }
 
@@ -237,6 +253,9 @@ impl Read {
 
     /// Returns how long to wait for a replica before it is late. That is its own usual latency, or the latency of a
     /// faster replica that could replace it.
+    ///
+    /// For example, if B usually takes 20 ms and the unasked C takes 2 ms, C's time applies. The usual latency is the
+    /// 95th percentile.
     fn patience_for(&self, index: usize) -> Duration {
         let mut patience = self.timers.patience(self.replicas[index].read_p95);
         for other in &self.replicas {

@@ -1,6 +1,6 @@
 //! Carries out a replica's write: an envelope from another node is [merged](row::merge) into the stored object.
 //!
-//! The public `merge…` functions differ mainly in the [`MergeSource`] that they pass to [`StoreCore::merge`], which:
+//! An *envelope* is an encoded object. All public functions here call [`StoreCore::merge`], which:
 //!
 //! 1. checks that the disk has room, locks the key, and reads the stored row;
 //! 2. checks that the sender may make this write;
@@ -9,14 +9,22 @@
 //!    envelope. It then writes nothing, but acknowledges only once the stored object is as durable as the sender has
 //!    asked for ([`StoreCore::acknowledge_stored`]).
 //!
-//! A merge normally drops an incoming version that the row lacks, if the stable context says that this replica has seen
-//! it: the version must have been replaced, or deleted and reaped (S7). The `MergeSender` decides which rules apply:
+//! The functions differ in the [`MergeSource`] that they pass:
 //!
-//! - `Any` is a coordinator, a node with a hint, or a repair. It may not bring a new version of a register.
-//! - `Source` is the replica from which this node copies a partition. This node lacks rows, so a version that is absent
-//!   here does not count as replaced.
-//! - `Leader` is the leader of a register. This node must have promised its round.
-//! - `Witness` knows that a majority has a register's version, so no promise is needed.
+//! | function | brings | `MergeSender` | `UsableSpace` |
+//! |---|---|---|---|
+//! | `merge`, `merge_built_on` | a coordinator's write or a hint: the usual case | `Any` | `Free` |
+//! | `merge_repair` | a row from anti-entropy | `Any` | `Copies` |
+//! | `merge_copy`, `merge_moved` | a row of a partition that this node is copying | `Source` | `Copies` |
+//! | `merge_decided` | a register's version that a majority has | `Witness` | `Free` |
+//!
+//! The sender selects the rules. Normally a merge drops an incoming version that the row lacks, if every replica is
+//! known to have seen it: the version must have been replaced, or deleted and reaped (S7).
+//!
+//! - `Any` follows that rule, and may not bring a new version of a register.
+//! - `Source` is exempt from it, because this node is known to lack rows.
+//! - `Leader` is the leader of a register, and is passed from another file. This node must have promised to follow it.
+//! - `Witness` may bring a register's version without such a promise.
 //!
 //! As the disk fills, repairs and transfers (*copies*) are refused first, to leave room for clients. New values are
 //! refused next, when only the *reserve* is left. Deletes and the outcomes of transactions may use the reserve too.
@@ -63,7 +71,7 @@ pub(super) struct MergeSource {
 /// The disk space that a merge may use.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum UsableSpace {
-    /// The room for copies, which ends well above the disk's reserve.
+    /// The room for repairs and partition copies, which ends well above the disk's reserve.
     Copies,
     /// The free space above the reserve, as for the writes of clients.
     Free,
@@ -166,7 +174,7 @@ impl Store {
     }
 }
 
-/// Whether the incoming version commits or removes the intent that a transaction has stored in the row.
+/// Whether the incoming version commits or removes the row's *intent*, the pending change of a transaction.
 ///
 /// Such a write needs only the room of a delete, because the intent has brought the value already. If it were refused,
 /// a full disk would keep the transaction's keys locked, also on other nodes, and no client could delete them.
@@ -200,18 +208,23 @@ impl StoreCore {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
+        // The main path is `admit_merge`, `row::merge`, `claim` and `commit_merged`. The steps between are for rare
+        // cases.
+        //
         // The sender may not have dropped an expired value yet. If it were stored, it would have to be dropped again.
         let mut object = Object::decode(incoming)?;
         let has_dropped_values = object.drop_expired(self.dropped_until_us());
 
+        // `needed` is `Everything` for an object with a value, and `Deletes` for a tombstone, which a fuller disk
+        // allows.
         let needed = source.space.needed_for(&object);
         let (access, state) = self.admit_merge(key, &object, source.sender, needed, planned, mode)?;
         // A call that must not block is refused if it would have to parse much JSON. The caller repeats it on a disk
         // thread.
         self.recovery.troubled.check_json(&access, key, &state, WriteInput::Envelope(incoming), mode)?;
 
-        // `access` holds the key's lock, and its `gate` has the bucket's current settings. An object that was written
-        // before the bucket last changed its mode must not change the row (S10).
+        // `access` holds the key's lock, and its `gate` has the bucket's current settings. `has_ended` is true for an
+        // object from before the bucket last changed its mode. Such an object must not change the row (S10).
         if access.gate.has_ended(&object) {
             // Its receipts are noted, so that retries are still recognised, and its values are set aside for an
             // operator, as a *late write*.
@@ -223,12 +236,12 @@ impl StoreCore {
 
         self.check_leader(key, source.sender)?;
         let is_register = access.gate.is_register(&object);
-        // `stable` covers the writes that every replica has seen. While this node copies the partition, `expected` is
-        // the stable context that will hold afterwards.
+        // `stable` covers the writes that every replica has seen. `expected` is set only while this node copies the
+        // partition, and is what `stable` will be afterwards.
         let contexts = &self.serving()?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
 
-        // Say a tombstone arrives that every replica has seen, and there is no row here. Normally the row was reaped,
+        // Rare: a tombstone arrives that every replica has seen, and there is no row here. Normally the row was reaped,
         // and the tombstone is dropped. But if the change feed still needs the row (`keeps_settled_row`), it cannot
         // have been reaped, so this replica has lost it. Treating the sender as a `Source` makes the merge store it.
         let is_lost_row = source.sender == MergeSender::Any
@@ -237,8 +250,9 @@ impl StoreCore {
         let sender = if is_lost_row { MergeSender::Source } else { source.sender };
         let cause = if sender == MergeSender::Source { source.cause } else { self.cause_of_merge(&state, &object) };
 
-        // The merge consumes `row`. `old` keeps what is needed of it afterwards, such as its digest (`replaced`). If
-        // the coordinator has built its write on exactly this row, the merge need not decode the receipts.
+        // The merge consumes the stored `row`. `old` keeps what is needed of it afterwards, such as its digest
+        // (`replaced`). If the coordinator has built its write on exactly this row (`base`), the incoming object
+        // already has the row's receipts, its records of recent requests, so the merge need not decode them.
         let (row, old) = OldRow::take_apart(state);
         let is_built_on_stored_row = base.is_some_and(|digest| old.replaced == ReplacedRow::Digest(digest));
         let base = if is_built_on_stored_row { BaseRow::HeldRow } else { BaseRow::Unknown };
@@ -255,9 +269,9 @@ impl StoreCore {
             return Ok(MergeOutcome::Unchanged);
         };
 
-        // `take` charges the row to the space that copies may use, and fails if that is used up. This must come before
-        // the `Undecided` below. After that error the register's leader sends the version like a client's write, which
-        // would bypass this limit.
+        // Repairs and partition copies have a budget of disk space. `take` charges the row to it, and fails if it is
+        // used up. This must come before the `Undecided` below. After that error the register's leader sends the
+        // version like a client's write, which would bypass the budget.
         let needs_copy_room = matches!(source.space, UsableSpace::Copies) && merged.takes_room(needed);
         if needs_copy_room && !self.writes.guard.copies.take(merged.object.len()) {
             return Err(StoreError::LowDisk);
@@ -270,9 +284,9 @@ impl StoreCore {
 
         let mut done = claim(merged.concurrent.take()).ok_or(StoreError::GivenUp)?;
         if let MergeEffect::AlreadyStored { queued_write } = merged.effect {
-            // Rows from a partition copy may not even be in the commit log until the copy syncs them. While there are
-            // such rows, the stored row may be one of them, so an acknowledgement needs an fsync. The copy itself needs
-            // none, because it syncs at its end.
+            // The merge has changed nothing, so try to acknowledge without a write. But a partition copy stores rows
+            // without the commit log, and syncs them at its end. While there are such rows, the stored row may be one
+            // of them, so any other sender's acknowledgement needs an fsync.
             let may_be_a_copy = sender != MergeSender::Source && self.writes.sync_progress.has_unsynced_copies();
             let required = if may_be_a_copy { Durability::Fsync } else { durability };
 
@@ -304,9 +318,9 @@ impl StoreCore {
         planned: Epoch,
         mode: IoMode,
     ) -> Result<(KeyAccess<'_>, StoredState), StoreError> {
-        // A write that resolves an intent needs only the room of a delete, but only the stored row shows whether this
-        // is one. So a register's version that lacks room for its value is let through for now, and is checked again
-        // below.
+        // For most writes this is just `check_space(needed)`. The exception is a register on a nearly full disk. A
+        // write that resolves an intent needs only the room of a delete, but only the stored row shows whether this is
+        // one. So it is let through for now, and is checked again below.
         let register_lacks_room = incoming.register().is_some() && self.check_space(needed).is_err();
         self.check_space(if register_lacks_room { AllowedWrites::Deletes } else { needed })?;
 
@@ -314,10 +328,13 @@ impl StoreCore {
         // Large stored values need not be read if the incoming object replaces them. `state` is then only a `Head`: the
         // object without its values.
         let old_values = OldValues::ReplacedBy(incoming);
+        // This locks the key, and refuses a write that was planned for other replicas or does not fit the bucket's
+        // mode.
         let (access, state) = self.admit_for(key, writer, Some(incoming.generation), old_values, planned, mode)?;
 
-        // A write may use the disk's reserve unless `access.room` says otherwise. The outcome of a transaction keeps
-        // that right, or its key would stay unreadable. Any other write is held to `needed`.
+        // The engine checks the space again, by `access.room`. If that is left unset, the write may use the reserve.
+        // The outcome of a transaction keeps that right, or its key would stay unreadable. Any other write is held to
+        // `needed`.
         if !resolves_intent(&state, incoming) {
             if register_lacks_room {
                 return Err(StoreError::LowDisk);
@@ -357,8 +374,8 @@ impl StoreCore {
         }
 
         // `index` has the small rows by which the store finds the object, such as its name for listings, before and
-        // after the merge. In a partition that has lost writes (`trusts_token` is false), the stored ones may belong to a
-        // newer row than the one that was read, so the "before" is treated as unknown.
+        // after the merge. In a partition that has lost writes (`trusts_token` is false), the stored ones may belong to
+        // a newer row than the one that was read, so the "before" is treated as unknown.
         index.forget_unless(self.recovery.eligibility.trusts_token(key.token()));
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
         self.commit(access, key, row, done)
@@ -428,8 +445,8 @@ impl StoreCore {
                 Err(not_called) => done = not_called,
             }
 
-            // The write has just left the queue. The engine's generation rises with each failed write (E6), so if it
-            // has changed, this write may have failed.
+            // The write has just left the queue. The engine's `generation` counts its failed writes (E6). If the count
+            // has changed since the key was locked, this write may be among them.
             if self.engine.generation() != access.session.generation {
                 return Err(done);
             }

@@ -1,9 +1,12 @@
 //! The bucket properties that are in force on this node, in the form that requests need.
 //!
-//! Whenever the catalogue changes, the membership task passes its entries to [`Buckets::adopt_entries`] or [`Buckets::adopt_changed_entries`].
-//! They parse the entries once, tell the store and the background workers what has changed, and replace the tables that
-//! requests read. Only that one task writes, and a lookup takes no lock. A method named `adopt_bootstrap_n` passes new settings to
-//! the component on which it is called.
+//! The catalogue has one *entry*, a name with a text, for each configured bucket, for each access token, and for the
+//! cluster's defaults. Whenever it changes, the membership task calls [`Buckets::adopt_entries`] or
+//! [`Buckets::adopt_changed_entries`]. They parse the entries once, and pass the result to `put_in_force`. That tells
+//! the store and the background workers what has changed, and then replaces the tables that requests read.
+//!
+//! Only that one task writes, and a lookup takes no lock. A function whose name begins with `follow` passes new
+//! settings to a component.
 //!
 //! Besides its properties, a bucket has a *state*, which records changes that are under way or past:
 //!
@@ -45,15 +48,15 @@ pub struct Buckets {
     /// Every bucket that has an entry.
     by_name: ArcSwap<BucketMap>,
     /// The few [unusual](is_unusual) buckets of `by_name`: those that began with an N of their own, are fenced, or are
-    /// marked for a resize. The others have the default N and no fence, so only these are scanned to compute the
-    /// factors and to list the fences.
+    /// marked for a resize. The others have the default N and no fence, so only these are scanned to find each bucket's
+    /// N and to list the fences.
     unusual: ArcSwap<BucketMap>,
     /// The buckets with limits on their traffic.
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
     /// The topology in force. It has the N of the buckets that were resized.
     topology: ArcSwapOption<Topology>,
-    /// A hash of the factors. Anti-entropy compares it between nodes, to check that they agree on the N of every
-    /// bucket, and so on where keys belong.
+    /// A hash of the *factors*, the N in force of every bucket. `hash_factors` sets it. Anti-entropy compares it
+    /// between nodes, to check that they agree on where keys belong.
     factors_hash: AtomicU64,
     /// Wakes the worker that builds indexes.
     indexes_changed: Notify,
@@ -104,7 +107,8 @@ impl Buckets {
         all
     }
 
-    /// The sorted names of the buckets that have an entry, with or without properties.
+    /// The sorted names of the buckets that have an entry. Unlike `all`, it includes those whose entry has only a
+    /// state, and no properties of their own.
     pub(super) fn names(&self) -> Vec<String> {
         let mut names = Vec::from_iter(self.by_name.load().keys().map(ToString::to_string));
         names.sort_unstable();
@@ -198,6 +202,7 @@ impl Buckets {
     pub(crate) fn follow_topology(&self, topology: &Arc<Topology>, store: &Store) {
         let before = self.topology.swap(Some(topology.clone()));
 
+        // The topology says when a resize is complete, so it can change the N in force.
         let factors = self.factors();
         self.hash_factors(&factors);
         follow_replication(store, &factors);
@@ -224,7 +229,8 @@ impl Buckets {
         self.put_in_force(buckets, entries.are_decided(), store);
     }
 
-    /// Like [`adopt_entries`](Self::adopt_entries), but faster. Only the entries with these names may differ from those in force.
+    /// Like [`adopt_entries`](Self::adopt_entries), but faster. Only the entries with these names may differ from those
+    /// in force.
     pub(crate) fn adopt_changed_entries(&self, entries: &dyn Entries, names: &[&str], store: &Store) {
         // New defaults can affect every bucket.
         if names.contains(&defaults::ENTRY) {
@@ -247,8 +253,9 @@ impl Buckets {
     /// `are_decided` is true if they come from the catalogue, and false if they come from the gossiped registry, which
     /// precedes it below cluster version 7.
     fn put_in_force(&self, buckets: BucketMap, are_decided: bool, store: &Store) {
-        // The factors list only the unusual buckets, but the older releases that use the registry list every bucket.
-        // `factors_hash` must be equal on all nodes, so all buckets count as unusual until there is a catalogue.
+        // Compatibility: the factors list only the unusual buckets, but the older releases that use the registry list
+        // every bucket. `factors_hash` must be equal on all nodes, so all buckets count as unusual until there is a
+        // catalogue.
         let unusual = buckets.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
 
@@ -265,8 +272,8 @@ impl Buckets {
         store.registers().set_leased_factors(leased.map(|bucket| bucket.n));
         self.follow_limits(&buckets);
 
-        // A new N must be in force before the store lifts the bucket's fence. Otherwise a write that was planned for
-        // the old N could get through.
+        // Storing `unusual` puts a new N in force on this node. That must happen before the store gets its rules, which
+        // lift the bucket's fence. Otherwise a write that was planned for the old N could get through.
         self.unusual.store(Arc::new(unusual));
         store.buckets().follow(BucketRules { by_bucket: rules_of(&buckets), are_decided });
 
@@ -300,6 +307,7 @@ impl Buckets {
         store.indexes().follow(indexes_of(buckets));
         self.indexes_changed.notify_one();
 
+        // The store counts the size only of buckets with a quota.
         let with_quota = buckets.iter().filter(|(_, bucket)| bucket.quota.is_some());
         store.sizes().follow(with_quota.map(|(name, bucket)| (name.to_string(), bucket.footprint())).collect());
         if !store.sizes().is_empty() {
@@ -377,14 +385,17 @@ fn rule_of(bucket: &Bucket) -> BucketRule {
 
     BucketRule {
         generation: state.generation,
+        // The N of a linearizable bucket, or `None` for an eventual one.
         registers: bucket.is_linearizable().then_some(bucket.n),
         holds_documents: bucket.holds_documents(),
+        // The store also refuses requests while a conversion is copying the bucket's data.
         is_fenced: state.fence.is_some() || conversion == Some(ConversionStep::Copying),
         keep_changes: bucket.keep_changes,
         feed_start: state.feed_start.unwrap_or_default(),
         conversion,
         converted_us: state.converted_us.unwrap_or(0),
-        // When a conversion to a higher N closed the bucket. The added replicas have no receipts from before then.
+        // When a conversion to a higher N closed the bucket. The added replicas have no record of the requests from
+        // before then, and so cannot recognise their retries.
         widened_us: state.widened_us.unwrap_or(0),
         // The lowest round (term number) for the leaders of the bucket's registers. It is above all rounds from before
         // a conversion, so that ETags do not go back.

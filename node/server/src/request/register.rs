@@ -1,8 +1,9 @@
 //! Coordinates requests in linearizable buckets, by carrying out the actions of the [`Register`] state machine.
 //!
 //! Each key of such a bucket is a register. Its requests go through a *leader*, which is a replica that a majority has
-//! elected for a numbered *round*. The state machine does no I/O. It returns actions, `register_returning_request` starts them, and
-//! their results come back to it as events through a channel. For example, a write on a node that becomes the leader:
+//! elected for a numbered *round*. The state machine does no I/O. It returns actions, the loop in
+//! `register_returning_request` starts them, and their results come back to it as events through a channel. For
+//! example, a write on a node that becomes the leader:
 //!
 //! ```text
 //! action        what this file does                          event
@@ -81,12 +82,13 @@ impl Driver {
         trace: Option<Arc<Trace>>,
     ) -> (Answered<RegisterAnswer>, RegisterRequest) {
         // A bucket can be converted to another mode at any time, and a read that overlaps that may see incomplete data.
-        // So the bucket's state (`rule`) is noted now, and `check_unconverted` fails the read if it has changed by the
-        // end.
+        // So the bucket's state (`rule`) is noted now. Its `readable_since` changes with each conversion, and
+        // `check_unconverted` fails the read if the value differs at the end.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
 
-        // A leader with a lease answers a read by itself, and needs no state machine.
+        // A leader with a lease answers a read by itself, and needs no state machine. If this node has no lease, the
+        // call clears `request.is_leased`, and may start an election in the background.
         if let Some(answer) = self.read_leased(&mut request, &view) {
             let unconverted = self.check_unconverted(request.key.bucket(), request.n, rule.readable_since());
             return (Answered { result: unconverted.map(|()| answer), steps: None }, request);
@@ -98,7 +100,8 @@ impl Driver {
         let key = request.key.clone();
         let n = request.n;
         let deadline = request.deadline;
-        // The number of the last recovery (`rondo recover`) that gave up a majority of the replicas of some keys.
+        // The number of the last `rondo recover` that gave up a majority of the replicas of some keys. It is compared
+        // again after each event.
         let last_loss = view.topology().last_loss(n);
         let began = self.clock.now();
 
@@ -106,6 +109,7 @@ impl Driver {
         let mut took = Duration::ZERO;
         // A timeline of the request, which is returned with the result if the request was slow.
         let mut steps = RequestSteps::default();
+        // The variable `register` is the state machine of this one request.
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
         let (events, mut received) = unbounded_channel();
 
@@ -155,9 +159,9 @@ impl Driver {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
                     steps.note_of_register(took, &event);
 
-                    // The leader may have failed the request for lack of time. Before the state machine turns to
-                    // another replica, `compare` looks at the response times that `with_timings` supplies. It gives the
-                    // leader more time if the other replicas are no quicker.
+                    // If the request was forwarded, the leader may have failed it for lack of time. The state machine
+                    // would then turn to another replica, which does not help if all nodes are slow. So `compare` first
+                    // gets the nodes' response times, and extends the leader's time if the others are no quicker.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
                         self.with_timings(&view, |measure| register.compare(measure, now));
                     }
@@ -165,10 +169,11 @@ impl Driver {
                 }
                 Err(_timed_out) => {
                     wake_at = deadline;
-                    // The same applies if the leader is silent.
+                    // No event has come by `wake_at`. A silent leader gets more time in the same way.
                     self.with_timings(&view, |measure| register.compare(measure, now));
 
                     let actions = register.on_wake(&view, now);
+                    // A wake-up that has led to nothing is left out of the timeline.
                     let only_waits_again = matches!(actions[..], [RegisterAction::WakeAt(_)]);
                     if !only_waits_again {
                         steps.note_of_register(took, &RegisterEvent::Wake);
@@ -192,7 +197,8 @@ impl Driver {
         }
 
         let (Operation::Write(change) | Operation::Add(.., change)) = &mut request.operation else { return };
-        // 0 means that no time is set. Forwarded requests carry the time from the cluster version `CONFIRMATIONS` on.
+        // 0 means that no time is set. Before the cluster version `CONFIRMATIONS`, a forwarded request cannot carry the
+        // time, so none is set.
         if change.attempt.asked_us == 0 && view.cluster_version() >= ClusterVersion::CONFIRMATIONS {
             // This is the time on the fastest clock among the members. So the receipts of earlier writes are older than
             // it, whichever node has made them.
@@ -200,8 +206,11 @@ impl Driver {
         }
     }
 
-    /// Brings all replicas of a key to the same version. After a success, this node has a version whose counter is at
-    /// least `counter`, which reaping relies on. With 0, any version will do.
+    /// Brings all replicas of a key to the same version.
+    ///
+    /// A register's versions are numbered by one counter. If a repair has seen version 7 on another replica, it passes
+    /// 7 as `counter`, and after a success this node has version 7 or a later one. Reaping relies on that. With 0, any
+    /// version will do.
     pub(crate) async fn settle(self: Arc<Self>, key: Key, counter: u64) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
         let request = RegisterRequest {
@@ -213,6 +222,7 @@ impl Driver {
             was_attempted: false,
             is_leased: false,
             deadline: self.clock.now() + SETTLING_TIMEOUT,
+            // The request begins on this node, like a client's. The id is a placeholder.
             origin: Origin::Client { write_id: NonZeroU64::MIN },
         };
         // The epoch since which the key has had its present replicas. The store refuses the version if they change.
@@ -239,7 +249,8 @@ impl Driver {
         let &ActionContext { key, n, planned, trace, .. } = context;
 
         match action {
-            // Makes this node the leader. `above` and `failed_in` rule out the rounds that are too old for the request.
+            // Makes this node the leader. `above` is the highest round for which a replica has refused the request, and
+            // `failed_in` the highest in which it was tried. They rule out the rounds that are too old for it.
             RegisterAction::Elect { step, above, failed_in } => {
                 let deliver = context.deliverer(step);
                 self.elect(key.token(), n, above, failed_in, move |elected| deliver(RegisterEvent::Elected(elected)));
@@ -248,6 +259,7 @@ impl Driver {
             RegisterAction::NoteVersion { dot, confirmed_in } => {
                 self.local.store().registers().note_version(key, dot, confirmed_in);
             }
+            // Reads this node's own copy of the key.
             RegisterAction::ReadHere(step) => {
                 let deliver = context.deliverer(step);
                 self.local.read(key.clone(), planned, move |read| deliver(RegisterEvent::ReadHere(read.ok())));

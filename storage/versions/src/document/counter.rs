@@ -21,10 +21,18 @@
 //! what is left of a tally = its total + its carry - what was taken - its void increments
 //! ```
 //!
-//! All four are stored as *entries* of the document, each with a path, a `Kind`, a dot and a few numbers. This file
-//! decodes them, sums them, and tells when one is no longer needed. `counter/updates.rs` changes them.
+//! Tallies, notes, void increments and carries are stored as *entries* of the document, each with a path, a `Kind`, a
+//! dot and a few numbers. This file decodes them, sums them (`Counter::sum`), and tells when one is no longer needed
+//! (`is_needless`, `is_spent`). `counter/updates.rs` changes them.
 //!
-//! A field called `counter`, `origin` or `upto` holds the counter of a dot, which tells when an increment was made.
+//! A *dot counter* is something else: the number in a dot, which tells when an increment was made. The fields
+//! `counter`, `origin` and `upto` hold such numbers. If n1 has added the 10 under the dot n1:5, and the 1 under n1:9,
+//! the merged document has:
+//!
+//! ```text
+//! Tally   run (n1, origin 5)   dot n1:9   total 11
+//! Taken   run (n1, origin 5)   upto 5     total 10
+//! ```
 
 mod endings;
 mod fold;
@@ -53,7 +61,7 @@ pub(super) fn has_removed_runs(entries: &[Entry<'_>]) -> bool {
 }
 
 impl Object {
-    /// Whether this is a document of cluster version 8 with increments, or with notes of removed ones.
+    /// Whether this document has tallies or notes of removed ones, in the format of cluster version 8 and later.
     pub fn has_counters(&self) -> bool {
         // `has_lineage` tells whether any replica has written the document in the form of cluster version 8.
         let entries = &self.as_document().entries;
@@ -63,14 +71,15 @@ impl Object {
     /// Whether the retry of an increment must be refused, because it could count twice.
     ///
     /// `seen` is the context that the client had before its first attempt, so that attempt has a later dot. The retry
-    /// is recognised by the attempt's receipt. This returns true if a receipt with a later dot may be gone, or may go
-    /// before the retry is written.
+    /// is recognised by the attempt's *receipt*, the row's record of the request. This returns true if a receipt with a
+    /// later dot may be gone, or may go before the retry is written.
     pub fn may_forget_increments_after(&self, seen: &CausalContext) -> bool {
         let receipts = self.receipts();
         let latest_seen = seen.actors().map(|(_, counter)| counter).max().unwrap_or(0);
         // The row tracks forgotten receipts separately for requests with an `Idempotency-Key`. Their ids have the top
         // bit set, so this id stands for any of them.
         let any_key = u64::MAX;
+        // The row has forgotten a receipt with a dot counter above all that the client has seen.
         if receipts.may_lack_after(any_key, latest_seen) {
             return true;
         }
@@ -196,8 +205,8 @@ impl<'a> Counter<'a> {
         }
     }
 
-    /// The amounts to subtract for the void increments of a run. `is_in_tally` leaves out those that a write has taken, which
-    /// are already subtracted as a part of its note.
+    /// The amounts to subtract for the void increments of a run. `is_in_tally` holds if the run has a tally here, and
+    /// the increment is later than what was taken. An earlier one is already subtracted as a part of the note.
     fn void_amounts(&self, run: RunId) -> impl Iterator<Item = i64> {
         self.voids.iter().filter(move |void| void.run == run && self.is_in_tally(void)).map(|void| void.amount)
     }
@@ -224,16 +233,19 @@ impl<'a> Counter<'a> {
     /// Whether a note of what was taken can go, because no tally that needs it is here or can still arrive. `author` is
     /// the storage instance that is writing.
     fn is_needless(&self, taken: &Taken<'_>, author: &Author<'_>) -> bool {
-        // Until all replicas have the note (`is_stable`), the run's instance may go on adding to the old tally. Without
-        // the note, its next increment would bring back all that a client has reset.
+        // The run has ended if all replicas have the note (`is_stable`), or its instance has begun another run. Until
+        // then, the instance may go on adding to the old tally. In the example at the top, n1's tally of 11 would
+        // arrive without the note, and bring back the 10 that Ann has reset.
         let has_run_ended = author.is_stable(&taken.entry) || self.is_followed(taken.run);
         if !has_run_ended {
             return false;
         }
 
-        // The note is needed while its tally is here. The second case is for release 0.2, in which an instance could
-        // *take over* a run by moving its total into its own tally. If a write has also removed that run, the moved
-        // total must be subtracted again, and only the note shows that.
+        // The note is needed while its tally is here.
+        //
+        // `has_void_takeover` is only for data of release 0.2, in which an instance could *take over* a run by moving
+        // its total into its own tally. If a write has also removed that run, the moved total must be subtracted again,
+        // and only the note shows that.
         let is_still_subtracted = self.has_run(taken.run) || self.has_void_takeover(taken.run);
         !is_still_subtracted
     }

@@ -13,17 +13,23 @@
 //! - The *position* is the rest. Results are sorted by it. Many functions here work on a position without its key,
 //!   which they call its *terms*: here only `term(12)`.
 //!
-//! A replica may be stale, so an entry only makes its key a candidate (X2). Each replica sends a
-//! [reduced](Search::reduce) row, and the coordinator merges these and [evaluates](Search::evaluate) whether the key
-//! really matches: whether it is a *hit*. A key with several matching values appears once, at the first of their
-//! positions (X3).
+//! A replica may be stale, so an entry only makes its key a candidate (X2). Whether the key really matches, and is a
+//! *hit*, is decided in two steps:
+//!
+//! 1. Each replica [reduces](Search::reduce) its row: it replaces each value by a *note*, which says whether the value
+//!    matches, and at which position.
+//! 2. The coordinator merges the reduced rows, and [evaluates](Search::evaluate) the versions that remain.
+//!
+//! Say A still has `order-7` as `open`, and B has a later version that is `closed`. A's note is a match, and B's is
+//! empty. The merge keeps only B's version, so the key is no hit.
+//!
+//! A key with several matching values appears once, at the first of their positions (X3).
 //!
 //! A second kind of search lists the *skipped* keys: those with too many entries or too long a value for the index.
 //! Each has a special entry, which begins with `SKIPPED`.
 //!
 //! A `Literal` is a JSON value held as its term. The first byte of a term gives its type, and the last is a zero
-//! (`END`). `Versions` has the entries of each version of a row, without the key. A version has several entries if an
-//! indexed field is an array.
+//! (`END`).
 
 use std::time::Duration;
 
@@ -41,7 +47,8 @@ pub struct Search {
     pub fields: IndexFields,
     /// The prefixes that the entries must have.
     pub stems: Vec<String>,
-    /// The number of terms in a position: one for each field of the index that is not in the stem.
+    /// How many terms a position has: one for each field of the index that is not in the stem. This field is a count,
+    /// whereas a variable named `terms` usually holds the terms themselves.
     pub terms: u8,
     /// The matching positions, as ranges that do not overlap. The end of a range is exclusive.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
@@ -142,6 +149,9 @@ impl Search {
     }
 
     /// The position (without the key) of each of these versions that matches.
+    ///
+    /// `versions.all` has a list of index entries, without the key, for each version of a row. A version has several
+    /// entries if an indexed field is an array.
     pub fn positions_in(&self, versions: &Versions, order: Order) -> Vec<String> {
         // The position of a skipped key has no terms.
         if self.is_for_skipped() {
@@ -159,6 +169,7 @@ impl Search {
             return object;
         }
 
+        // The closure makes the note that takes the place of each value.
         object.summary_with(|json| match self.terms_of(json, order) {
             Some(terms) => [&[HIT], &*terms].concat(),
             None => Vec::new(),
@@ -182,7 +193,8 @@ impl Search {
         for version in row.shown(self.began_us.unwrap_or(now_us), conflict) {
             let Some(terms) = self.terms_of_version(&row, version, order) else { continue };
 
-            // A version that has expired since the first page still gives the key its position.
+            // The key is a hit only if some matching version is still live. But one that has expired since the first
+            // page still counts for the position, so that the key does not move between pages.
             is_hit |= version.is_live(now_us);
             if first.as_ref().is_none_or(|first| order.compare(&terms, first).is_lt()) {
                 first = Some(terms);
@@ -197,7 +209,8 @@ impl Search {
         Some((terms, summary))
     }
 
-    /// The terms in the position of one version of a reduced row, if it is a hit.
+    /// The position (without the key) of one version of a reduced row, if it matches. It is computed from the JSON for
+    /// a document, and read from the note otherwise.
     fn terms_of_version(&self, row: &Object, version: &Sibling, order: Order) -> Option<Vec<u8>> {
         if row.is_document() {
             return self.terms_of(version.value.as_ref()?, order);
@@ -205,7 +218,7 @@ impl Search {
         version.summarized_note().strip_prefix(&[HIT]).map(<[u8]>::to_vec)
     }
 
-    /// The terms in the position of a value, if it is a hit.
+    /// The position (without the key) of a JSON value, if it matches.
     fn terms_of(&self, json: &[u8], order: Order) -> Option<Vec<u8>> {
         // Whether a key is skipped depends on all versions at a replica together, and cannot be checked on one value.
         // So every value of a key with a `SKIPPED` entry is a hit.
@@ -233,10 +246,14 @@ impl Search {
 impl Range {
     /// The matching positions, as one range of bytes for each type of value. `terms` is the number of terms in a
     /// position.
+    ///
+    /// For example, "10 or more" may mean a number or a text. It gives two ranges: from the number 10 to the end of all
+    /// numbers, and from the text `10` to the end of all texts.
     fn byte_ranges(&self, terms: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
         let (lower, upper) = match self {
             Self::Between(lower, upper) => (lower.as_ref(), upper.as_ref()),
             Self::Prefix(text) => {
+                // Without its closing zero, the term is a prefix of the terms of all texts that begin with it.
                 let prefix = without_end(text);
                 return vec![(prefix.to_vec(), [prefix, &[ABOVE_ALL]].concat())];
             }

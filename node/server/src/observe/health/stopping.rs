@@ -11,6 +11,17 @@
 //!
 //! The same scenario also answers two related questions: whether the member may begin to be drained, and how many
 //! partitions would keep a quorum if it stopped now.
+//!
+//! For example, a partition has the replicas A, B and C, and R and W are 2. If A wants to stop while B is down, only C
+//! would be left, so A waits. Whether B counts depends on its `Trouble`:
+//!
+//! | B's trouble | votes in reads | votes in writes | can receive a handover |
+//! |---|---|---|---|
+//! | none | yes | yes | yes |
+//! | `Behind` | no | yes | yes |
+//! | `Refilling` | where it has the data | yes | no |
+//! | `CannotWrite` | where it has the data | no | yes |
+//! | any other | no | no | no |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,6 +121,8 @@ impl MemberReports {
 }
 
 /// A kind of request: a read or a write with some R or W, from a client in some site.
+///
+/// `usage` says whether it is a read or a write, and `level` is the R or W.
 #[derive(Clone, Copy)]
 struct RequestKind<'a> {
     usage: LevelUse,
@@ -183,6 +196,8 @@ impl<'a> StopScenario<'a> {
         let causes = members.filter_map(|member| Some(self.troubles.get(&member.id)?.describe(&member.name)));
         let causes = Vec::from_iter(causes.take(NAMED_MAX));
 
+        // If no member has a trouble, the only cause left is a partition move, which needs quorums of two sets of
+        // replicas.
         if causes.is_empty() { "data is moving".into() } else { causes.join(", and ") }
     }
 
@@ -227,7 +242,8 @@ impl<'a> StopScenario<'a> {
         self.view.partitions().all().filter(must_wait).collect()
     }
 
-    /// Counts the partitions of a bucket that would have all their replicas, only a quorum, or less than a quorum.
+    /// Counts the partitions of a bucket that would have all their replicas (`all_owners`), only a quorum, or less than
+    /// a quorum.
     fn count_partitions(&self, bucket: Quorums) -> Partitions {
         let requests = self.default_requests(bucket);
         let is_healthy = |replica: &&NodeId| **replica != self.stopping && !self.troubles.contains_key(replica);
@@ -271,6 +287,9 @@ impl<'a> StopScenario<'a> {
     /// now, but would succeed once the other replicas have recovered.
     fn must_wait_for(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> bool {
         let quorum = self.quorum(bucket, partition, request);
+        // `quorum` describes the votes that the request needs, and `is_met_by` tests whether a set of replicas has
+        // them.
+        //
         // The request does not use the member: it is no replica, or is outside the site of a local quorum.
         if !quorum.counts(self.stopping) {
             return false;
@@ -298,6 +317,8 @@ impl<'a> StopScenario<'a> {
         match request.usage {
             LevelUse::Read => quorum.is_met_by(can_read),
             LevelUse::Write if bucket.is_linearizable => {
+                // A register needs a leader. It is elected by a majority of replicas, each of which must both read and
+                // write.
                 can_have_leader(self.view, partition, bucket.n, |replica| can_read(replica) && can_write(replica))
             }
             LevelUse::Write => quorum.is_met_by(can_write),

@@ -12,12 +12,13 @@
 //! 3. n1 writes `new` again, under the same id and a later dot, with a context that covers `old` and the first round.
 //!    The receipt must not stop this second round, or `old` would stay.
 //!
-//! If n1 fails before step 3, the forwarding node sends the PUT to n2. n2 finds the receipt, but also still has `old`,
-//! so it applies the PUT again.
+//! That is the case `SecondRound`. If n1 fails before step 3, the forwarding node sends the PUT to n2. n2 finds the
+//! receipt, but also still has `old`, so it applies the PUT again. That is the case `Abandoned`.
 //!
 //! **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
 //!
-//! In the code, `change` is the present attempt, and `earlier` is the receipt.
+//! In the code, `change` is the present attempt, and `earlier` is the *receipt*: the row's record of an earlier
+//! attempt, with the request's id and the dot that it got.
 
 use crate::row::value;
 use crate::{Change, Conflict, Metadata, Object, Receipt};
@@ -38,8 +39,8 @@ pub(super) enum RequestProgress {
 
 /// Decides how far the request has come that left the receipt `earlier`. `change` is its present attempt.
 pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> RequestProgress {
-    // A write with an `Idempotency-Key` needs no second round. It reads the replicas before it begins, so its first
-    // round already replaces their versions.
+    // The id comes from an `Idempotency-Key`. Such a write needs no second round. It reads the replicas before it
+    // begins, so its first round already replaces their versions.
     if Metadata::is_chosen_by_client(earlier.id) {
         if renews_again(change, row, earlier) {
             return RequestProgress::RenewsAgain;
@@ -54,28 +55,32 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::Done;
     }
 
-    // A second round has the dot of the first in its context.
+    // Step 3 of the example at the top: only a second round has the dot of the first in its context.
     if change.context.as_ref().is_some_and(|context| context.contains(earlier.dot)) {
         return RequestProgress::SecondRound;
     }
 
-    // What remains is a repeated attempt of a forwarded write. It is done if the receipt shows that an earlier repeat
-    // has been here (`is_retried`). Otherwise:
+    // What remains is a write that the forwarding node has sent to more than one replica. It is applied again only if
+    // the three checks below all show that it was abandoned.
+    //
+    // First, `is_retried` shows that another repeat has already been carried out. If this attempt were applied too:
     //
     // 1. That repeat finishes the write, and the client gets a context with its dot.
-    // 2. This attempt arrives late and is applied, so the value gets another dot.
+    // 2. This attempt arrives late, and stores the value under yet another dot.
     // 3. The client's next write does not cover that dot, and gets its own old value as a sibling.
     if earlier.is_retried {
         return RequestProgress::Done;
     }
 
-    // The row has no version with this id, so another client has replaced it. This attempt would bring it back.
+    // Second, the row must still have a version with this id. If not, another client has replaced it, and this attempt
+    // would bring it back.
     if row.written_as(earlier.id).is_none() {
         return RequestProgress::Done;
     }
 
-    // The write is unfinished if the row still has another request's version that the write should replace. `seen`
-    // covers the versions to replace: for an overwrite, all that this replica has.
+    // Third, the row must still have another request's version that the write should replace, like `old` in the
+    // example. `seen` covers the versions to replace: for an overwrite, all that this replica has, and for a write with
+    // a context, that context.
     let seen = value::seen_by(change, row);
     let mut others = row.siblings.iter().filter(|version| version.metadata.write_id != earlier.id);
     let has_missed_version = others.any(|version| seen.contains(version.dot));
@@ -87,7 +92,8 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
 /// Earlier releases ignored the `Idempotency-Key` of a renewal, so a script may send the same one with all its
 /// renewals. If each only got the response of the first, all would seem to succeed, and the value would still expire.
 pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Receipt) -> bool {
-    // Only a renewal that is not marked as a retry can be a new one.
+    // `may_renew_again` holds for a renewal that has an `Idempotency-Key` and is not marked as a retry. Only such a
+    // request can be a new renewal.
     if !change.may_renew_again() {
         return false;
     }
@@ -108,6 +114,7 @@ pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Rece
         return false;
     }
 
-    // No version may be newer than the receipt: the renewal was not meant for a value that was written since.
+    // The renewal was not meant for a value that was written since. So it is applied again only if the receipt is at
+    // least as new as every version.
     row.siblings.iter().all(|version| earlier.is_not_before(version))
 }
