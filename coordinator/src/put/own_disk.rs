@@ -6,12 +6,12 @@
 //!
 //! The `Write` state machine hands over at four points:
 //!
-//! - When the write begins, if `avoids_own_disk`.
+//! - When the write begins, if `avoids_own_disk`. This is the usual case.
 //! - When the store has refused the write for lack of space, if `may_hand_over`.
-//! - When the disk stalls in the middle of a conditional write. Such a write reads the key from a quorum, and syncs the
-//!   result to this node's disk (`ReplicaTask::MergeRead`) before it evaluates the condition. At each wake-up during
-//!   that sync, `notice_own_stall` and then `check_own_sync` are called.
-//! - When a conditional write finds that this node is about to stop (C31).
+//! - Rarely, when the disk stalls in the middle of a conditional write. Such a write reads the key from a quorum, and
+//!   syncs the result to this node's disk (`ReplicaTask::MergeRead`) before it evaluates the condition. At each wake-up
+//!   during that sync, `notice_own_stall` and then `check_own_sync` are called.
+//! - Rarely, when a conditional write finds that this node is about to stop (C31).
 //!
 //! `plan` has the key's replicas and the quorum, and `plan.this` is this node. A *vote* is an acknowledgement.
 
@@ -33,22 +33,26 @@ pub(super) enum OwnDisk {
 }
 
 impl Write {
-    /// Whether this node hands the write over instead of coordinating it.
+    /// Whether this node should hand the write over instead of coordinating it: its disk is slow or full, and the write
+    /// would do better elsewhere.
     pub(super) fn avoids_own_disk(&self, view: &View) -> bool {
+        // The usual case: this node's disk keeps up (`can_write`).
         if view.can_write() || self.own_disk == OwnDisk::Avoided {
             return false;
         }
 
-        // All nodes send a key's conditional writes to the same replica, and must agree on when to turn to the next
-        // one. So the rule for those writes is stricter, and applies even if a peer has forwarded the write.
+        // All nodes send a key's conditional writes to the same replica, so that two of them cannot both pass one
+        // condition. They must also agree on when to turn to the next replica. So this rule does not depend on where
+        // the write comes from: it applies even if a peer has forwarded it.
         if self.kind.is_conditional() {
             // True if a majority can do without this node, and a later replica in the preference list has a healthier
             // disk.
             return self.plan.steps_down(view);
         }
 
-        // `passes_over` is true if this node is slow or full, and another coordinator could get its votes without this
-        // node. If it could not, the write would wait for this disk anyway.
+        // `votes_of_coordinator` is the quorum that a coordinator of this write must collect, normally W. `passes_over`
+        // is true if this node is slow or full, and that quorum can be met without it. If it cannot, any other
+        // coordinator would wait for this disk too.
         self.plan.passes_over(self.plan.this, self.votes_of_coordinator(), view) && self.may_hand_over()
     }
 
@@ -60,11 +64,12 @@ impl Write {
             return false;
         }
 
+        // With a sloppy quorum, a fallback can take this node's place. Otherwise the other replicas must be enough.
         let has_fallbacks = !self.fallbacks.available().is_empty();
         has_fallbacks || self.plan.others_suffice(&self.plan.scope.view)
     }
 
-    /// Leaves the write to the other replicas.
+    /// Leaves the write to the other replicas. No node has stored it yet, so it goes back to its first phase.
     pub(super) fn hand_over(&mut self, now: Now, actions: &mut Actions) {
         reached("writes handed over");
         self.own_disk = OwnDisk::Avoided;
@@ -76,13 +81,15 @@ impl Write {
             return self.answer(Err(Failure::LowDisk), actions);
         }
 
-        // Keep the replicas, and forget their votes.
+        // The write starts over with the same replicas. Votes from its quorum read, or a failure of this node's store,
+        // must not count in the new attempt.
         self.plan = self.plan.with_fresh_votes(self.plan.scope.purpose);
         self.reset_fallbacks();
 
         let mut candidates = self.other_coordinators();
         candidates.push(self.plan.this);
-        // `Stall::None` says that no candidate has declined yet.
+        // `forward` asks the candidates in turn. `Stall::None` says that none of them has declined because of a slow
+        // disk yet.
         self.forward(candidates, Stall::None, now, actions);
     }
 
@@ -92,8 +99,10 @@ impl Write {
         !self.is_answered && self.steps.awaits(self.plan.this, ReplicaTask::MergeRead)
     }
 
-    /// Notes whether the disk has stalled during that sync, according to the newest view. It does so only while no node
-    /// can have stored the write (`NotApplied`). `check_own_sync` acts on the result.
+    /// Sets `own_disk` to `Stalled` if the newest view shows that the disk has stalled while the write waits for its
+    /// sync. `check_own_sync` then hands the write over.
+    ///
+    /// That is safe only while no node can have stored the write (`NotApplied`).
     pub(super) fn notice_own_stall(&mut self, view: &View) {
         if self.awaits_own_sync() && self.outcome() == Outcome::NotApplied && self.avoids_own_disk(view) {
             self.own_disk = OwnDisk::Stalled;
@@ -103,6 +112,7 @@ impl Write {
     /// Hands the write over if the disk has stalled, and otherwise asks for a wake-up to check again.
     pub(super) fn check_own_sync(&mut self, now: Now, actions: &mut Actions) {
         if self.own_disk == OwnDisk::Stalled {
+            // Stop waiting for the sync. Its result is ignored when it arrives.
             self.steps.close_all(ReplicaTask::MergeRead);
             return self.hand_over(now, actions);
         }

@@ -8,12 +8,20 @@
 //!    client.
 //! 4. n3 times out, so it gets a hint (`on_replica_failed`).
 //!
-//! Most writes have one round. But a blind overwrite has to replace all versions, and a replica may report concurrent
-//! ones that n1 did not have. The write then has a *second round*, with a version that replaces those too.
+//! Most writes have one round. The exception is a *blind overwrite*, a write without a context that has to replace all
+//! versions:
+//!
+//! 1. n1 writes x, which replaces what n1 has. That is the first round.
+//! 2. n2 replies that it has kept a concurrent version y, which n1 had missed (`MergedConcurrent`).
+//! 3. n1 sends x again, this time as replacing y, and needs W new votes. That is the *second round*.
 //!
 //! The votes are counted in `plan.quorum`, where `ask`, `ack` and `fail` only record a node's state. `plan.this` is
-//! this node. A *step* records what one node was asked to do: to merge the version as a replica, or to keep it as a
-//! hint. A step is *outdated* if its acknowledgement no longer counts, for example because the second round has begun.
+//! this node. `phase.round()` is the current round, and its field `here` says how far this node's own store has come
+//! with it.
+//!
+//! A *step* records what one node was asked to do: to merge the version as a replica, or to keep it as a hint.
+//! `steps.open` returns a number that comes back with the reply. A step is *outdated* if its acknowledgement no longer
+//! counts, for example because the second round has begun.
 
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, NodeId};
@@ -32,15 +40,17 @@ impl Write {
         let object = version.object.clone();
 
         match &mut self.phase {
+            // The usual case: the store has made the first version.
             Phase::Updating => {
                 let round = ReplicationRound::new(version);
                 self.phase = Phase::FirstRound(FirstRound { round, concurrent_versions: CausalContext::default() });
             }
-            // The second round needs a later dot if a concurrent version has a later one than the first round. The
-            // store has now written the version again with such a dot.
+            // Rare: a second round has asked the store to write the value again (`Rewriting`), and this is the result.
+            // That happens if a missed version has a later dot than the first round, because a version may replace only
+            // earlier ones.
             Phase::SecondRound(second) if second.round.here == LocalCommit::Rewriting => {
-                // `is_replayed` tells the client that its request was a retry. Keep the first round's value, because
-                // the store may now have found the receipt that the first round left.
+                // `is_replayed` tells the client that its request was a retry of an earlier one. The store may now have
+                // set it only because it has recognised the first round, so the first round's flag is kept.
                 let is_replayed = second.round.version.is_replayed;
                 second.round.version = Updated { is_replayed, ..version };
                 second.round.here = LocalCommit::Committing;
@@ -75,9 +85,9 @@ impl Write {
 
     /// Returns the action that asks another replica to merge `object`, which is the version of the current round.
     pub(super) fn merge_action(&self, step: StepNumber, to: NodeId, object: &Bytes, deadline: Now) -> Action {
-        // The base is an optimisation. It is the digest of the row that the write has replaced here. A replica that has
-        // that same row knows that the object includes its receipts, and need not compare them. Nodes understand it
-        // from the cluster version `MERGE_BASES` on.
+        // The *base* saves the replica some work. It is the digest of this node's row before the write. If the
+        // replica's row has the same digest, the object already includes that row's receipts (its records of recent
+        // writes), so they need not be compared. Nodes understand the field from the cluster version `MERGE_BASES` on.
         let base = match self.phase.round() {
             Some(round) if self.plan.scope.view.cluster_version() >= ClusterVersion::MERGE_BASES => round.version.base,
             _ => None,
@@ -95,6 +105,7 @@ impl Write {
     /// Until when a replica may reply. An acknowledgement after the client's deadline is still worth waiting for,
     /// because it saves a hint.
     pub(super) fn replica_deadline(&self, now: Now) -> Now {
+        // `background` is the time limit for requests that no client waits for.
         self.request.deadline.max(now + self.timers.background())
     }
 
@@ -110,6 +121,8 @@ impl Write {
 
     /// Counts this node's own vote, now that the version is durable in its store.
     pub(super) fn on_durable_here(&mut self, now: Now, actions: &mut Actions) {
+        // Hints are stored only for a version that is durable here. So `store_hints` now catches up on the replicas
+        // that have already failed. `decide` answers the client if the votes are enough, or can no longer be.
         self.phase.round_mut().here = LocalCommit::Durable;
         self.plan.quorum.ack(self.plan.this);
         self.store_hints(actions);
@@ -145,14 +158,17 @@ impl Write {
         }
 
         if let Ok(ReplicaReply::Moved(replicas)) = result {
-            // The partition has moved. If the reply names newer replicas, the write continues with those.
+            // Rare: the partition has moved. If the reply names newer replicas than the write was sent to,
+            // `follow_refusal` switches `plan` to them, and they get the write. Otherwise the replying node lags
+            // behind, which is handled below.
             let can_repeat = self.follow_refusal(replicas, now, actions);
             if can_repeat {
                 return self.ask_current_replicas(step, now, actions);
             }
         }
 
-        // The refusal may be temporary, for example because the replica is busy.
+        // The replica is busy, or has yet to learn of a move. It is asked again later, provided that the client still
+        // waits and no fallback can take its place.
         if let Ok(refusal) = result
             && self.is_worth_asking_again(step, refusal)
         {

@@ -4,8 +4,9 @@
 //! no connection. Operations should survive a quick reconnect, but should fail fast if the peer is gone, so that their
 //! requests turn to other replicas.
 //!
-//! They keep waiting, up to their own deadlines, while nothing has failed or the channel has another connection.
-//! Otherwise, with the default `reconnect_patience` and a near peer:
+//! Operations keep waiting, up to their own deadlines, while nothing has failed or the channel has another connection.
+//! Once the last connection or an attempt to connect has failed, the table applies. Its times are those of the default
+//! `reconnect_patience` and a near peer:
 //!
 //! | time since the call | the operations |
 //! |---|---|
@@ -13,15 +14,16 @@
 //! | up to 400 ms (`refuse_alive_from`) | wait if the peer has shown life on another connection, or else are refused |
 //! | later | are refused |
 //!
-//! The attempt continues all the same. Two things can happen to it:
+//! Refusing the operations does not end the attempt to connect. Two rare things can happen to that attempt:
 //!
 //! - The handshake is *late*: the peer has accepted the TCP connection, but a step has missed its time limit. That
-//!   counts as a failure, but the handshake continues, because a new one would only add to the peer's load (P9).
-//! - The attempt *seems lost*: it makes no progress, although the peer is active on other connections. It is replaced,
-//!   because the operating system retransmits its packets at growing intervals. Each replacement gets twice the time,
-//!   so one of them succeeds if the peer is merely slow.
+//!   counts as a failure, and the queued operations are refused at once unless the channel has another connection. The
+//!   handshake still continues, because a new one would only add to the peer's load (P9).
+//! - The attempt *seems lost*: it has made no progress for 300 ms (`lost_after`), although the peer is active on other
+//!   connections. It is replaced, because the operating system retransmits its packets at growing intervals. Each
+//!   replacement gets twice the time, so one of them succeeds if the peer is merely slow.
 //!
-//! A peer's *distance* is its round trip time if it is far away, and otherwise zero. It lengthens all these times.
+//! A channel can have several connections, each with a task of its own.
 
 use tokio::time::{Instant, timeout};
 
@@ -41,6 +43,7 @@ impl Channel {
     pub(super) async fn connect(&self) -> Result<Connection, PeerError> {
         let mut opening = self.open()?;
 
+        // The round trip time if the peer is far away, and otherwise zero.
         let distance = self.stats.distance();
         if !distance.is_zero() && self.queue.has_connection() {
             // A handshake with a far peer takes long, so let the task of an open connection send the queued operations
@@ -48,12 +51,14 @@ impl Channel {
             self.queue.wake_another();
         }
 
+        // A far peer gets extra time for the round trips of a connect.
         let patience = self.network.options().reconnect_patience + CONNECT_TRIPS * distance;
         // The queue is broken if its last connection, or its last attempt to connect, has failed.
         let mut has_failed = self.queue.is_broken();
 
-        // The peer's statistics count the handshake as a batch that awaits its response, so that a silent peer is
-        // noticed. `None` once the handshake is late.
+        // The peer's statistics notice a silent peer by how long a batch of operations has waited for its response. The
+        // handshake is entered there as such a batch. `None` once the handshake is late, and has been counted as a
+        // failure.
         let mut in_flight = Some(InFlightBatch::new(&self.stats, self.class));
 
         let mut lost_after = patience * SLOW_CONNECT_FACTOR;
@@ -78,8 +83,8 @@ impl Channel {
                 has_failed = true;
             }
             if let Some(in_flight) = &in_flight {
-                // The statistics hold only one wait for each class, and another batch that ends may clear it. So this
-                // wait is entered again at each tick.
+                // The statistics hold only one wait for each traffic class, and a batch that ends on another connection
+                // may clear it. So this wait is entered again at each tick.
                 in_flight.refresh();
             }
 
@@ -88,6 +93,8 @@ impl Channel {
                 continue;
             }
 
+            // The first row of the table is over. A lost attempt is replaced. Otherwise the second and third rows
+            // apply.
             if opening.steps.seems_lost(&self.stats, lost_after) {
                 // This drops the old attempt. The operations get `patience` again to wait for the new one.
                 opening = self.open()?;

@@ -19,7 +19,7 @@
 //! the id is paired with a 64-bit hash, the *fingerprint*. The pair is the write's *name* ([`WriteName`]):
 //!
 //! ```text
-//! IdempotencyKey::read(headers) -> .of(value, metadata) -> WriteName { id, fingerprint }
+//! IdempotencyKey::read(headers) -> .write_name_for(value, metadata) -> WriteName { id, fingerprint }
 //! ```
 //!
 //! The attempts of one write can reach nodes of different releases, so how the id is computed must not change. Anything

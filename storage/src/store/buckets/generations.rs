@@ -6,9 +6,9 @@
 //!
 //! Say an empty eventual bucket in generation 1 becomes linearizable:
 //!
-//! 1. The bucket is *fenced*: it refuses the writes of requests, while a node checks that it is empty. As with the
-//!    [fences](crate::store::partitions::fence) of partitions, a write first counts itself as in flight, and only then
-//!    checks. So it either sees the fence, or is among those that the change waits for.
+//! 1. The bucket is *fenced*: it refuses the writes of requests, while a node checks that it is empty. A write first
+//!    counts itself as in flight, and only then looks for the fence. So it either sees the fence, or the check waits
+//!    for it.
 //! 2. Generation 2 begins. Rows of generation 1, such as tombstones, have *ended*. They are removed when a write meets
 //!    them, or by a background *sweep* of the bucket.
 //! 3. A value of generation 1 may still turn up, for example in a hint from a node that was down. It is not merged, but
@@ -19,6 +19,8 @@
 //!
 //! The node describes each bucket to the store with a [`BucketRule`]. A write calls [`StoreCore::admit`], which locks
 //! the key and checks the write against a snapshot of that rule, the [`Gate`].
+//!
+//! Most buckets never change their mode. All checks in this file then pass.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -59,11 +61,12 @@ pub struct BucketRule {
     pub conversion: Option<ConversionStep>,
     /// When its last conversion ended, in µs since 1970. 0 if it was never converted.
     pub converted_us: u64,
-    /// When a conversion to a higher N closed it for writes, in µs since 1970. The new replicas have never had the
-    /// receipts from before that time, so they cannot recognise the retry of an earlier request.
+    /// When a conversion to a higher N closed it for writes, in µs since 1970. Replicas recognise a retry by the
+    /// *receipt* that its first attempt has left. The new replicas have no receipts from before that time, so they
+    /// cannot recognise the retry of an earlier request.
     pub widened_us: u64,
-    /// The lowest leader round in which its registers may be written. It is above all rounds from before a conversion,
-    /// so that ETags do not go back.
+    /// The lowest round (a leader's term number) in which its registers may be written. A register's ETag contains the
+    /// round. This is above all rounds from before a conversion, so that ETags do not go back.
     pub first_round: Round,
 }
 
@@ -114,11 +117,12 @@ pub(in crate::store) enum Writer {
     Background,
 }
 
-/// The rule of one bucket at one moment.
+/// A copy of one bucket's rule, taken when a write locks its key. Its methods decide whether the write may pass.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Gate {
     pub(in crate::store) rule: BucketRule,
-    /// See [`BucketRules::are_decided`].
+    /// Whether the rule comes from the catalogue that the voters have decided, which is the normal case. If not, it is
+    /// only gossiped and may lag, so the bucket may already be linearizable on the other nodes.
     is_decided: bool,
 }
 
@@ -157,21 +161,24 @@ impl Gate {
 
         match writer {
             Writer::Eventual => is_open && registers.is_none(),
-            // Until the rules are decided, any bucket may be linearizable on the other nodes.
+            // A leader's write needs a linearizable bucket with its N. A rule that is only gossiped (`!is_decided`) may
+            // lag behind the leader's knowledge, so it is no reason to refuse.
             Writer::Leader(n) => is_open && (registers == Some(n) || !self.is_decided),
-            // Background work passes the fence. It may bring an ended generation, whose values become late writes.
+            // Background work passes the fence. It may also bring an object of an earlier generation, whose values are
+            // then kept aside for an operator instead of being merged.
             Writer::Background => sent.is_none_or(|sent| sent <= generation),
         }
     }
 
     /// Refuses a plain value for a bucket of documents, and the reverse.
     pub(in crate::store) fn check_kind(self, change: &crate::store::Change) -> Result<(), StoreError> {
+        // Every write to a document, even a PUT, has an `edit`.
         let writes_document = change.edit.is_some();
         if writes_document == self.rule.holds_documents { Ok(()) } else { Err(StoreError::OtherGeneration) }
     }
 
-    /// Refuses a client's write during a conversion, and a conversion's write at any other time. A conversion's writes
-    /// have a reserved write id.
+    /// Refuses a client's write until a conversion has filled the new generation, and a conversion's write outside that
+    /// step. A conversion's writes are recognised by a reserved write id.
     pub(in crate::store) fn check_author(self, metadata: &Metadata) -> Result<(), StoreError> {
         let is_allowed = match self.rule.conversion {
             Some(ConversionStep::Draining | ConversionStep::Copying) => false,
@@ -187,8 +194,9 @@ impl Gate {
             return true;
         }
 
-        // Below cluster version 7, a change of the mode began no generation. An object from before such a change is
-        // recognised because its bucket is linearizable and it is not a register.
+        // Compatibility: below cluster version 7, a change of the mode began no generation, so all objects are of the
+        // first. One from before such a change is recognised because its bucket is linearizable and it is not a
+        // register.
         let is_linearizable = self.is_decided && self.rule.registers.is_some();
         object.generation == Generation::FIRST && is_linearizable && !self.is_register(object)
     }
@@ -222,6 +230,7 @@ impl Buckets<'_> {
         }
 
         for (bucket, rule) in &rules.by_bucket {
+            // Undecided rules have caused no sweep, so the first decided ones are compared with the default.
             let old_rule = match old_rules.by_bucket.get(bucket) {
                 Some(old_rule) if old_rules.are_decided => *old_rule,
                 _ => BucketRule::default(),
@@ -229,6 +238,7 @@ impl Buckets<'_> {
 
             let has_mode_changed = old_rule.generation != rule.generation || old_rule.registers != rule.registers;
             if has_mode_changed {
+                // The sweep removes the rows of the old mode in the background.
                 self.sweep.request(bucket);
                 // What the store keeps in memory about the latest versions of registers no longer applies.
                 if old_rule.registers.is_some() {
@@ -248,8 +258,11 @@ impl Buckets<'_> {
         self.core.buckets.gate(bucket).rule
     }
 
-    /// Whether a hint with this envelope can be merged like the write of an eventual request. If not, the caller merges
-    /// it as background work, with [`Epoch::ANY`], or else the hint would be refused for ever.
+    /// Whether a hint with this encoded object would pass as `Writer::Eventual`, like the write of a request.
+    ///
+    /// That is the usual case. It would not pass if the bucket is linearizable, has begun a later generation, or is
+    /// being copied by a conversion. The caller then merges the hint as `Writer::Background`, by passing
+    /// [`Epoch::ANY`]. Otherwise the hint would be refused for ever.
     pub fn can_merge_hint_as_request(&self, key: &Key, envelope: &[u8]) -> bool {
         let gate = self.core.buckets.gate(key.bucket());
 
@@ -265,9 +278,12 @@ impl Buckets<'_> {
 }
 
 impl StoreCore {
-    /// Locks a key for a write that its bucket allows, and reads its state. A row whose generation has ended is removed
-    /// first. `sent` is the generation of the object, if the write brings one from another node. `planned` is the epoch
-    /// of the topology with which the write was planned, and `mode` says whether the call may wait for the disk.
+    /// Locks a key for a write that its bucket allows, and reads its state. If the stored row is of an earlier
+    /// generation, this removes it first.
+    ///
+    /// - `sent` is the generation of the object, if the write brings one from another node.
+    /// - `planned` is the epoch of the topology with which the write was planned.
+    /// - `mode` says whether the call may wait for the disk. It has nothing to do with the bucket's mode.
     #[inline]
     pub(in crate::store) fn admit(
         self: &Arc<Self>,
@@ -317,8 +333,9 @@ impl StoreCore {
         envelope: &Bytes,
         object: &Object,
     ) -> Result<(), StoreError> {
-        // Save any late writes. Also note the time of the row's latest receipt, so that a retry from before then is
-        // refused instead of being applied twice.
+        // If the row still has values, keep them aside for an operator (*late writes*). The row's receipts, by which it
+        // recognises retries, are about to be lost. So also note the time of the latest one, so that a retry from
+        // before then is refused instead of being applied twice.
         //
         // Neither write is awaited. Both are queued before the removal, and after a failed write the engine fails all
         // later ones (E6). So the row never goes without them.

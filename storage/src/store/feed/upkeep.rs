@@ -14,16 +14,20 @@
 //! It also removes the entries that are older than the bucket's `keep_changes`, and all rows of a feed that was turned
 //! off.
 //!
-//! Each `EntryKind` has its own range of rows: `Write`, `Expiry`, `Copy` for a row that was copied from another
-//! replica, and `Mark`, which says that a partition has such copies. Only the first two have latest rows.
+//! Each kind of entry has its own range of rows:
 //!
-//! A bucket's `Record` says how far it is tidied, and after which stamp (`since`) its entries are complete. The
-//! *ledger* holds the records and assigns the stamps. A bucket's *rule* is its properties. `rule.feed_start.began_us`
-//! is when its feed was last turned on, and identifies the feed's present *period*.
+//! | `EntryKind` | what it records | has latest rows |
+//! |---|---|---|
+//! | `Write` | A key was written. | yes |
+//! | `Expiry` | A key's value has expired. | yes |
+//! | `Copy` | A key was copied from another replica. | no |
+//! | `Mark` | A partition has such copies. | no |
 //!
-//! The store runs a `Job` in *passes*. `take_due` chooses the subject of a pass, `page` is called until `cursor.read`
-//! returns no more rows, and `postpone` is called if a page fails. `cursor.generation` makes the engine refuse a batch
-//! if any write has failed since the pass began.
+//! Each bucket's feed has a `Record`, which says how far it is tidied, and after which stamp (`since`) its entries are
+//! complete. The *ledger* holds these records and assigns the stamps.
+//!
+//! The store runs a `Job` in *passes*. `take_due` chooses what the next pass works on, if anything. `page` is then
+//! called until `cursor.read` returns no more rows, and `postpone` is called if a page fails.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -75,7 +79,9 @@ impl Job for NoteExpiries {
             return None;
         }
 
-        // If the clock has been set back, the position goes back with it.
+        // The pass covers the expiries from the end of the last pass until now. If the clock has been set back,
+        // `fetch_min` moves that position back with it, so that the values that expire in the repeated time are not
+        // skipped.
         let noted_us = store.buckets.ledger.expiries_noted_us.fetch_min(now_us, Ordering::SeqCst);
         Some(noted_us.min(now_us)..now_us)
     }
@@ -95,6 +101,7 @@ impl Job for NoteExpiries {
         }
 
         let due = Vec::from_iter(expiries.iter().filter_map(|(row, size)| expiry_to_note(store, row, size)));
+        // Load the rows into the cache together, so that the reads below need not wait for the disk one by one.
         prefetch(&*store.engine, due.iter().map(|(key, _)| key.row()), RowPart::Whole);
 
         let mut expired = Vec::new();
@@ -104,9 +111,13 @@ impl Job for NoteExpiries {
             }
         }
 
-        // A reader that is served up to some stamp first waits for the writes in flight, so that no entry appears
-        // behind it (S11). So this batch must count as in flight before it takes its stamps. `|| true` admits it
-        // unconditionally.
+        // No entry may appear behind a reader of the feed (S11):
+        //
+        // 1. This batch takes the stamp 30, and is not written yet.
+        // 2. A reader is served up to the stamp 40, and would never come back for 30.
+        //
+        // To prevent that, a reader first waits for the writes in flight. So this batch counts as in flight before it
+        // takes its stamps. The closure could refuse it, and `|| true` never does.
         let _in_flight = store.writes.in_flight.enter(|| true);
         let mut batch = Batch::new();
         for (key, expired_us, object) in expired {
@@ -115,6 +126,8 @@ impl Job for NoteExpiries {
             batch.push(entries.put_change(EntryKind::Expiry, stamp, key.key(), object, Some(expired_us)));
         }
 
+        // `cursor.generation` makes the engine refuse the batch if any write has failed since the pass began, because
+        // what the pass has read may then be lost.
         if batch.is_empty() {
             return Ok(());
         }
@@ -128,8 +141,8 @@ impl Job for NoteExpiries {
 
 /// The key and the time in a row of the expiry index, if that expiry needs an entry in the feed.
 fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u64)> {
-    // An ordinary row of the expiry index has an empty value. One that holds a `size` belongs to an expired document
-    // that was already removed from listings, which happens only after its expiry has an entry.
+    // An ordinary row of the expiry index has an empty value. Rarely, it holds a `size`: the key is an expired document
+    // that was already removed from listings. That happens only after its expiry has got its entry.
     if !size.is_empty() {
         return None;
     }
@@ -137,6 +150,7 @@ fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u
     let key = Key::from_row(row_expiring(row)).ok()?;
     let expired_us = time_of_expiry(row)?;
 
+    // A bucket's *rule* is its present properties.
     let rule = store.buckets.gate(key.bucket()).rule;
     // The bucket has no feed, or the value expired before the feed was turned on.
     if rule.keep_changes.is_none() || expired_us <= rule.feed_start.began_us {
@@ -153,7 +167,8 @@ impl BucketState {
     }
 }
 
-/// Removes the entries that are no longer needed. Each round goes through all buckets.
+/// Removes the entries that are no longer needed. Each *round* plans the chores of all buckets, and then runs them one
+/// by one.
 #[derive(Default)]
 pub(in crate::store) struct Tidy {
     next_round_second: u64,
@@ -198,8 +213,11 @@ impl Job for Tidy {
         let entries = BucketEntries::of(bucket);
         let ledger = &store.buckets.ledger;
 
-        // `record` creates the record if the feed is new, and the entries count as complete only from that moment.
-        // Calling it here makes that happen soon, even if no reader asks this disk.
+        // The bucket's *rule* is its present properties, and `began_us` is when its feed was last turned on.
+        //
+        // For a new feed, the method `record` also creates the record, and the entries count as complete only from that
+        // moment. Calling it here makes that happen soon, even if no reader asks this disk. The variable stays `None`
+        // if the feed is off.
         let rule = store.buckets.gate(bucket).rule;
         let mut record: Option<Record> = None;
         if rule.keep_changes.is_some() {
@@ -224,7 +242,8 @@ impl Job for Tidy {
         };
 
         // The record changes in the same batch as the entries. The rule is read again under the lock, because the feed
-        // may have been turned on or off while this page was read.
+        // may have been turned on or off while this page was read. Each time that it is turned on, it gets a new
+        // `began_us` and needs a new record, which the old one must not overwrite.
         let mut state = ledger.state.lock();
         let current_rule = store.buckets.gate(bucket).rule;
         let is_same_period = current_rule.feed_start.began_us == rule.feed_start.began_us;
@@ -261,8 +280,9 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     for (bucket, rule) in &rules.by_bucket {
         let Some(keep) = rule.keep_changes else { continue };
         let entries = BucketEntries::of(bucket);
-        // `horizon_us` subtracts the retention and a margin from a time. `dropped_until_us` is a minute before the time
-        // that the members agree on, so one fast clock does not remove entries early.
+        // Entries are too old once they are `keep` and a margin older than `dropped_until_us`. That is a minute before
+        // the time that the members agree on. It is used instead of this node's clock, so that one fast clock does not
+        // remove entries early.
         let too_old_upto = horizon_us(keep, store.dropped_until_us());
         let settled_upto = store.clock.now_us().saturating_sub(SETTLED_US);
 
@@ -277,8 +297,8 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     }
     chores.sort_by(|one, other| one.bucket.cmp(&other.bucket));
 
-    // The rest plans `Clear`. That must wait until the rules have come from the voters, because until then a bucket
-    // that seems to have no feed may still have one.
+    // The rest plans `Clear`, which is rare. It must wait until this node has the bucket properties that the voters
+    // have decided, because until then a bucket that seems to have no feed may still have one.
     if !rules.are_decided {
         return chores;
     }

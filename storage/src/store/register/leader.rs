@@ -1,8 +1,9 @@
 //! The leader's side of a register: it evaluates a request on its own copy of the key, under the key's lock, and writes
 //! the next version locally. The coordinator then sends that version to the other replicas.
 //!
-//! A leader is elected for a *round*, its term number. The *counter* in a version's dot is the round followed by a
-//! sequence number, written here as 5.1. A version is *decided* once a majority of the replicas has it.
+//! A leader is elected for a *round*, its term number, when a majority of the replicas *promises* to refuse earlier
+//! rounds. The *counter* in a version's dot is the round followed by a sequence number, written here as 5.1. A version
+//! is *decided* once a majority of the replicas has it.
 //!
 //! The leader may rely on its copy only if it wrote that copy in its present round. Say n1 leads round 5, and has
 //! version 4.7 of a key. The leader of round 4 may have written 4.8 to n2 and n3. So the *first touch* of a key in a
@@ -13,6 +14,9 @@
 //!    finds 4.8 in it, evaluates the request on that version, and writes 5.1.
 //!
 //! Later requests in round 5 find the leader's own version, and take one call.
+//!
+//! `propose` checks that this node may act, `decide` evaluates the request and chooses what to write, and
+//! `write_version` queues the row.
 
 use std::sync::Arc;
 
@@ -55,9 +59,10 @@ impl Registers<'_> {
     /// `planned` is the epoch with which the request was planned, and `mode` says whether the call may wait for the
     /// disk. `claim` returns the callback for the end of the local write, or `None` if the caller has given up.
     ///
-    /// # Errors
-    /// [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority, and
-    /// call [`lead`](Self::lead). `Outvoted` names a round that the next leader must reach.
+    /// - `FirstTouch`: read the key from a majority, and call again.
+    /// - [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority,
+    ///   and call [`lead`](Self::lead).
+    /// - `Outvoted`: this round is too low. The error names a round that the next leader must reach.
     pub fn propose(
         &self,
         proposal: &LeaderRequest,
@@ -71,14 +76,18 @@ impl Registers<'_> {
         core.check_space(proposal.required_space())?;
         let serving = core.serving()?;
 
-        // `admit` locks the key and reads its stored state. `access` holds the lock, and `access.gate` has the bucket's
-        // present properties, such as its generation.
+        // `admit` locks the key and reads its stored state. `access` holds the lock. It has two unrelated numbers:
+        //
+        // - `access.gate.generation()` is the bucket's, and rises when its mode changes. `gate` has all of the bucket's
+        //   present properties.
+        // - `access.session.generation` is the storage engine's, and rises with each failed write.
         let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
         if let Some(change) = proposal.change() {
             // A client may not write while the bucket is being converted, and a conversion may write only then.
             access.gate.check_author(&change.metadata)?;
         }
-        // `required_space` is the free disk space that this kind of write needs.
+        // Note which limit on free disk space applies when the row is queued. A delete may use more of the disk than a
+        // new value.
         access.room.set(proposal.required_space());
         // A write that would parse much JSON is refused here if `mode` forbids waiting, and is repeated on a disk
         // thread.
@@ -89,11 +98,13 @@ impl Registers<'_> {
             return Err(StoreError::Distrusted);
         }
         let group = serving.rounds.group(key.token(), proposal.n);
-        // Fails unless this node leads the key's group: the keys of one partition in buckets with the same N.
+        // Fails unless this node leads the key's group: the keys of one partition in buckets with the same N. The
+        // leadership ends with the promise of a later round, with another topology, or with a failed write.
         let round = serving.rounds.led_round(group, planned, access.session.generation)?;
 
-        // Each N counts its rounds separately. After a conversion to another N, a lower round would make fencing
-        // numbers go back. So the bucket has a `first_round`, the lowest that may write it.
+        // Rare: the bucket was converted to another N, and so belongs to another group, which counts its rounds
+        // separately. If the old group was in round 9 and the new one is in round 2, the keys' counters would go back,
+        // and with them the fencing numbers of locks. So the bucket has a `first_round`, the lowest that may write it.
         let allows_lower_rounds = mutant("converts to lower rounds");
         if round < access.gate.rule.first_round && !allows_lower_rounds {
             return Err(StoreError::Outvoted(access.gate.rule.first_round));
@@ -101,20 +112,21 @@ impl Registers<'_> {
 
         let local = LocalCopy::of(state, access.gate.generation())?;
 
-        // The engine's generation, unrelated to the bucket's, rises with each failed write. If one has failed since the
-        // key was locked, it may have been the latest version of this key.
+        // If a write has failed since the key was locked, it may have been the latest version of this key. The
+        // leadership has then ended.
         if core.engine.generation() != access.session.generation {
             return Err(StoreError::NotLeader(round));
         }
 
         let skips_majority = mutant("judges alone");
-        // The local copy was written in this round, so no replica has a later version.
+        // The usual case: the local copy was written in this round, so no replica has a later version.
         if local.round() == Some(round) || skips_majority {
             return core.decide(access, proposal, round, local, None, claim);
         }
 
         let own_digest = local.envelope.as_ref().and_then(|envelope| Object::digest(envelope));
         match consulted {
+            // A read from an earlier round does not count, because another leader may have written since.
             Some(consulted) if consulted.round == round => {
                 core.decide(access, proposal, round, local, Some(FirstTouch { consulted, own_digest }), claim)
             }
@@ -125,6 +137,10 @@ impl Registers<'_> {
 
 impl StoreCore {
     /// Evaluates a request on the latest version of its key, and writes a new version if one is needed.
+    ///
+    /// `first_touch` is `None` if this leader has written the key in this round. Otherwise it has the read from a
+    /// majority. The response either is final (`is_decided`), or has an object that the coordinator must get onto a
+    /// majority before it answers the client.
     fn decide(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -161,10 +177,16 @@ impl StoreCore {
         } else {
             RegisterVerdict::READ
         };
+        // The caller can give up until here. From here on the request takes effect, and `done` reports the end of the
+        // local write.
         let done = claim().ok_or(StoreError::GivenUp)?;
 
-        // An earlier attempt of the request may be on a minority of the replicas. It must not take effect after this
-        // response, so a majority has to get a later version, even if the request changes nothing.
+        // A retry needs a new version even if it changes nothing:
+        //
+        // 1. The first attempt of a conditional write reaches only one replica, and its response is lost.
+        // 2. The retry consults the other replicas, and is answered that its condition has failed.
+        // 3. A later leader could still find the first attempt, and put it into effect. A later version on a majority
+        //    prevents that.
         let has_earlier_attempt = proposal.may_have_earlier_attempt();
         let is_decided = !has_earlier_attempt && first_touch.is_some_and(FirstTouch::is_unanimous);
 
@@ -177,7 +199,7 @@ impl StoreCore {
                 done(Ok(()));
                 return Ok(LeaderResponse::decided(kept.outcome, local.envelope, round));
             }
-            // No first touch, so this leader has written the version, but it may still be on its way. It is made
+            // This leader has written the version in this round, but it may not have reached a majority yet. It is made
             // durable here, and a majority has to confirm it. The response's `kept` is its dot, so that the replicas
             // need not be sent the version again.
             RegisterVerdict::Keep(UnchangedRegister { outcome, .. }) if first_touch.is_none() => {
@@ -203,9 +225,14 @@ impl StoreCore {
 
     /// Returns the dot for the version after `current`.
     ///
-    /// Its counter is above the stable context, or replicas would take the version for one that they have reaped, and
-    /// drop it. It is also above `current`. That is not automatic: replicas whose disks were restored from old copies
-    /// forget their promises, and can give the same round to two leaders (L7).
+    /// Its counter is above two others:
+    ///
+    /// - The highest in the partition's *stable context*, the writes that every replica has seen. Otherwise replicas
+    ///   would take the version for one that they have already reaped, and drop it.
+    /// - That of `current`. Normally the round ensures this. But replicas whose disks were restored from old copies
+    ///   forget their promises, and can give the same round to two leaders (L7).
+    ///
+    /// If the round has no such counter, this fails.
     fn next_dot(&self, proposal: &LeaderRequest, round: Round, current: &Object) -> Result<Dot, StoreError> {
         let key = &proposal.key;
         let serving = self.serving()?;
@@ -270,6 +297,8 @@ fn latest_version(
         latest.merge(Object::decode(greatest)?);
     }
 
+    // Refuse a version from another generation of the bucket. `into_register` then drops any versions from a time when
+    // the bucket was not linearizable.
     access.gate.check(Writer::Leader(proposal.n), Some(latest.generation))?;
     let latest = latest.into_register();
 

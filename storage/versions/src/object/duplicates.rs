@@ -12,9 +12,7 @@
 //! other is in `duplicates`. [`Object::update`] and [`Object::merge`] call the functions in this file.
 //!
 //! In the code, `all` has the versions of both lists. An object *holds* a version that it still has, and has *replaced*
-//! one that its context covers but that it does not hold. The *latest* version has the highest `rank`, which is the
-//! counter of its dot (roughly the time of the write), with the actor to break ties. `Receipts::duplicates` yields the
-//! receipts of each request that has more than one, as a list of *attempts*.
+//! one that its context covers but that it does not hold.
 
 use std::cmp::Ordering;
 
@@ -74,8 +72,8 @@ impl Object {
             return;
         }
 
-        // An attempt whose version is gone was replaced by a client. The exception is a *superseded* attempt, whose
-        // version was dropped in favour of another attempt of the same request.
+        // An attempt whose version is gone was replaced by a client. The rare exception is a *superseded* attempt,
+        // whose version was dropped in favour of another attempt of the same request, as happens below.
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
         let replaced_requests = receipts.duplicates().filter(|attempts| attempts.iter().any(is_replaced));
         let their_dots = replaced_requests.flatten().map(|attempt| attempt.dot);
@@ -85,12 +83,15 @@ impl Object {
         }
         reached("replaced duplicates");
 
-        // The latest version stays if the key would otherwise have none:
+        // Rarely, that would leave the key without a version:
         //
-        // 1. n1 applies Ann's blind PUT, and then Bob's, which replaces it.
-        // 2. n2 applies other attempts of the same two requests in the opposite order.
-        // 3. They merge. Each request has a replaced attempt, so both values would go, and readers would get 404
-        //    although no client has deleted the key.
+        // 1. n1 applies Ann's blind PUT as a1, and then Bob's as b1, which replaces it.
+        // 2. n2 applies their retries in the opposite order: first b2, and then a2, which replaces it.
+        // 3. They merge, which leaves b1 and a2. Each has a replaced duplicate, so both would go, and readers would get
+        //    404 although no client has deleted the key.
+        //
+        // So the latest version stays. `rank` is the counter of its dot, which is roughly the time of the write, with
+        // the actor to break ties.
         let removes_all = to_remove.len() == self.all().count();
         if removes_all && let Some(latest) = self.all().max_by_key(|version| version.rank()) {
             // Mark the request's other attempts as superseded, so that no later merge takes them for replaced.
@@ -103,12 +104,15 @@ impl Object {
     }
 
     /// If each of the two objects has replaced all versions of the other, returns the latest version, which the merge
-    /// must keep. Retries make such a cycle possible:
+    /// must keep. `None` in all but rare cases.
     ///
-    /// 1. n1 applies Ann's PUT and then Bob's, which replaces it.
-    /// 2. n2 applies retries of the same two requests in the opposite order.
-    /// 3. Each node has replaced the request whose version the other holds. A plain merge could leave nothing, although
-    ///    no client has deleted the key.
+    /// Such a cycle arises if two replicas apply attempts of the same two requests in opposite orders, because
+    /// replacing one attempt replaces them all. There are two guards against an empty result:
+    ///
+    /// - This function, if each object's context already covers the versions of the other. The ordinary merge of
+    ///   siblings would then leave nothing, although no client has deleted the key.
+    /// - `drop_replaced_duplicates`, if the versions survive that merge, and only the receipts show that they are
+    ///   replaced.
     pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
         let is_cycle = other.has_replaced_all_of(self) && self.has_replaced_all_of(other);
         if !is_cycle {
@@ -124,13 +128,15 @@ impl Object {
         !other.siblings.is_empty() && other.all().all(|version| self.has_replaced(version.dot))
     }
 
-    /// The dots of a version and of its duplicates.
+    /// The dots of a version and of its duplicates, which other attempts of the same request have stored. A dot may be
+    /// repeated.
     pub fn attempts_of(&self, dot: Dot) -> impl Iterator<Item = Dot> {
         let own = self.all().find(|version| version.dot == dot);
         let is_attempt = move |other: &&Sibling| other.dot == dot || own.is_some_and(|own| own.is_duplicate_of(other));
         let version_dots = self.all().filter(is_attempt).map(|version| version.dot);
 
-        // A document has only one version, so the dots of the other attempts come from its receipts.
+        // A document shows all its writes as a single sibling, so there the dots of the other attempts are found only
+        // in its receipts.
         let receipts = if self.is_document() { self.receipts() } else { Receipts::default() };
         let same_request = receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot));
         let edit_dots: Vec<Dot> = same_request.flatten().map(|attempt| attempt.dot).collect();

@@ -2,7 +2,8 @@
 //!
 //! Nodes send such requests for three purposes:
 //!
-//! - In an *exchange*, or round, two nodes compare their Merkle trees and repair the differences.
+//! - In an *exchange*, two nodes compare their Merkle trees and repair the differences. Some names in the code call it
+//!   a *round*.
 //! - In a *transfer*, a node copies a partition of which it becomes a replica.
 //! - Before tombstones are reaped, a node collects proof that every replica has seen the deletes.
 //!
@@ -10,6 +11,15 @@
 //! [`reply_installed`] reads the disk and returns a [`Reply`]. That is either the finished [`AntiEntropyResponse`], or
 //! a job that needs writes or the network, which this file carries out. For example, a request that brings rows yields
 //! `Reply::Merge(rows)`. This file stores them, and only then responds that they are merged.
+//!
+//! A typical exchange that n2 opens with this node:
+//!
+//! ```text
+//! request from n2                       response
+//! Compare: one hash of all its trees    Same, which ends the exchange, or Roots: the root of each tree
+//! requests for hashes and rows          read from the disk
+//! Merge: rows that this node lacks      Changed or Merged, once they are stored
+//! ```
 //!
 //! Rows move in batches called *pages*. The throttle (`self.pace`) asks for pauses between pages to protect clients,
 //! and `self.schedule` decides when this node has its next exchange with each peer.
@@ -29,8 +39,11 @@ use super::large_repairs::LargeRepairs;
 use crate::background::merge::SenderRole;
 
 impl AntiEntropy {
-    /// Responds to an encoded request. `head` is the beginning of the response frame, its tag. This appends the pause
-    /// in milliseconds that this node wants before the next page, and then the encoded [`AntiEntropyResponse`].
+    /// Responds to an encoded request from the network. `respond_to` takes a decoded one, and `reply` does the work of
+    /// both.
+    ///
+    /// `head` has the first bytes of the response. This appends the pause in milliseconds that this node wants before
+    /// the next page, and then the encoded [`AntiEntropyResponse`].
     pub(crate) async fn answer(self: &Arc<Self>, from: NodeId, body: &[u8], mut head: Vec<u8>) -> Vec<u8> {
         self.totals.bytes_received.fetch_add(body.len() as u64, Ordering::Relaxed);
 
@@ -38,8 +51,8 @@ impl AntiEntropy {
         let carries_values = request.as_ref().is_some_and(LargeRepairs::carries_values);
 
         let answer = match request {
-            // `ManyRows` asks for an extra large page, which would delay clients. It is refused if this node is serving
-            // clients, and the other node then asks for a normal page.
+            // `ManyRows` asks for an extra large page, which would delay clients. It is refused unless this node is
+            // free of client requests (`is_free`), and the other node then asks for a normal page.
             Some(AntiEntropyRequest::ManyRows { .. }) if !self.pace.is_free(Duration::ZERO) => {
                 AntiEntropyResponse::Refused
             }
@@ -57,7 +70,7 @@ impl AntiEntropy {
 
         self.totals.bytes_sent.fetch_add(response.len() as u64, Ordering::Relaxed);
         if carries_values {
-            // Large pages show that a big repair is under way, for which other rounds with this peer wait.
+            // Large pages of rows show that a big repair is under way, for which other exchanges with this peer wait.
             self.large_repairs.note_page(from, body.len() + response.len(), self.clock.now());
         }
 
@@ -82,17 +95,18 @@ impl AntiEntropy {
         view: &Arc<View>,
         installed: Epoch,
     ) -> AntiEntropyResponse {
-        // `Compare` opens an exchange, and says whether the two nodes were in sync after the last one. So this is
-        // `Some` once for each exchange.
+        // `Compare` opens an exchange, so this is `Some` once for each. It also says whether the previous exchange
+        // ended with equal trees, which only the node that opened it knows. This node needs that for its status.
         let was_in_sync = match request {
             AntiEntropyRequest::Compare { in_sync, .. } => Some(in_sync),
             _ => None,
         };
 
-        // `Keep` hands over rows that the sender will remove. For a linearizable key, its leader normally decides which
-        // version to keep, by asking the nodes that have one. It cannot ask a *stranger*, a node that is neither a
-        // member nor a recent former one. So `Forgotten` has a stranger's rows stored as they are, while `Any` selects
-        // the ordinary rules.
+        // Rare: `Keep` hands over rows that the sender is about to remove, and the sender is a *stranger*, neither a
+        // member nor a recent former one.
+        //
+        // Normally (`Any`), the leader of a linearizable key decides which version to keep, by asking the nodes that
+        // have one. It cannot ask a stranger. So with `Forgotten`, the rows are stored as they are.
         let is_from_forgotten_member =
             matches!(request, AntiEntropyRequest::Keep(_)) && view.topology().is_stranger(from);
         let sender = if is_from_forgotten_member { SenderRole::Forgotten } else { SenderRole::Any };
@@ -126,7 +140,8 @@ impl AntiEntropy {
             }
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => {
-                // Tell the schedule that rows which this node has missed are arriving from this peer.
+                // Tell the schedule that this peer is sending rows that this node has missed. Exchanges with far peers,
+                // which would bring the same rows, then wait.
                 self.on_rows(CatchUpMethod::Round(from));
                 match self.merge_offered(rows, sender).await {
                     Some(changed) if reports_changed_rows => AntiEntropyResponse::Changed(changed),
@@ -141,25 +156,26 @@ impl AntiEntropy {
                 AntiEntropyResponse::Starting
             }
 
-            // The remaining jobs prove that every replica has seen a delete, so that its tombstone can be reaped.
-            // `stability/member.rs` carries them out.
+            // The remaining three jobs are the steps by which a node proves that every replica has seen a delete, so
+            // that its tombstone can be reaped. `stability/member.rs` carries them out.
             //
-            // Report this node's write counters, and the writes that it has seen in the partitions.
+            // Step 1: report this node's write counters, and the writes that it has seen in the partitions.
             Reply::Standing(partitions) => {
                 AntiEntropyResponse::Standing(Box::new(self.member_report(view, from, partitions).await))
             }
             Reply::CompleteRound(..) if mutant("skips rounds") => AntiEntropyResponse::Merged,
-            // Fetch everything that `peer` has in the partitions.
+            // Step 2: fetch everything that `peer` has in the partitions, so that this node lacks none of its writes.
             Reply::CompleteRound(peer, partitions) => {
                 merged_or_refused(self.complete_round(from, peer, partitions).await)
             }
-            // Record the writes that every replica is now known to have seen.
+            // Step 3: record the writes that every replica is now known to have seen.
             Reply::JoinStable(contexts, replication) => {
                 merged_or_refused(self.join_stable(contexts, replication).await)
             }
         };
 
-        // Record the exchange that the peer has opened. `Same` means that the trees are equal now.
+        // Record the exchange that the peer has opened. The two nodes count as in sync if their trees are equal now
+        // (`Same`), or were at the end of the previous exchange.
         if let Some(was_in_sync) = was_in_sync {
             let in_sync = was_in_sync || answer == AntiEntropyResponse::Same;
             self.totals.exchanges.fetch_add(1, Ordering::Relaxed);

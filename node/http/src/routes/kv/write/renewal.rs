@@ -1,8 +1,13 @@
 //! Renewals: writes that give a value a new TTL without changing it.
 //!
-//! A renewal takes two steps. It reads the value, and then writes it back with the new TTL, on the condition that the
-//! key still has only that version. If another write came in between, it starts again, until the request times out. The
-//! version keeps its ETag, and the contexts that cover it stay valid.
+//! A renewal takes two steps, which are one *pass* of the loop in `renew`:
+//!
+//! 1. It reads the key, and finds one version with the ETag `e1`.
+//! 2. It writes the value back with the new TTL, on the condition that the ETag is still `e1`.
+//!
+//! Usually that is all. The version keeps its ETag, and the contexts that cover it stay valid. If another write came in
+//! between, the condition fails, and the next pass renews that write's version. This goes on until the request times
+//! out.
 //!
 //! During an upgrade from a release without such renewals, the value is written as a new version instead, which can
 //! conflict with a concurrent write. A document is not renewed here: its renewal is a patch that changes no field.
@@ -16,8 +21,7 @@
 //! So before a renewal is refused, the key's *receipts*, its records of recent writes, are searched for an earlier
 //! attempt.
 //!
-//! A version's *name* is the dot from which its ETag is made. It stays the same when a register's leader writes the
-//! version again. The *evaluator* is the replica that checks the condition. `request` is the checked request.
+//! In this file, an *attempt* is one sending of the request by the client. A *retry* is any attempt after the first.
 
 use std::time::Duration;
 
@@ -46,7 +50,8 @@ pub(super) async fn renew(
     write: Write<'_>,
     timing: &mut RequestTiming,
 ) -> Result<CompletedWrite, Problem> {
-    // `EXACT_WRITES` is the cluster version from which keys have receipts, without which a retry cannot be recognised.
+    // `EXACT_WRITES` is the cluster version from which keys have receipts. Below it a retry cannot be recognised, so
+    // the `Idempotency-Key` is ignored.
     let has_receipts = state.view()?.cluster_version() >= ClusterVersion::EXACT_WRITES;
     let idempotency_key = if has_receipts { write.request.idempotency_key } else { None };
     let mut request = ObjectRequest { idempotency_key, ..write.request.clone() };
@@ -55,15 +60,16 @@ pub(super) async fn renew(
     // A read of fewer replicas than a majority could miss the value. The write needs a majority in any case.
     request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.options.w);
 
-    // The value that is written back counts as an upload.
+    // The value that is written back counts against the node's memory limit for uploads. The permit grows to its size
+    // once that is known.
     let mut upload_permit = state.admit(Class::Upload, &request.client)?;
     let mut has_met_other_write = false;
 
     while state.service().now() < request.deadline {
         let read = match get::fetch(state, &request, timing).await {
             Ok(read) => read,
-            // The previous pass has lost against another write, and this read must include that write
-            // (`request.context`). It cannot yet, because the write is still in its coordinator's queue.
+            // Rare: the previous pass has lost against another write, and has set `request.context` so that this read
+            // must include that write. It cannot yet, because the write is still in its coordinator's queue.
             Err(Failure::ContextNotReached) if has_met_other_write => {
                 tokio::time::sleep(READ_RETRY_PAUSE).await;
                 continue;
@@ -76,7 +82,8 @@ pub(super) async fn renew(
             idempotency_key.and_then(|key| read.object.receipts().of(key.renewal_write_name().id.get()));
         let version = match version_to_renew(&request, &read, client_condition, state.service().wall_us()) {
             Ok(version) => version,
-            // A retry still succeeds if an earlier attempt did.
+            // The key has no value, has siblings, or fails the client's condition. A retry still succeeds if an earlier
+            // attempt did.
             Err(refusal) => return replay_earlier_attempt(state, &request, &read)?.ok_or(refusal),
         };
 
@@ -86,28 +93,31 @@ pub(super) async fn renew(
 
         // False only during an upgrade, when the value is written as a new version.
         let keeps_version_name = change.renews();
-        // `is_not_before` is true if the version was written no later than the earlier attempt. Otherwise another write has
-        // come since.
+        // Rare: the first attempt has renewed version a, another client has replaced a with b, and this retry has read
+        // b. `receipt.is_not_before(version)` is true for a, which is older than the receipt, and false for b.
         let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.is_not_before(version));
 
+        // `?` returns the error if this node has too many writes waiting. The arms match the coordinator's result.
         match send(state, Write { request: &request, change, ..write }, timing).await? {
-            // This is a retry, and a later write has replaced the version that the first attempt renewed. The TTL that
-            // it set is gone, so the response reports no expiry time.
+            // The replica has recognised the retry, and has not renewed b. The TTL that the first attempt set is gone
+            // with a, so the response reports no expiry time.
             Ok(CompletedWrite { answer, .. }) if was_replaced_since_first_attempt => {
                 return Ok(CompletedWrite::of(WriteAnswer { expires_us: 0, ..answer }));
             }
             Ok(mut written) => {
-                // The client's ETag is made from this dot, and must be that of the renewed version. The answer can have
-                // another dot, if the replica has recognised a retry and no longer has that version.
+                // The usual case. The client's ETag is made from `answer.dot`, and must be that of the renewed version.
+                // A version's `name` is the dot from which its ETag is made. The answer can have another dot, if the
+                // replica has recognised a retry and no longer has that version.
                 if keeps_version_name {
                     written.answer.dot = version.name();
                 }
                 return Ok(written);
             }
             Err(Failure::ConditionFailed { etag, context, .. }) => {
-                // The condition can fail without any other write: the value has expired by the evaluator's clock, but
-                // not by this node's. The loop would then repeat until the clocks agree. So check again at the
-                // evaluator's time, and return the refusal (such as a 404) that this gives.
+                // Rarely, the condition fails without any other write. The *evaluator*, the replica that checks it,
+                // sees the value as expired, while this node's clock is behind. The loop would then repeat until the
+                // clocks agree. So check again at the evaluator's time, and let `?` return the refusal (such as a 404)
+                // that this gives.
                 if let Some(evaluator_us) = time_of_evaluator(&request, &read, etag.as_ref(), &context) {
                     version_to_renew(&request, &read, client_condition, evaluator_us)?;
                 }
@@ -146,8 +156,10 @@ fn version_to_renew<'a>(
     Ok(version)
 }
 
-/// The condition that the key still has only this version. `Renewing` also makes the replicas keep the version's name,
-/// but needs release 0.2.0 on all nodes. Until then, the condition is an ordinary `If-Match` (`AnyOf`).
+/// The condition that the key still has only this version.
+///
+/// `Renewing` also tells the replicas to change only the version's TTL, so that it keeps its ETag. It needs release
+/// 0.2.0 on all nodes (`OVERWRITES`). Until then, the condition is an ordinary `If-Match` (`AnyOf`).
 fn unchanged_condition(state: &HttpState, version: &Sibling) -> Result<Condition, Problem> {
     match ETag::of([version.name()]) {
         Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Ok(Condition::Renewing(etag)),
@@ -217,6 +229,7 @@ fn replay_earlier_attempt(
 
 /// Rebuilds the result of an earlier attempt from its receipt, and from the renewed version if the key still has it.
 fn result_from_receipt(read: &ReadAnswer, receipt: &Receipt) -> CompletedWrite {
+    // The renewed version is older than the receipt. A newer one is from a later write.
     let version = read.object.siblings.iter().find(|version| receipt.is_not_before(version));
     let dot = version.map_or(receipt.dot, Sibling::name);
 
