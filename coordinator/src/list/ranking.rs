@@ -4,6 +4,9 @@
 //! key. A replica *nominates* a key by reporting an index entry for it. The query then *evaluates* the key: it merges
 //! what a quorum holds of it, and checks whether that matches.
 //!
+//! A hit's `position` is a string. The type `Position` is a point between two such strings: `Position::after(p)` is
+//! just behind `p`, and `covers` it and all before it.
+//!
 //! Replicas can disagree on a key's position. Take a query for scores in ascending order:
 //!
 //! 1. n1 has missed a write, and nominates Ann at 20. n2 has her present score, 80.
@@ -12,9 +15,16 @@
 //!
 //! A hit whose merged position the query has already passed need not wait, and is sorted into the current answer.
 //!
-//! [`Ranking`] does this within one *answer*, which is one page of hits. A client's request can need many answers, such
-//! as for a count or a stream. Together they are its *response*, and [`QueryProgress`] carries the shown keys and the
-//! waiting hits from each answer to the next. The client's *cursor* is the position after which the response begins.
+//! A client's request, such as a count or a stream, can need several pages of hits. There is a type for each level:
+//!
+//! ```text
+//! ListAnswer      an answer: one page of hits, and where the next one begins
+//! Ranking         collects the hits of one answer
+//! QueryProgress   lasts for the whole response to the client, which is all its answers
+//! ```
+//!
+//! If the first answer ends at 50, Ann's hit is still waiting. `QueryProgress` passes it to the next `Ranking`,
+//! together with the keys that were already shown.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -36,9 +46,9 @@ const WAITING_BYTES: usize = 256;
 /// What a response that spans several answers, such as a count or a stream, must remember so that it has each key once.
 #[derive(Clone, Debug)]
 pub struct QueryProgress {
-    /// A time before the first answer was requested.
+    /// A time before the first answer was requested. Replicas are asked for the keys that have moved since then.
     pub(super) began: Now,
-    /// The client's cursor.
+    /// The client's *cursor*: the position after which the whole response begins.
     after: Option<String>,
     /// The hashes of the keys in the answers so far. Two keys collide with a probability of 2⁻⁶⁴.
     shown: BTreeSet<u64>,
@@ -99,7 +109,7 @@ impl QueryProgress {
 }
 
 impl ListRequest {
-    /// Whether the position belongs to a page before the client's cursor.
+    /// Whether the position is at or before the client's cursor, and so belongs to an earlier response.
     pub(super) fn is_before_cursor(&self, position: &str) -> bool {
         // In a response of several answers, `self.after` is only where the previous answer has ended.
         let cursor = match &self.progress {
@@ -139,7 +149,7 @@ impl Ranking {
             waiting: BTreeMap::new(),
         };
 
-        // Take over the hits that the previous answer has left waiting.
+        // Take over the hits that the previous answer has left waiting. `add` also marks their keys as evaluated.
         if let Some(progress) = &request.progress {
             for hit in &progress.waiting {
                 ranking.add(&hit.key, Some(hit.clone()));
@@ -160,6 +170,8 @@ impl Ranking {
     }
 
     /// Records the outcome of evaluating a key. `hit` is `None` if the key does not match.
+    ///
+    /// The caller must have checked with `has_evaluated` that the key is new.
     pub(super) fn add(&mut self, key: &str, hit: Option<ListItem>) {
         let is_new = self.evaluated.insert(key.to_owned());
         assert!(is_new, "X3: a key is evaluated once");
@@ -196,7 +208,11 @@ impl Ranking {
         self.reached.len()
     }
 
-    /// Puts the first hits into the answer, and sets where the next answer begins.
+    /// Puts the first `limit` hits into the answer, and sets where the next answer begins. All other hits go to
+    /// `answer.waiting`.
+    ///
+    /// For example, the limit is 2, the query has come to 50, and the hits are at 10, 30, 40 and 80. The answer shows
+    /// 10 and 30, the next one begins after 30, and 40 and 80 wait for it.
     pub(super) fn finish(mut self, request: &ListRequest, answer: &mut ListAnswer) {
         self.reached.sort_by(|one, other| self.order.compare(&one.position, &other.position));
         let shown = request.limit.min(self.reached.len());
@@ -214,6 +230,7 @@ impl Ranking {
             _ => self.through,
         };
 
+        // `None` if the query has reached its end.
         answer.next = end.key().map(str::to_owned);
         answer.items = self.reached;
 
@@ -228,7 +245,8 @@ impl Ranking {
 impl ListAnswer {
     /// Inserts a hit in order, or leaves it for a later answer if its position is beyond the end of this one.
     ///
-    /// The caller uses this for a register on which the replicas differed, after it has read the register again.
+    /// This is for linearizable buckets. If the replicas differed on a key, the caller reads it again after `finish`,
+    /// and puts the result at its true position.
     pub fn place(&mut self, hit: ListItem, order: Order) {
         let is_beyond_end = self.next.as_ref().is_some_and(|next| order.compare(&hit.position, next).is_gt());
         if is_beyond_end {

@@ -13,15 +13,18 @@
 //! undecided for too long       aborts the transaction by removing the primary, and then removes the intent
 //! ```
 //!
-//! Each node's sweeper does the same for intents that no request meets. The driver uses three types for this:
+//! Each node's sweeper does the same for intents that no request meets. The driver, which does the I/O, runs this loop
+//! for a request:
+//!
+//! 1. It makes the request. [`Obstacles`] tells whether the reply shows an intent that must be resolved.
+//! 2. [`IntentWaiter`] decides whether to leave the intent to its coordinator for now, and otherwise gives an
+//!    `AbortPolicy`.
+//! 3. [`Resolution`] makes the calls that resolve the intent under that policy.
+//! 4. The driver repeats the request, after a pause if the intent is still there.
 //!
 //! - [`Obstacles`] tells whether a reply shows an intent that must be resolved.
 //! - [`IntentWaiter`] decides how long to leave the intent to its coordinator.
 //! - [`Resolution`] makes the calls that resolve it.
-//!
-//! A transaction with many keys would never find them all free. So it can get *precedence*, and then aborts undecided
-//! transactions of a lower *rank* without waiting (N13). The rank is higher for a transaction that was aborted before,
-//! and otherwise for one with more keys.
 
 use std::time::Duration;
 
@@ -95,14 +98,16 @@ impl Obstacles {
     fn rule_for(&mut self, intent: &Intent, has_expired: bool) -> ReadRule {
         let first = *self.first.get_or_insert(intent.lock.serial);
 
-        // The transaction may have evaluated its condition before the value expired. It must not commit after a client
-        // was told that the value is gone.
+        // Rare: the value has expired. The transaction may have checked that the value exists, just before the expiry.
+        // If this read told its client that the value is gone, and the transaction then committed, no order of the two
+        // would explain both results.
         if has_expired {
             return ReadRule::Wait;
         }
 
-        // This is not the first intent that the read has met, so it was laid after the read began. The key had this
-        // value at that time, which makes the value a valid result.
+        // The read has already resolved one intent, and was repeated. This is another one, so it was laid after the
+        // read began. The value beside it was current when it was laid, which is during the read, and so is a valid
+        // result.
         if intent.lock.serial != first {
             return ReadRule::Ignore;
         }
@@ -111,6 +116,7 @@ impl Obstacles {
         if !intent.writes() {
             return ReadRule::Ignore;
         }
+        // Each `mutant` is a deliberate defect, which only the simulator can turn on.
         if mutant("reads pass intents") {
             return ReadRule::Ignore;
         }
@@ -142,10 +148,15 @@ pub enum AbortPolicy {
     /// Leave it to its coordinator.
     Patient,
     /// Abort it if it is overdue, or if it has a lower rank than a transaction with precedence (N13).
+    ///
+    /// A transaction with many keys would never find them all free. So it can get *precedence*, and then aborts
+    /// undecided transactions of a lower *rank* without waiting. The rank is higher for a transaction that was aborted
+    /// before, and otherwise for one with more keys.
     AbortingBelow {
         /// A primary that was laid before this time is overdue. In µs since 1970.
         laid_us: u64,
-        /// A primary with a lower rank than this is aborted whatever its age. 0 if the request has no precedence.
+        /// The rank of the request's own transaction. A primary with a lower one is aborted whatever its age. 0 if the
+        /// request has no precedence.
         attempt: u64,
     },
     /// Abort it.
@@ -158,7 +169,8 @@ pub enum Progress {
     /// Make these calls, all at once and without regard to other intents. Their replies go to
     /// [`Resolution::on_replies`].
     Ask(Vec<RegisterCall>),
-    /// The transaction had not committed when its primary was asked.
+    /// The transaction is undecided, and the policy does not allow an abort. A read with `may_pass` can return its
+    /// value, and any other request must wait.
     Undecided,
     /// The intent was applied, removed or committed, so the request can try again.
     Resolved,
@@ -169,7 +181,7 @@ pub enum Progress {
 /// The state machine that resolves one intent.
 #[derive(Clone, Debug)]
 pub struct Resolution {
-    /// The intent that was met.
+    /// The key and the serial of the intent that the request has met. "The intent" below always means this one.
     id: IntentId,
     /// Whether to abort the primary if it is undecided.
     abort_policy: AbortPolicy,
@@ -177,7 +189,16 @@ pub struct Resolution {
     has_aborted: bool,
 }
 
-/// What the calls under way are for.
+/// What the calls under way are for. The paths are:
+///
+/// ```text
+/// the intent is a      phases
+/// secondary            ReadingPrimary, [AbortingPrimary], Finishing
+/// undecided primary    ReadingPrimary, [AbortingIntent]
+/// committed primary    ApplyingSecondaries, Finishing
+/// ```
+///
+/// The phases in brackets occur only if the transaction is to be aborted. `AbortPolicy::Aborting` begins with them.
 #[derive(Clone, Debug)]
 enum ResolutionPhase {
     /// This primary is read. The intent is the primary itself, or one of its secondaries.
@@ -197,6 +218,7 @@ impl Resolution {
     /// primary.
     pub fn start(key: &Key, lock: &Lock, abort_policy: AbortPolicy) -> (Self, Progress) {
         let id = IntentId { key: key.clone(), serial: lock.serial };
+        // `Finishing` is the default: the reply to the next call ends the resolution, unless a step sets another phase.
         let mut resolution = Self { id, abort_policy, phase: ResolutionPhase::Finishing, has_aborted: false };
 
         let progress = match &lock.role {
@@ -210,7 +232,7 @@ impl Resolution {
     fn start_at_undecided_primary(&mut self) -> Progress {
         match self.abort_policy {
             AbortPolicy::Patient => Progress::Undecided,
-            // The lock does not tell the primary's age or rank.
+            // A `Lock` has neither the primary's age nor its rank, so the whole intent must be read.
             AbortPolicy::AbortingBelow { .. } => self.read_primary(self.id.clone()),
             AbortPolicy::Aborting => {
                 self.phase = ResolutionPhase::AbortingIntent;
@@ -219,7 +241,8 @@ impl Resolution {
         }
     }
 
-    /// A committed primary may be removed only when all of its secondaries are applied (N5).
+    /// A committed primary may be removed only when all of its secondaries are applied (N5). A secondary without a
+    /// primary would be taken for aborted.
     fn start_at_committed_primary(&mut self, secondaries: &[IntentId]) -> Progress {
         if secondaries.is_empty() {
             return act_on(&self.id, Action::Remove);
@@ -245,7 +268,8 @@ impl Resolution {
     }
 
     fn read_primary(&mut self, primary: IntentId) -> Progress {
-        // If the bucket's mode has changed since the primary was laid (a new generation), the reply is `Gone`.
+        // The serial has the bucket's generation. If that has changed since, the bucket was converted to another mode,
+        // and the reply is `Gone`.
         let call = RegisterCall {
             generation: Some(primary.serial.generation),
             ..RegisterCall::new(&primary.key, Operation::Read)
@@ -268,9 +292,11 @@ impl Resolution {
             self.has_aborted = true;
         }
 
+        // As in `start`, the next phase is `Finishing` unless an arm sets another.
         match std::mem::replace(&mut self.phase, ResolutionPhase::Finishing) {
             ResolutionPhase::AbortingPrimary(_) if is_removed => act_on(&self.id, Action::Remove),
-            // The abort has found no undecided primary, so the transaction may have committed.
+            // The abort has found no undecided primary. The transaction may have committed, so read the primary to find
+            // out.
             ResolutionPhase::AbortingPrimary(primary) => self.read_primary(primary),
             ResolutionPhase::ReadingPrimary(primary) => self.on_primary_read(&primary, answer),
             ResolutionPhase::ApplyingSecondaries => act_on(&self.id, Action::Remove),
@@ -354,7 +380,8 @@ fn act_on(id: &IntentId, action: Action) -> Progress {
 #[derive(Clone, Debug)]
 pub struct IntentWaiter {
     patience: Duration,
-    /// The rank of the request's own transaction, if that has precedence.
+    /// The rank of the request's own transaction, if that has precedence: the right to abort transactions of a lower
+    /// rank at once.
     precedence: Option<u64>,
     /// The primary of the last intent that this request has met, and when its transaction was first met.
     watched: Option<(IntentId, Now)>,

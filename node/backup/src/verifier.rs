@@ -10,8 +10,8 @@
 //! 2. Each later run reads only the slices that the ledger says are *due*: those that have gone unchecked for longest,
 //!    about 1/40 of the data.
 //!
-//! Damage is a finding here, and not a failure. `damage.note(result)?` records a damaged or missing file and gives
-//! `None`, gives `Some` for a success, and returns any other error, such as a network failure.
+//! `Verifier::catalogue` comes first, and loads the ledger. `damage` then checks one backup, and `prune` uses it to
+//! remove old ones. `save_ledger` keeps the results for the next run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,7 +111,8 @@ impl Verifier {
         self.files_read
     }
 
-    /// Returns the backups that the target has at present. The manifests of unchanged ones come from the ledger.
+    /// Returns the backups that the target has at present. Also loads the ledger, and brings it up to date with them.
+    /// The manifests of unchanged backups come from the ledger.
     pub async fn catalogue(&mut self) -> Result<StoredBackups, Error> {
         let mut listing = self.target.list().await?;
         if self.ledger.is_empty() && !listing.backups.is_empty() {
@@ -150,7 +151,11 @@ impl Verifier {
         depth: Depth,
     ) -> Result<Vec<String>, Error> {
         let mut damage = Damage::default();
-        // The backup and those that it builds on. The chain is empty if one of their manifests is damaged.
+        // Damage is a finding, and not a failure. `record_if_damage(result)?` gives `Some` for a success. For a damaged
+        // or missing file, it adds a message to `damage.files` and gives `None`. Any other error, such as a network
+        // failure, ends the check.
+        //
+        // `chain` is the backup and those that it builds on. It is empty if one of their manifests is damaged.
         let chain = damage.record_if_damage(catalogue.chain(name))?.unwrap_or_default();
 
         for manifest in chain {
@@ -187,9 +192,11 @@ impl Verifier {
     /// Reads a backup's own files as far as the depth requires, and records in the ledger what is intact.
     async fn check_content(&mut self, manifest: &Manifest, depth: Depth) -> Result<Damage, Error> {
         let name = &manifest.name;
-        // A slice is as large as the share of the data that one run reads again.
+        // A slice is as large as the part of the data that one run reads again, about 1/40.
         let slice_bytes = ledger::share_bytes(manifest);
         let now = Timestamp::now();
+        // What must be read of the file at this position in the manifest: all of it, some slices, or nothing. The
+        // ledger asks for the whole file if it has no record of it. (`Sizes` never gets here.)
         let due_checks = |position| match depth {
             Depth::Content => vec![DueCheck::File],
             Depth::Sizes | Depth::Recent => self.ledger.due(name, position, slice_bytes, now),
@@ -245,7 +252,8 @@ impl Verifier {
         let now = Timestamp::now();
         let mut warnings = warn_of_unreadable(catalogue);
 
-        // Check each backup that stays, newest first. For each damaged one, one more backup stays, and is checked too.
+        // Check one more of the backups that stay in each iteration, newest first. A damaged one raises `keep`, so that
+        // one more backup stays, and is checked too. If nothing is expendable, no check is needed.
         let mut checked = BTreeSet::new();
         while !catalogue.expendable(keep, now).is_empty() {
             let mut kept = catalogue.kept(keep).into_iter().map(|manifest| &manifest.name);
@@ -283,7 +291,10 @@ fn warn_of_unreadable(catalogue: &StoredBackups) -> Vec<String> {
     warnings
 }
 
-/// Returns warnings that explain why backups stay although they are not among the last `keep`.
+/// Returns warnings that explain why backups stay although they are not among the last `keep`. Usually there are none.
+///
+/// For example, `keep` is 2, and the cluster had a recovery between the backups 4 and 5. With the backups 1 to 5,
+/// `since_recovery` is 5, and `before_recovery` is 4 and 3. The last two are 5 and 4, so the warning is about 3.
 fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> {
     // In a *recovery*, the cluster gives up on lost nodes and their data, which only earlier backups may still have. So
     // each period between two recoveries keeps backups of its own. Periods and backups are ordered newest first.
@@ -291,7 +302,8 @@ fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> 
     let since_recovery = periods.next().unwrap_or_default();
     let before_recovery: Vec<_> = periods.flatten().collect();
 
-    // A period keeps more than `keep` backups if the latest ones have a flaw. There are two kinds of flaw.
+    // A period keeps more than `keep` backups if the latest ones have a flaw: either *gaps*, which are missing buckets
+    // or writes, or possibly half of a transaction.
     let has_gaps = since_recovery.iter().take(keep).any(|manifest| !manifest.gaps.is_empty());
     let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
 

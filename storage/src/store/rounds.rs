@@ -16,9 +16,13 @@
 //! A replica that has granted the leader a *lease*, so that the leader can serve reads alone, promises no new round to
 //! a candidate until the lease ends.
 //!
-//! `planned` is the epoch of the topology from which a request took its replicas; `Moved` means that they have changed.
-//! `generation` is the engine's, and rises whenever a write to the disk fails. `eligibility.trusts_token_for_n` is false
-//! while this node may have lost writes or promises in the partition, which is reported as `Distrusted`.
+//! Three errors recur:
+//!
+//! ```text
+//! Outvoted(r)   the round r stands in the way, so a leader needs a higher one
+//! Moved         the partition has other replicas than at `planned`, the topology epoch that the request used
+//! Distrusted    this node may have lost writes or promises in the partition (`trusts_token_for_n` is false)
+//! ```
 
 mod latest;
 mod leases;
@@ -46,7 +50,7 @@ pub(super) use leases::Leases;
 /// The prefix of the rows in [`Keyspace::Meta`] that hold a partition's promised rounds, one for each N. The partition
 /// follows the prefix.
 const ROW_PREFIX: &[u8] = b"rounds/";
-/// The size of the random sequence number with which a leader begins its round.
+/// The size in bits of the random sequence number with which a leader begins its round.
 const FIRST_SEQUENCE_BITS: u32 = 31;
 /// The number of values that N can have.
 const N_VALUES: usize = ReplicationFactor::MAX as usize;
@@ -70,7 +74,8 @@ pub enum Candidacy {
     New,
     /// The leader of the round. A majority has already promised it the round, but this replica was not among them.
     Elected,
-    /// A node that was refilled, and needs the promises of all replicas before its votes count again.
+    /// A node that has lost data and was refilled. It asks all replicas for the promise of a new round before its votes
+    /// count again. Unlike `New`, it also gets one from a replica that is itself distrusted.
     Refilled,
 }
 
@@ -79,7 +84,8 @@ pub enum Candidacy {
 struct GroupRounds {
     /// The highest round that this node has promised.
     promised: Round,
-    /// The highest round whose promise is complete: all writes that were accepted from earlier rounds are on disk.
+    /// The highest round whose promise is complete (step 3 above): all writes that were accepted from earlier rounds
+    /// are on disk.
     settled: Round,
     /// No new version gets a counter up to this one ([`Registers::seal`]).
     sealed: u64,
@@ -111,8 +117,8 @@ struct Leadership {
     round: Round,
     /// The epoch of the replicas that have promised the round.
     planned: Epoch,
-    /// The engine's generation at the election. After a failed write, other replicas may have a version of this round
-    /// that is not here.
+    /// The engine's *generation* at the election, a number that rises whenever a write to the disk fails. The
+    /// leadership ends then, because other replicas may have a version of this round that is missing here.
     generation: u64,
     /// The sequence number of the last version.
     sequence: u32,
@@ -130,7 +136,8 @@ pub(super) struct LeaderRounds {
 
 impl LeaderRounds {
     /// Loads what was promised. Also returns the partitions whose promises cannot be read. This node must not vote
-    /// there before it has asked the other replicas. `now`: the time on the [steady](Store::steady) clock.
+    /// there before it has asked the other replicas. `now` is the time on the [steady](Store::steady) (monotonic)
+    /// clock.
     pub(super) fn load(engine: &dyn Engine, partitions: PartitionCount, now: Duration) -> (Self, Vec<PartitionId>) {
         let mut forgotten = Vec::new();
         let mut groups = Vec::with_capacity(usize::from(partitions.get()));
@@ -195,7 +202,8 @@ impl LeaderRounds {
             counter_floor = 0;
         }
 
-        // If the floor does not fit into a sequence number of this round, it belongs to a later round.
+        // Turn the floor into a sequence number of this round. In round 5, with counters written as round.sequence, the
+        // floor 4.9 gives 0 and 5.7 gives 7. The floor 6.2 does not fit: no counter of round 5 is above it.
         let round_start = round.dot(0).counter;
         let Ok(sequence_floor) = u32::try_from(counter_floor.saturating_sub(round_start)) else {
             return Err(StoreError::Outvoted(round_of(counter_floor)));
@@ -265,7 +273,7 @@ fn groups_after_start(row: &[u8], now: Duration) -> [GroupRounds; N_VALUES] {
         group.promised = Round(u32::from_le_bytes(*round));
     }
 
-    // Leases are not stored, and the previous process may have granted some.
+    // Leases are not stored, and the previous process may have granted some. So act as if one was granted just now.
     for group in &mut groups {
         group.granted.assume_unknown_lease(now);
     }
@@ -291,6 +299,8 @@ fn row_of(partition: PartitionId) -> Bytes {
     [ROW_PREFIX, &partition.0.to_be_bytes()].concat().into()
 }
 
+// `Registers` is the store's interface for linearizable keys. `core.serving` is unset until the store has begun to
+// serve, and its `rounds` are the `LeaderRounds` above.
 impl Registers<'_> {
     /// The group of a key in a bucket with this N. `None` before [`begin`](crate::store::Store::begin).
     pub fn group(&self, token: Token, n: ReplicationFactor) -> Option<LeaderGroup> {
@@ -323,8 +333,9 @@ impl Registers<'_> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
 
-        // `enter` counts the promise as a write in flight, and then checks that the partition has not moved. A move
-        // waits for the writes in flight, so the new replica gets this promise when it copies the others.
+        // `enter` counts the promise as a write in flight until `entered` is dropped, and then calls `passes_fence` to
+        // check that the partition has not moved. A move waits for the writes in flight. So either the promise is
+        // refused, or a new replica finds it when it copies this replica's promises.
         let passes_fence = || self.core.accepts_write(token, planned);
         let entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
         if candidacy == Candidacy::New && !self.core.recovery.eligibility.trusts_token_for_n(token, || group.n.get()) {
@@ -351,6 +362,7 @@ impl Registers<'_> {
 
         drop(groups);
         drop(entered);
+        // The writes that are in flight now, for which the caller must wait (step 2 above).
         Ok(self.core.writes.in_flight.earlier())
     }
 
@@ -365,6 +377,7 @@ impl Registers<'_> {
         serving.rounds.token(group)?;
         let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
 
+        // `token` above has only checked that the partition exists.
         let leads_itself = rounds.leading.is_some_and(|own| own.round == round);
         let follows_another = rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
         if leads_itself || follows_another {
@@ -384,9 +397,10 @@ impl Registers<'_> {
         groups.iter().map(|group| group.promised).collect()
     }
 
-    /// Adopts the promises of a replica that this node replaces. They are on disk after the next
-    /// [`sync`](crate::store::Store::sync), unless a failed write has changed the
-    /// [`generation`](crate::store::Store::generation).
+    /// Adopts the promises of a replica that this node replaces. That replica may have granted leases too.
+    ///
+    /// The promises are on disk after the next [`sync`](crate::store::Store::sync), unless a write has failed
+    /// meanwhile, which changes the engine's [`generation`](crate::store::Store::generation).
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
         let mut groups = self.core.serving()?.rounds.lock(partition);
         for (group, round) in groups.iter_mut().zip(rounds) {
@@ -401,8 +415,9 @@ impl Registers<'_> {
     /// Ensures that no new version in the partition gets a counter up to this one. A leader of the counter's round
     /// continues above it, and leaders of lower rounds are outvoted.
     ///
-    /// This prepares the reaping of deleted registers. Once the stable context (the writes that all replicas have seen)
-    /// covers the counter, a new version below it would be mistaken for one that was deleted long ago.
+    /// This prepares the reaping of deleted registers. Say the stable context (the writes that all replicas have seen)
+    /// is about to cover all counters up to 5.20. If a leader then wrote 5.10, replicas would take it for a version
+    /// that was deleted long ago. After a seal at 5.20, the leader of round 5 continues at 5.21 or above.
     ///
     /// The seal is durable once the [earlier writes](crate::store::Store::earlier_writes) are done, if this node still
     /// has the same storage instance. A failed write or a crash changes the instance.
@@ -413,7 +428,8 @@ impl Registers<'_> {
             group.sealed = group.sealed.max(counter);
         }
 
-        // The row counts as a write in flight until `leave`, so a wait for the earlier writes includes it.
+        // The row of promises counts as a write in flight from `begin` until `leave`, so a wait for the earlier writes
+        // includes it. `period` is the ticket that pairs the two calls.
         let period = self.core.writes.in_flight.begin();
         let core = self.core.clone();
         let done = Box::new(move |_| core.writes.in_flight.leave(period));
@@ -434,7 +450,7 @@ impl Registers<'_> {
     }
 
     /// Succeeds if this node has completed its promise of exactly this round, so that its copy of a key is a vote for
-    /// the round's leader. Call it after the copy was read.
+    /// the round's leader. Call it after the copy was read, so that it notices a promise that was made during the read.
     pub fn check_completed_promise(&self, group: LeaderGroup, round: Round) -> Result<(), StoreError> {
         self.core.serving()?.rounds.get(group).check_follows(round)
     }

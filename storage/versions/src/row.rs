@@ -18,7 +18,12 @@
 //! 3. The write's condition is evaluated.
 //! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
 //!
-//! The input is a `Change`, and the result an `Updated`: the new envelope, and what the response needs.
+//! The input is a `Change`, and the result an `Updated`: the new envelope (the encoded row), and what the response
+//! needs.
+//!
+//! Much of the code is about retries. A row recognises one by a *receipt*, its record of a recent request, or else by
+//! the request id (`write_id`) in one of its versions. A write that is none of the special cases goes straight to step
+//! 4, the `match` at the end of `write`.
 
 mod answer;
 mod document;
@@ -43,9 +48,10 @@ pub struct AppliedWrite {
     pub row: Object,
     /// The envelope of the new row, and the response for the client.
     pub updated: Updated,
-    /// Whether the new row is known to include the receipts of the old one. It only saves time: a replica that holds
-    /// the old row can merge the new one without decoding and comparing the receipts ([`BaseRow::HeldRow`]). So false
-    /// is always safe.
+    /// Whether the new row is known to include the receipts of the old one.
+    ///
+    /// It only saves time. Say n1 turns row A into row B, and sends B to n2, which holds A. If this is true, n2 can
+    /// merge B without decoding and comparing the receipts ([`BaseRow::HeldRow`]). So false is always safe.
     pub includes_old_receipts: bool,
 }
 
@@ -53,15 +59,16 @@ pub struct AppliedWrite {
 /// [empty](Object::empty) object.
 #[inline]
 pub fn apply(mut row: Object, change: &Change, facts: &WriteFacts<'_>) -> Result<AppliedWrite, Refusal> {
-    // `learnt` is what the coordinator has read from the other replicas. `has_learnt` is true if it has changed the
-    // row.
+    // Step 1. `learnt` is what the coordinator has read from the other replicas, if it has read them. `has_learnt` is
+    // true if merging that has changed the row.
     let has_learnt = match change.findings.learnt.as_deref() {
         Some(learnt) => merge::learn(&mut row, learnt, facts)?,
         None => false,
     };
 
-    // A version from a migrated data directory has its request's id in an older form. A retry of that request is given
-    // the stored id, so that it is recognised.
+    // Only for data directories that were migrated from an older format, whose versions have their request ids in an
+    // older form: a retry of such a request is given the stored id, so that it is recognised. Any other change stays as
+    // it is.
     let change = &*retry::under_stored_id(change, &row);
     // The row has a version with the same `Idempotency-Key`, but other content.
     if row.reuses_write_id(change.metadata.write_id) {
@@ -69,7 +76,8 @@ pub fn apply(mut row: Object, change: &Change, facts: &WriteFacts<'_>) -> Result
     }
 
     let WriteOutcome { updated, includes_old_receipts } = write(&mut row, change, facts)?;
-    // `write` has looked at the row after step 1. If that step has changed it, the flag says nothing of the stored row.
+    // For `write`, the "old" row is the one after step 1. If that step has changed it, it is not the row that other
+    // replicas may hold, and the flag must be false.
     Ok(AppliedWrite { row, updated, includes_old_receipts: includes_old_receipts && !has_learnt })
 }
 
@@ -94,17 +102,18 @@ impl WriteOutcome {
 
 /// Steps 2 to 4 of a client's write, which are the same for a replica and for a fallback.
 fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<WriteOutcome, Refusal> {
-    // Only a write to a document has an `edit`. A node with a faster clock may have told the client that the document
-    // has expired. `edit.time` then returns the expiry time, so that the write finds the document expired here too.
+    // Only a write to a document has an `edit`. `edit.time` is almost always `facts.now_us`. But a node with a faster
+    // clock may have told the client that the document has expired. It then returns the expiry time, so that the write
+    // finds the document expired here too.
     let now_us = match &change.edit {
         Some(edit) => edit.time(row, facts.now_us),
         None => facts.now_us,
     };
     let facts = &WriteFacts { now_us, ..*facts };
 
-    // A *conversion* gives a bucket another mode, and writes each key again into a new row. Its write is skipped if the
-    // row already has any version. A receipt would not be enough to keep a late one out, because receipts are
-    // forgotten:
+    // Rare: the write is part of a *conversion*, which gives a bucket another mode, and copies each key into a new row.
+    // The copy is skipped if the new row already has any version, so that a late copy cannot undo a client's write. The
+    // receipt of the first copy could not ensure that, because receipts are forgotten. The race is:
     //
     // 1. n1 is converting a bucket, and stalls. n2 takes over and finishes.
     // 2. A client writes a key, and n1 stores that as a replica.
@@ -115,7 +124,8 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
         return Ok(WriteOutcome::replayed(answer::for_version(row, change, version, now_us)));
     }
 
-    // `history` has the row's decoded receipts. If one of them is this request's, repeat the first response.
+    // Step 2. `history` has the row's decoded receipts, or is `None` if it has none and gets none. If one of them is
+    // this request's, repeat the first response.
     let mut history = RequestHistory::if_needed(row, change, facts);
     if let Some(history) = &mut history
         && let Some(first_response) = history.replay(row, change, facts)?
@@ -123,6 +133,7 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
         return Ok(WriteOutcome::replayed(first_response));
     }
 
+    // Step 3.
     if let Some(condition) = &change.condition {
         let outcome = evaluate_condition(condition, row, change, facts)?;
         if let ConditionOutcome::AlreadyWritten(version) = outcome {
@@ -134,11 +145,12 @@ fn write(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Wr
         document::check_is_current(row, change, facts)?;
     }
 
-    // Keep the context small by removing the storage instances that no longer write.
+    // Keep the context small by removing the storage instances that will never write again. The second argument is only
+    // for merges, and names an object whose instances must stay.
     facts.stable.forget_actors(row, &Object::default());
 
     let includes_old_receipts = history.as_ref().is_some_and(|history| history.includes_old_receipts);
-    // `further_versions` are more values that the same write stores, as concurrent versions.
+    // Step 4. `further_versions`, if set, are more values that the same write stores as concurrent versions.
     let updated = match &change.edit {
         Some(_) if change.further_versions.is_some() => document::write_all(row, change, facts)?,
         Some(edit) => document::write(row, change, edit, history, facts)?,
@@ -184,7 +196,8 @@ fn evaluate_condition<'a>(
         return Ok(ConditionOutcome::AlreadyWritten(earlier));
     }
 
-    // The 412 has the present ETag, and a context with its citations, so that the client can try again.
+    // The 412 has what the client needs to try again: the present ETag, a context, and the receipts that travel with
+    // that context (*citations*).
     Err(Refusal::ConditionFailed {
         etag: row.etag(facts.now_us, change.conflict),
         context: row.seen_after(change.context.as_ref()).into_owned(),

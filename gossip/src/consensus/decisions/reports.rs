@@ -16,9 +16,8 @@
 //!   request stays in the report until the topology reflects it, or until it expires.
 //! - The driver receives reports with [`Reports::receive_report`], and summarises them with [`Reports::facts`].
 //!
-//! The reports serve a second purpose. A node that may have been restored from an old disk *abstains*: it does not
-//! vote, because it may have forgotten votes. The driver holds back membership changes while a live member abstains. It
-//! also notices when so many voters abstain that only a *recovery*, a decision by all members, can continue.
+//! The reports also tell the driver, in rare cases, that a member *abstains*: it does not vote, because it may have
+//! been restored from an old disk and have forgotten votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -84,10 +83,10 @@ pub struct Report {
 }
 
 impl Report {
-    /// Asks the driver not to release this leaving member yet, because it still has hints.
+    /// Asks the driver not to remove this leaving member from the cluster yet, because it still has hints.
     ///
-    /// The report expresses this by repeating the member's own request to leave, which the drivers of earlier releases
-    /// ignore.
+    /// The report has no field for this. It contains a request that the member itself leaves, although the member is
+    /// already leaving. That is not taken for a new change, so the drivers of earlier releases simply ignore it.
     pub fn wait_for_hints(&mut self, this: NodeId) {
         self.requested.push(RequestedChange { change: Change::Leave(this), by: String::new() });
     }
@@ -98,6 +97,8 @@ impl Report {
 }
 
 /// The reports that this node sends, and those that it has received as the driver.
+///
+/// Every member uses the fields up to `sent`, and the methods up to `mark_sent_if_due`. The rest is the driver's side.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     /// The changes that were requested here.
@@ -108,7 +109,8 @@ pub struct Reports {
     sent: Option<SentReport>,
     /// The last report of each member.
     received: BTreeMap<NodeId, ReceivedReport>,
-    /// Since when each member has reported, without interruption and under the same topology, that it abstains.
+    /// Since when each member has reported, without interruption and under the same topology, that it abstains. An
+    /// entry stays when the member stops, so it counts only together with the last report: see `abstention`.
     abstains_since: BTreeMap<NodeId, Duration>,
     collected: CollectedChanges,
     membership: ObservedMembership,
@@ -173,6 +175,9 @@ struct CollectedChanges {
 }
 
 /// What this node, as the driver, has last seen of the members, the replica slots and the cluster version.
+///
+/// Its only purpose is `unchanged_since`. If n5 became a leaving member in epoch 7, and the epochs 8 and 9 have only
+/// moved partitions, that is 7. A member that has installed 7 then knows the present membership.
 #[derive(Clone, Debug, Default)]
 struct ObservedMembership {
     /// The epoch of the last topology that was observed.
@@ -192,6 +197,7 @@ impl Reports {
             return Err(ChangeRefused::TooMany(REQUESTS_MAX));
         }
 
+        // A change *supersedes* an earlier one that sets the same property, as "n5 stays" does "n5 leaves".
         let earlier_changes = self.changes().filter(|earlier| !change.supersedes(earlier));
         topology.check_after(earlier_changes, change)
     }
@@ -233,13 +239,15 @@ impl Reports {
         complete: Vec<PartitionCopied>,
         now: Duration,
     ) -> (Report, Vec<RequestedChange>) {
-        // A node that asked to join may not support a new cluster version (G18). If it does, it asks again.
+        // When the cluster version has changed, drop the requests to join: their nodes may not support the new version
+        // (G18). A node that does asks again.
         if self.requested_under != topology.cluster_version() {
             self.requested_under = topology.cluster_version();
             self.requested.retain(|open| !open.is_join());
         }
 
         // Forget the requests that the topology already reflects (`is_carried_out`), and then those that have expired.
+        // A recent "n5 stays" is kept although n5 is not leaving, in case an earlier "n5 leaves" is still on its way.
         self.requested.retain(|open| open.is_recent_stay(now) || !topology.is_carried_out(&open.requested.change));
         let expired = self.requested.extract_if(.., |open| open.is_expired(now)).map(|open| open.requested).collect();
 
@@ -274,7 +282,8 @@ impl Reports {
     }
 
     /// Whether so many voters have old disks that the rest are not a majority. A voter with an old disk votes again
-    /// only after a new decision (G14), so such a cluster needs a recovery.
+    /// only after a new decision (G14), and no decision is possible without a majority. So such a cluster needs a
+    /// *recovery*, a decision by all members.
     pub fn have_most_lost_votes(&self, topology: &Topology, now: Duration) -> bool {
         let mut able = BTreeSet::new();
         for &voter in topology.voters() {
@@ -287,7 +296,8 @@ impl Reports {
         !is_majority(&able, topology.voters())
     }
 
-    /// For how long a member has abstained under the topology with this epoch. `None` unless it still does.
+    /// For how long a member has abstained under the topology with this epoch. `None` unless its last report is fresh,
+    /// is from that epoch, and says that it abstains.
     fn abstention(&self, node: NodeId, epoch: Epoch, now: Duration) -> Option<Duration> {
         let last = self.received.get(&node)?;
         let still_abstains = last.report.abstains && last.report.installed == epoch && last.is_fresh(now);
@@ -304,8 +314,8 @@ impl Reports {
         self.received.retain(|node, _| topology.member(*node).is_some());
         self.abstains_since.retain(|node, _| topology.member(*node).is_some());
 
-        // The membership does not change while a live member abstains. A change also chooses the voters, and if most of
-        // them abstained, the cluster could never decide again.
+        // The membership does not change while a live member abstains. A change also chooses the voters anew, and could
+        // choose that member. If most of the new voters abstained, the cluster could never decide again.
         let mut requested = self.changes_due(topology, now);
         if self.does_live_member_abstain(&down, now) {
             requested.clear();
@@ -338,8 +348,11 @@ impl Reports {
 
         let mut open = Vec::new();
         for last in self.received.values() {
-            // A member that does not know the current membership may repeat a request that is already carried out, such
-            // as "A leaves". If "A stays" has reversed that change since, the stale request would make A leave again.
+            // Ignore the requests of a member that has not installed the present membership. Otherwise:
+            //
+            // 1. n4 requests "n5 leaves". That is carried out, but n4 does not learn of it.
+            // 2. "n5 stays" is requested elsewhere, and reverses the change.
+            // 3. n4 repeats its request, and n5 would leave again.
             let is_informed = last.report.installed >= self.membership.unchanged_since;
             if !last.is_fresh(now) || !is_informed {
                 continue;

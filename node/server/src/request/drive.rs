@@ -9,15 +9,10 @@
 //!
 //! The methods after `read_as` are helpers that running machines call in two situations:
 //!
-//! - A replica is late. A read may then *hedge*, that is, ask an additional replica. Timeouts stretch with the *pace*
-//!   of the other nodes, which is the time that they currently take to respond or to sync their disks.
 //! - The key's partition has moved, or its bucket's N has changed, since the request chose its replicas.
+//! - A replica is late, and the request considers asking another one.
 //!
 //! A `View` is this node's immutable snapshot of the topology and of which members are up.
-//!
-//! A request does not carry the N in force, but its bucket's *first N* (`FirstN`). For example, a bucket that got its
-//! data with N=3 and was then resized to 5 keeps the first N 3, and the view knows of the resize. Only an empty bucket
-//! can get another first N.
 
 mod conversions;
 mod fences;
@@ -105,13 +100,14 @@ impl Driver {
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Write for {:?}", request.key);
 
-        // An empty bucket may have got another first N while the value was being received. The request adopts it, and
-        // adapts its W to it.
+        // Rare: an empty bucket has got another N while the value was being received. The request then adopts it, and
+        // adapts its W to it. (`changed_n` explains the *first* N.)
         request.follow_n(self.buckets.first_n(request.key.bucket()));
 
         if request.change.condition.is_some() {
-            // One replica evaluates all conditions of a key. The bucket's `conditions` says whether that is one in the
-            // cluster or one in each region, and a stopping node leaves the task to another replica.
+            // All conditional writes of a key go to one replica, its *evaluator*. `locality` has what the machine needs
+            // to choose it: whether the bucket has one evaluator in the cluster or one in each region (`conditions`),
+            // and whether this node is stopping, and so leaves the task to another replica.
             request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
             request.locality.is_stopping = self.evaluators.is_stopping();
         }
@@ -151,10 +147,10 @@ impl Driver {
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<M> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
 
-        // A client can demand a response that covers `at_least`, the context that it has already seen. But if it has
-        // seen a delete that was reaped since, no replica has that dot any more, and the read would look for it in
-        // vain. So the read looks only for `unsettled`: that context without the writes that every replica has seen.
-        // The caller may already have removed some of them.
+        // A client can demand a response that covers `at_least`, the context that it has already seen. Say that context
+        // has a delete whose tombstone was reaped since. No replica has its dot any more, and the read would look for
+        // it in vain. So the read looks only for `request.unsettled`: the part of the context that not every replica is
+        // known to have seen. The caller may have begun to narrow that down, and this continues from its result.
         if let Some(context) = &request.at_least {
             let remaining = match request.unsettled.take() {
                 Some(unsettled) => *unsettled,
@@ -164,13 +160,15 @@ impl Driver {
             request.unsettled = Some(Box::new(unsettled));
         }
 
-        // Each read adds a twentieth of a hedge to the budget, which limits hedges to about 5% of the reads.
+        // A read *hedges* when it asks an additional replica because one is late. Each read adds a twentieth of a hedge
+        // to the budget, which limits hedges to about 5% of the reads.
         self.hedges.earn();
         let now = self.clock.now();
 
-        // A *conversion* rewrites a bucket's keys for another mode. Replicas may lack keys meanwhile, so a read that
-        // overlaps one must fail. To detect that, the read notes `readable_since`, which changes with each conversion,
-        // and checks it again at its end.
+        // A *conversion*, which is rare, rewrites a bucket's keys for another mode, and raises its `generation`.
+        // Replicas may lack keys meanwhile, so a read that overlaps one must fail. `readable_since` changes with each
+        // conversion, and is `None` while keys are being copied. At the end of the read, `check_unconverted` requires
+        // that it is still the same, and not `None`.
         //
         // The rest of the bucket's `rule` is not kept, so that the future stays small and is cheap to move.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
@@ -180,16 +178,19 @@ impl Driver {
         let n = request.n.n();
 
         let is_being_written = self.local.store().is_writing(&request.key);
+        // The 95th percentile of a node's read times, by which the read decides when that node is late.
         let read_p95 = |node| self.replicas.read_p95(node);
         let started = Read::start(request, view, read_p95, &self.options, now);
         let (machine, mut actions) = wrap(started, now);
 
-        // The replicas of a key that is being written usually differ, so digests would only cost a second round trip.
+        // A read normally asks some replicas only for a digest, and fetches their objects if the digests differ. That
+        // is likely while the key is being written, so ask for the objects at once, and save the round trip.
         if is_being_written {
             Read::expect_differences(&mut actions);
         }
 
         let driver = self.clone();
+        // `Answered` has the result, and the steps that the request has taken.
         let reading = self.run(machine, actions, trace, now);
         reading.map(move |Answered { result, steps }| {
             let result = match driver.check_unconverted(key.bucket(), n, readable_since) {
@@ -224,6 +225,10 @@ impl Driver {
     }
 
     /// Returns the first N of the key's bucket, if it differs from the `planned` one.
+    ///
+    /// A request does not carry the N in force, but its bucket's *first N*. A bucket that got its data with N=3 and was
+    /// then resized to 5 keeps the first N 3, and the view knows of the resize. Only an empty bucket can get another
+    /// first N.
     fn changed_n(&self, key: &Key, planned: FirstN) -> Option<FirstN> {
         let n = self.buckets.first_n(key.bucket());
         if n == planned {
@@ -251,9 +256,11 @@ impl Driver {
         is_allowed
     }
 
-    /// Calls `compare` with the means to measure replicas. A request uses them to find out whether other replicas would
-    /// be quicker than a late one. `probe` checks whether the awaited replica still responds, and measures the others.
-    /// `pace_of` returns the measured pace of one peer.
+    /// Calls `compare` with two functions, by which a request finds out whether other replicas would be quicker than
+    /// the late one that it awaits:
+    ///
+    /// - `probe` sends small requests, to check whether the awaited replica still responds and to measure the others.
+    /// - `pace_of` returns a peer's *pace*: the time that it currently takes to respond or to sync its disk.
     pub(super) fn with_timings(&self, view: &View, compare: impl FnOnce(ReplicaTimings<'_>)) {
         compare(ReplicaTimings {
             view,

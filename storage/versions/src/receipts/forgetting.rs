@@ -1,6 +1,7 @@
 //! Decides when a row forgets a receipt, and records what it has forgotten (V12). This runs before each write.
 //!
-//! Receipts cannot stay for ever, because each write copies and sends the whole row. But forgetting one opens a race:
+//! A *receipt* is a row's record of one write request, by which it recognises a retry. Receipts cannot stay for ever,
+//! because each write copies and sends the whole row. But forgetting one opens a race:
 //!
 //! 1. Ann adds 1 to a counter, and her response is lost.
 //! 2. Other clients write the key until the row forgets her receipt.
@@ -11,19 +12,21 @@
 //! refused. So tighter limits in this file mean more refused retries, but never a request that is applied twice,
 //! provided that retries report their age.
 //!
-//! `Receipts::forget` raises the horizon past each receipt that `may_be_forgotten`, the oldest first. That is the case
-//! if there are too many later receipts, or if the receipt is older than its *window* (a minute for a client's request)
-//! and *settled*: every replica has seen all that was written up to its time. `drop_forgotten` then drops the receipts
-//! up to the horizon. There are two exceptions:
+//! The main path is `Receipts::forget`. It raises the horizon past the oldest receipts, for as long as they are too old
+//! or too many (`may_be_forgotten`). `drop_forgotten` then drops those up to the horizon. For example, at 10:02:00,
+//! with receipts that count as too old after a minute:
 //!
-//! - A receipt *awaits a replica* if its request was retried and it is not settled. An absent replica may hold another
-//!   attempt, and the merge will need both receipts to recognise the duplicate. It stays even below the horizon.
-//! - A request is *answered* once the row has a later one of the same series, so its client has the response and will
-//!   not retry. Its receipt does not count towards the limits. It goes without raising the horizon, once the row's
-//!   `answered_us` has reached it. `series.rs` advances that time.
+//! ```text
+//! receipt   written at   outcome
+//! Ann       10:00:10     dropped
+//! Bob       10:00:40     dropped; this time becomes the horizon
+//! Eve       10:01:30     kept
+//! ```
 //!
-//! `settled_us` appears in two roles. The argument is what this node knows of all replicas. The field of `Receipts` is
-//! stored with the row, so that every replica that merges the row drops the same receipts.
+//! A retry without a receipt is now refused if it began at 10:00:20, and applied if it began at 10:01:00.
+//!
+//! A receipt is *settled* once every replica has seen all that was written up to its time. That normally happens soon,
+//! but not while a replica is absent. Several rules keep unsettled receipts longer.
 
 use rondo_simulation::mutant;
 
@@ -40,10 +43,10 @@ const INCREMENT_WINDOW_US: u64 = 300 * SECOND_US;
 /// old, because the receiving node adds at least 10 s for possible delays in transit (V15). The rest is for short
 /// pauses and for clocks that differ.
 const BUSY_WINDOW_US: u64 = 20 * SECOND_US;
-/// The highest rate of writes per second at which a key keeps more than [`Receipts::KEPT`] receipts for long.
+/// A busy key keeps this many further receipts for each second of the oldest one's age. See `pushed_out_by`.
 const BUSY_RATE_MAX: u64 = 200;
 
-/// The latest time and the highest counter among forgotten receipts.
+/// The latest time and the highest dot counter among forgotten receipts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Horizon {
     pub(super) at_us: u64,
@@ -60,7 +63,8 @@ impl Horizon {
 /// Each kind of request has its own horizon, so that writes without an `Idempotency-Key` push out no client's receipt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Horizons {
-    /// For the ids that forwarding nodes have chosen.
+    /// For the writes without an `Idempotency-Key`. A node that forwards one chooses an id for it, so that it can
+    /// retry.
     pub(super) of_nodes: Horizon,
     /// For the requests with an `Idempotency-Key`.
     pub(super) of_clients: Horizon,
@@ -100,7 +104,8 @@ impl Receipt {
         if Metadata::is_chosen_by_client(id) { Self::CLIENT_WINDOW_US } else { FORWARDED_WINDOW_US }
     }
 
-    /// Whether an absent replica may still hold another attempt of this request.
+    /// Whether the request was retried and is not settled. An absent replica may then hold another attempt, and the
+    /// merge will need both receipts to recognise the duplicate. So this receipt stays even below the horizon.
     pub(super) fn awaits_replica(&self, settled_us: u64) -> bool {
         self.is_retried && self.at_us > settled_us
     }
@@ -114,14 +119,14 @@ impl Receipt {
             return true;
         }
 
-        // A register recognises its last writes however old they are.
+        // A register (a linearizable key) recognises its last `PastWrite::KEPT` (16) writes however old they are.
         let is_of_register = self.dot.actor == ActorId::REGISTER;
         if is_of_register && later_count < PastWrite::KEPT {
             return false;
         }
 
-        // Age alone removes no receipt that a replica may have missed, because a first attempt cannot know whether it
-        // has a duplicate:
+        // An unsettled receipt does not go because of its age, even if it is not marked as retried. A first attempt
+        // cannot know whether it has a duplicate. (In a register, no absent replica can hold one.) Without this rule:
         //
         // 1. A node forwards Ann's PATCH, which adds a field. n1 stores it, but is cut off and cannot respond.
         // 2. The node retries at n2, which applies the request too. Only n2 knows that it was retried.
@@ -130,6 +135,7 @@ impl Receipt {
         // 5. n1 returns. The merge would find only one receipt, and the field would be back.
         let may_have_duplicate = !is_of_register && self.at_us > settled_us;
         if may_have_duplicate {
+            // A deliberate defect, which only the simulator can turn on.
             if mutant("forgets first attempts early") {
                 return self.has_outlived_window(age_us);
             }
@@ -139,7 +145,9 @@ impl Receipt {
         self.has_outlived_window(age_us)
     }
 
+    /// Whether the receipt is older than its *window*, the time for which its request is meant to be recognised.
     fn has_outlived_window(&self, age_us: u64) -> bool {
+        // Only the receipt of an increment has an `amount`.
         let is_increment = self.has_idempotency_key() && self.amount.is_some();
         let window_us = if is_increment { INCREMENT_WINDOW_US } else { Self::window_us(self.id) };
         age_us >= window_us
@@ -147,9 +155,15 @@ impl Receipt {
 
     /// The number of later receipts at which this receipt is forgotten, given its age.
     ///
-    /// The limit is 128 (`KEPT`). A receipt with an `Idempotency-Key` gets more while it is younger than
-    /// [`BUSY_WINDOW_US`]: 200 (`BUSY_RATE_MAX`) for each second of its age, up to `KEPT_MAX` in all. So one that is 5
-    /// s old goes after 1,128 later ones, and a key with 100 writes a second keeps its receipts for the whole 20 s.
+    /// That is `KEPT`. But a receipt with an `Idempotency-Key` gets 200 more for each second of its age, up to
+    /// `KEPT_MAX`, while it is younger than [`BUSY_WINDOW_US`]:
+    ///
+    /// ```text
+    /// age     0 s   5 s     10 s    20 s
+    /// limit   128   1,128   2,048   128
+    /// ```
+    ///
+    /// So a key with 100 writes a second keeps its receipts for the whole 20 s.
     ///
     /// On a much busier key, receipts reach the limit while they are young, and the row stays small. That is intended:
     /// no affordable number of receipts would last until a retry arrives there.
@@ -234,8 +248,15 @@ impl Receipts {
         self.drop_forgotten(&self.answered());
     }
 
-    /// Forgets the receipts that are too old or too many. Every replica has seen what was written before `settled_us`.
+    /// Forgets the receipts that are too old or too many.
+    ///
+    /// Two times have the name `settled_us`. Every replica has seen what was written before either of them:
+    ///
+    /// - The argument is what this node knows at present.
+    /// - The field is stored with the row, so that every replica that merges the row drops the same receipts.
     pub(crate) fn forget(&mut self, now_us: u64, settled_us: u64) {
+        // A *series* is a client's writes, sent one at a time. A request is *answered* once the row has a later one of
+        // its series, so its client has the response and will not retry. It does not count towards the limits.
         let answered = self.answered();
 
         // The receipts that await a replica stay anyway, and have their own limit. If they counted here too, the first
@@ -264,8 +285,8 @@ impl Receipts {
     pub(super) fn drop_forgotten(&mut self, answered: &AnsweredRequests) {
         let Self { kept, forgotten, settled_us, answered_us } = self;
         kept.retain(|receipt| {
-            // A late attempt of an answered request is refused because its series has moved on, so the horizon need
-            // not rise (V13).
+            // The receipt of an answered request goes once the row's `answered_us`, which `series.rs` advances, has
+            // reached it. The horizon need not rise: a late attempt is refused because its series has moved on (V13).
             if receipt.at_us <= *answered_us && answered.contains(receipt) {
                 return false;
             }

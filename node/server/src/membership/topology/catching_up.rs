@@ -11,8 +11,11 @@
 //! | changes the N of a bucket | it has the latest bucket properties | | `knows_buckets` |
 //!
 //! The limits count from `able_to_serve_since`, the moment at which the node has checked that its disk is not an old
-//! copy. Two more fields of `TopologyChain` appear here: `in_force` is the topology that this node uses, and
-//! `informants` are the nodes that have responded about the topology.
+//! copy.
+//!
+//! The voters decide two separate *chains* of versions. `TopologyChain` is this node's state for the topology:
+//! `in_force` is the version that the node uses, and `informants` are the nodes that have responded about it.
+//! `CatalogueChain` is the same for the catalogue, which has the bucket properties.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,8 +51,9 @@ impl TopologyChain {
 
     /// Whether this node has done what it can to learn the latest topology.
     pub(in crate::membership) fn has_waited_for_topology(&self, this: NodeId, now: Duration) -> bool {
-        // If `topology.json` was damaged, the node starts from the initial topology. A node that joined later is
-        // missing from that topology, and must not conclude that it was removed.
+        // Rare: if `topology.json` was damaged, the node starts from the initial topology. A node that joined later is
+        // missing from that topology, and must not conclude that it was removed. It waits, without a time limit, for a
+        // later one.
         if self.in_force.epoch() == INITIAL_EPOCH && self.in_force.member(this).is_none() {
             return false;
         }
@@ -74,8 +78,9 @@ impl TopologyChain {
 
     /// Whether this node has done what it can to learn the latest catalogue.
     pub(in crate::membership) fn has_waited_for_catalogue(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
-        // The catalogue has an `has_waited_for_topology` of its own: half of the other members have named their catalogue's
-        // version. `is_up_to_date`: the latest version that this node has heard of is in force here.
+        // There are two steps. First the node finds out which version is the latest: half of the other members name
+        // theirs (`is_informed`), or the time for that runs out. Then it needs the latest version that it has heard of
+        // to be in force here (`is_up_to_date`).
         let has_asked = catalogue.machine.is_informed(&self.in_force) || self.has_waited_for_responses(now);
         let has_latest = has_asked && catalogue.is_up_to_date();
         has_latest || self.has_waited(CATALOGUE_WAIT, now)
@@ -84,13 +89,14 @@ impl TopologyChain {
     /// Whether this node has the bucket properties that were decided before its start.
     pub(in crate::membership) fn knows_buckets(&self, catalogue: Option<&CatalogueChain>, now: Duration) -> bool {
         match catalogue {
-            // Early releases gossip the bucket properties in a *registry*. A catalogue is *complete* once it has
-            // replaced that. `has_caught_up` says that a majority of the voters has reported no later version than this
-            // node's.
+            // The usual case. The catalogue is *complete*: it has replaced the *registry*, in which early releases
+            // gossip the bucket properties. `has_caught_up` says that a majority of the voters has reported no later
+            // version than this node's. This wait has no time limit.
             Some(catalogue) if catalogue.is_complete() => {
                 catalogue.machine.has_caught_up(&self.in_force) && catalogue.is_up_to_date()
             }
-            // A registry has no epoch that would show whether it is up to date, so gossip is given some time.
+            // The cluster still uses a registry. That has no version number to show whether it is up to date, so gossip
+            // is given some time.
             _ => self.has_waited(REGISTRY_WAIT, now),
         }
     }
@@ -120,6 +126,7 @@ impl Member {
         self.chain.next_ask = now + ASK_INTERVAL;
 
         let members = self.chain.members_to_ask(self.task.this.id);
+        // `decisions` is the Paxos state machine of the topology. This queues its requests.
         self.chain.decisions.ask(members);
 
         // The seeds are asked too, because all members that this node knows may have been replaced.

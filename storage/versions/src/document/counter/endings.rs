@@ -7,13 +7,12 @@
 //! 2. n1 has missed the shorter TTL, and adds 1 to the same tally.
 //! 3. That write belongs to the key's next document, whose readers would get 11 instead of 1.
 //!
-//! So Ann's write leaves a *note*, an entry of [`Kind::Ending`], which says that n1's tally was at 10. Once the
-//! document has expired, the note counts as an entry of [`Kind::Taken`], whose total is subtracted from the tally: 11 -
-//! 10 = 1.
+//! So Ann's write leaves a *note*, an entry of [`Kind::Ending`], which says that n1's tally was at 10
+//! (`update_endings`). Once the document has expired, `taken_by_expiry` turns the note into an entry of
+//! [`Kind::Taken`], whose total is subtracted from the tally. Readers then get 1.
 //!
-//! A tally's `run` is an id that stays the same while the tally grows. The writes from a document's creation to its
-//! expiry are a *life*, and `life.has(entry)` is false if the entry is of an expired one. A `Draft` is a document while
-//! a write changes it, and its `author` is the writing instance.
+//! A key's writes from the creation of a document to its expiry are a *life*. In the example, the note is in the
+//! expired life, and n1's last increment in the present one. `life.has(entry)` is true for the present life.
 
 use std::cell::LazyCell;
 
@@ -31,10 +30,11 @@ pub(in crate::document) fn taken_by_expiry<'a>(entries: &[Entry<'a>]) -> Vec<Ent
 
     for note in entries.iter().filter(|entry| entry.kind == Kind::Ending && !life.has(entry)) {
         // A note has the same numbers as an entry of `Kind::Taken`, so it is decoded as one. Its `run` identifies the
-        // tally.
+        // tally: each increment gives a tally a new dot, but its run stays the same.
         let run = Taken::of(*note).run;
         let counter = Counter::of(entries::at(entries, note.path));
 
+        // Without an increment after the expiry, the whole tally has expired, and there is nothing to subtract.
         let has_continued = counter.tallies.iter().any(|tally| tally.run == run && life.has(&tally.entry));
         if has_continued {
             taken.push(Entry { kind: Kind::Taken, ..*note });
@@ -47,7 +47,7 @@ impl Draft<'_> {
     /// Updates the notes during a write. Removes those that are not needed any more, and notes the tallies of other
     /// instances if the write shortens the TTL.
     pub(in crate::document) fn update_endings(&mut self, shortens_ttl: bool) {
-        // `held` has the entries from before the write.
+        // A `Draft` is a document while a write changes it. `held` has the entries from before the write.
         for entry in self.held {
             if entry.kind == Kind::Ending {
                 self.tidy_ending(entry, shortens_ttl);
@@ -63,10 +63,13 @@ impl Draft<'_> {
         // because a renewal may still arrive and show that the document did not expire.
         self.discard(&Entry { kind: Kind::Taken, ..*note });
 
-        // Before the expiry, a note is spent in two cases. This write may shorten the TTL again, and make new notes. Or
-        // all replicas have seen the note (`is_stable`), so they know the shorter TTL and will not continue a tally
-        // beyond it.
+        // A note of the present life, that is, from before any expiry, is spent in two cases:
+        //
+        // - This write shortens the TTL again, and so makes new notes.
+        // - All replicas have seen the note (`is_stable`). They then know the shorter TTL, and will not continue a
+        //   tally beyond it.
         let is_spent = self.life.has(note) && (shortens_ttl || self.author.is_stable(note));
+        // `has_run` is false if the counter no longer has the tally that the note is about.
         if is_spent || !self.counter_at(note.path).has_run(Taken::of(*note).run) {
             self.discard(note);
         }
@@ -74,12 +77,13 @@ impl Draft<'_> {
 
     /// Adds a note with the present total of a tally.
     fn note_ending(&mut self, tally: &Tally<'_>) {
-        // The writing instance (`author`) knows the shorter TTL, so its own tally needs no note.
+        // `continues`: the tally is that of the storage instance which makes this write (the `author`). That instance
+        // knows the shorter TTL, so it will not add to the tally after the expiry, and needs no note.
         if self.author.continues(tally) {
             return;
         }
         // The layout of `Kind::Taken`: the two parts of the run's id, the dot counter of its last increment, and its
-        // total.
+        // total, which `zigzag` makes unsigned.
         let numbers = [tally.run.actor.0, tally.run.origin, tally.entry.dot.counter, zigzag(tally.total)];
         self.add_numbers(tally.entry.path, Kind::Ending, numbers);
     }
