@@ -1,20 +1,18 @@
-//! The part of [`Transfers`] that schedules the removal of rows which this node no longer owns.
+//! Schedules the removal of rows which this node no longer owns. [`Transfers`] is the state machine that moves this
+//! node's partitions, and the `next_…` methods return the work that the server should do next.
 //!
-//! If this node has rows of a partition of which it is not a replica, it *leaves* the partition, and until then the
-//! partition is a *leftover*. The rows may include writes that no replica has. So an [`Exchange`] first lets a replica
-//! merge what it lacks, and only then are the rows removed (A9):
+//! A partition that has moved away, but of which this node still has rows, is a *leftover*. To *leave* it is to get rid
+//! of those rows. They may include writes that no replica has, so an [`Exchange`] first lets a replica merge what it
+//! lacks (A9). Say partition 7 has moved from this node to n4:
 //!
-//! ```text
-//! in the field `leaving`:   Due -> Comparing (the exchange runs) -> Compared
-//! in the field `removing`:  the store removes the rows
-//! ```
+//! 1. `find_leftovers` enters 7 in the field `leaving`, at the stage `Due`.
+//! 2. `next_leaving` starts an exchange with a replica, and the stage is `Comparing`.
+//! 3. The exchange ends, and `leftover.rs` sets the stage to `Compared`. After a failure, it is `Due` again.
+//! 4. `next_leaving` moves 7 from `leaving` to `removing`, where it stays until the store has removed the rows.
 //!
 //! If this node remains a replica, but not for all buckets, it *sheds* the other buckets without an exchange. For
 //! example, the third replica of a partition sheds a bucket whose N has dropped from 3 to 2. `shedding.rs` chooses
 //! those partitions.
-//!
-//! The field `preparation` describes a topology that is decided but not installed yet, with the partitions that this
-//! node will own in it.
 
 use std::time::Duration;
 
@@ -38,9 +36,11 @@ impl Transfers {
         let mut known = std::mem::take(&mut self.leaving);
 
         // The layout lists a fixed number of replicas for each partition, and `n_max` is the largest N of any bucket.
-        // If that is higher, this node may be a replica of partitions for which the layout does not list it. It then
-        // cannot tell which partitions it does not own, and leaves none.
+        // Just after a bucket gets N=5, the layout may still list only 3, so this node cannot tell whether it is the
+        // fourth or the fifth. It then leaves no partition. `topology.n()` is the number that the layout is to have,
+        // and `current()` is the layout before any moves.
         let table_names_all_replicas = n_max <= topology.n().min(topology.current().n());
+        // While this is false, an empty `leaving` does not mean that there are no leftovers.
         self.leftovers_are_known = table_names_all_replicas;
         if !table_names_all_replicas {
             return;
@@ -59,12 +59,13 @@ impl Transfers {
                 continue;
             };
             let has_rows = root != 0;
-            // Skip a partition that is already being removed, or that this node will own in the next topology.
+            // Skip a partition that is already being removed. Also skip one that this node will own in the next
+            // topology, which `preparation` describes from when it is decided until it is installed.
             let is_handled = self.removing.contains(&partition) || self.preparation.partitions.contains(&partition);
 
             if has_rows && !is_handled {
-                // `since` is the epoch that a replica must have installed before it takes the rows. `follow` updates
-                // the list of replicas to which they can go.
+                // `since` is the epoch that last changed the partition's replicas. A replica must have installed it
+                // before it takes the rows. `follow` updates the list of replicas to which they can go.
                 let mut leftover = known.remove(&partition).unwrap_or_else(|| Leftover::new(placement.since));
                 leftover.follow(view, &placement);
                 self.leaving.insert(partition, leftover);
@@ -72,14 +73,15 @@ impl Transfers {
         }
     }
 
-    /// Whether leaving should wait while other nodes copy from this one. A removal reads all rows again and causes
-    /// compactions, which slows those copies down.
+    /// Whether leftovers should stay for now, because other nodes are copying from this one. A removal reads all rows
+    /// again and causes compactions, which slows those copies down.
     pub(super) fn should_postpone_leaving(&self, store: &Store, topology: &Topology) -> bool {
         if self.leaving.is_empty() {
             return false;
         }
 
-        // A member that is leaving the cluster needs both the copies and the removals to finish soon.
+        // A member that is on its way out of the cluster does not wait, because it needs both the copies and the
+        // removals to finish soon. Nor does one that needs the disk space.
         let stays_in_cluster = topology.member(self.this).is_some_and(|member| member.role == Role::Normal);
         stays_in_cluster && is_source(topology, self.this) && has_room_to_spare(store)
     }
@@ -94,8 +96,8 @@ impl Transfers {
             return Some(TransferAction::Remove(partition));
         }
 
-        // `serves_first` is the latest result of `should_postpone_leaving`. All leftovers share one postponement:
-        // `postponed_until` is cleared only when none is left.
+        // `serves_first` is the latest result of `should_postpone_leaving`. The wait ends after `POSTPONE_MAX`, and
+        // does not start again for the next partition: `postponed_until` is cleared only when there are no leftovers.
         if self.serves_first {
             let postponed_until = *self.postponed_until.get_or_insert(now + POSTPONE_MAX);
             if now < postponed_until {

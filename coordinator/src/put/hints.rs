@@ -1,17 +1,24 @@
 //! Stores a hint for each replica that misses a write (C10; Dynamo, SOSP 2007, section 4.6).
 //!
-//! In a strict quorum, hints are kept on this node and do not count as acknowledgements. If a replica is known to be
-//! down, its hint is in the same batch as this node's own write. If a replica does not acknowledge, its hint is stored
-//! once this node's own write is durable. So a write that has failed here leaves no hint (C3).
+//! Say A coordinates a write to A, B and C, and C misses it. Where the hint goes depends on the case:
 //!
-//! In a sloppy quorum, a fallback keeps the hint (`sloppy.rs`). If no fallback is left, or if the client is already
-//! answered, this node keeps it.
+//! ```text
+//! quorum   case                                              the hint is stored
+//! strict   C is known to be down                             by A, in the same batch as its own write
+//! strict   C is asked, and does not acknowledge              by A, once its own write is durable
+//! sloppy   a fallback is left, and the client still waits    by the fallback (sloppy.rs)
+//! sloppy   otherwise                                         by A, once its own write is durable
+//! ```
 //!
-//! `plan.quorum` has the state of each replica, and `plan.this` is this node. A replica `has_failed` if it will not
-//! acknowledge, and no fallback stands in for it.
+//! The first case needs no code here. Only a fallback's hint counts as an acknowledgement. A write that has failed in
+//! A's store leaves no hint there (C3).
 //!
-//! A *round* is one sending of the new version to the replicas. A blind write has a second round if the responses to
-//! the first reveal versions that it must replace too. It then sends the value again, with a context that covers them.
+//! `Write` is the state machine of one write. `plan.quorum` has the state of each replica, and `plan.this` is this
+//! node.
+//!
+//! A *round* is one sending of the new version to the replicas, and most writes have only one. A blind write has a
+//! second if the responses to the first reveal versions that it must replace too. It then sends the value again, with a
+//! context that covers them.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_storage::store::StoreError;
@@ -24,12 +31,13 @@ impl Write {
     /// Handles a replica that will not take the write, or whose fallback will not. Asks the next fallback to keep the
     /// hint if possible, and otherwise keeps it here.
     pub(super) fn on_missed(&mut self, replica: NodeId, now: Now, actions: &mut Actions) {
-        // No hint is needed yet if the replica has acknowledged or may still do so, or if another fallback was asked in
-        // its place.
+        // `has_failed` is false if the replica has acknowledged or may still do so, or if another fallback was asked in
+        // its place. No hint is needed then, at least not yet.
         if !self.plan.quorum.has_failed(replica) {
             return;
         }
 
+        // `assign` picks the next fallback, and lets it vote for the replica. In a strict quorum there is none.
         if !self.is_answered
             && let Some(fallback) = self.fallbacks.assign(replica, &mut self.plan.quorum)
         {
@@ -40,8 +48,10 @@ impl Write {
         self.store_hints(actions);
     }
 
-    /// Stores a hint for each of the round's `missed_replicas`. Does nothing until the write is durable on this node.
+    /// Stores a hint for each of the round's `missed_replicas`, and empties that list. If the write is not durable on
+    /// this node yet, the list stays for a later call.
     pub(super) fn store_hints(&mut self, actions: &mut Actions) {
+        // `owes_hints` is true if the list has replicas, and there is a durable version to put into their hints.
         if !self.phase.owes_hints() {
             return;
         }
@@ -58,7 +68,8 @@ impl Write {
         }
     }
 
-    /// Counts a hint if this node's store has kept it. Then checks whether the client can be answered.
+    /// Counts a hint if this node's store has kept it. The count is only reported to the client, and does not help to
+    /// meet W. Then checks whether the client can be answered.
     pub(super) fn on_hinted(&mut self, result: &Result<(), StoreError>, now: Now, actions: &mut Actions) {
         let round = self.phase.round_mut();
         if result.is_ok() {
@@ -67,7 +78,8 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Lists the replicas that need a new hint when the second round begins. `store_hints` stores the hints later.
+    /// Lists the replicas that need a new hint when the second round begins. `store_hints` stores the hints later. The
+    /// hints of the first round are not enough:
     ///
     /// 1. Replica B reports the version `old`, which the first round has not replaced. Replica C has it too, and is
     ///    down.
@@ -83,8 +95,9 @@ impl Write {
         for replica in self.plan.write_set() {
             let has_missed = replica.node != self.plan.this && self.plan.quorum.has_failed(replica.node);
 
-            // `Rewriting` means that this node's store is about to write the value again with a later dot. It adds the
-            // hints for replicas that are down to that batch by itself.
+            // `round.here` is the round's state in this node's store. `Rewriting` means that the store is about to
+            // write the value again with a later dot. It adds the hints for replicas that are down to that batch by
+            // itself.
             let is_hinted_by_store = round.here == LocalCommit::Rewriting && replica.liveness == Liveness::Down;
             if has_missed && !is_hinted_by_store {
                 round.missed_replicas.push(replica.node);

@@ -7,7 +7,9 @@
 //! The replica is asked again even if the other replicas could still meet W, because the write may need it later.
 //! Another replica may fail or hang, or the partition may begin to move.
 //!
-//! A *step* (`OpenStep`) records what one node was asked to do. Suppose that n2 refuses a `ReplicaTask::Merge`:
+//! `Write` is the state machine of one write, and `plan.this` is this node. A *step* (`OpenStep`) records what one node
+//! was asked to do, until it responds. Suppose that n2 refuses a `ReplicaTask::Merge`, the request to store the new
+//! version:
 //!
 //! 1. `is_worth_asking_again` finds that the refusal is temporary.
 //! 2. `schedule_retry` replaces the step by one with `ReplicaTask::AskAgain`, and sets a timer for 20 ms.
@@ -38,20 +40,23 @@ impl Write {
     pub(super) fn is_worth_asking_again(&self, refused: OpenStep, reply: &ReplicaReply) -> bool {
         let is_temporary = match reply {
             ReplicaReply::Refused(refusal) => *refusal == Refusal::Busy,
-            // `Moved` names the key's replicas as of the epoch `since`. If that is no newer than the write's epoch, the
-            // refusing replica has yet to learn of the move or to finish preparing for it.
+            // `Moved` means that the replica disagrees on who stores the key, and names the replicas as of the epoch
+            // `since`. If that is newer than the epoch with which the write was planned, this node is behind, and
+            // repeating the same request is useless. Otherwise the replica has yet to learn of the move, or to finish
+            // preparing for it.
             ReplicaReply::Moved(replicas) => replicas.since <= self.plan.epoch,
             _ => false,
         };
 
-        // A sloppy quorum turns to the next fallback instead of retrying, which is quicker. It also does so if the node
-        // that has refused is itself a fallback, which was asked to store a hint.
+        // A sloppy quorum with a fallback left turns to that instead of retrying, which is quicker. A step with the
+        // task `Hint` went to a fallback, and a fallback is never asked again.
         let has_alternative = refused.task == ReplicaTask::Hint || !self.fallbacks.available().is_empty();
         is_temporary && !has_alternative && !self.is_answered
     }
 
     /// Schedules another attempt. Until then the replica, which may be this node, counts as one that has not replied.
     pub(super) fn schedule_retry(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
+        // `follow_up` opens a step for the same node, with another task.
         self.steps.follow_up(refused, ReplicaTask::AskAgain);
 
         let doublings = *self.pause_doublings.get_or_insert(0);
@@ -59,10 +64,10 @@ impl Write {
         actions.push(Action::WakeAt(retry_at.min(self.request.deadline)));
     }
 
-    /// Asks the replicas again that could not take the write yet. It is called at a wake-up, which may also be for
-    /// another timer.
+    /// Asks all replicas again that could not take the write yet. It is called at a wake-up, which may be for another
+    /// timer, and so can come before the pause is over.
     pub(super) fn retry(&mut self, now: Now, actions: &mut Actions) {
-        // A version that this node's own store has failed to keep is sent to no further replica.
+        // Rare: this node's own store has failed to make the version durable. It is then sent to no further replica.
         if self.phase.is_lost_here() {
             return self.give_up_retries(now, actions);
         }
@@ -82,19 +87,22 @@ impl Write {
                 continue;
             }
 
-            // A write is replicated in one or two *rounds*. The second sends the object again, so that it also replaces
-            // the concurrent versions that the first has found. A retry sends the object of the current round.
+            // A write is usually replicated in one *round*. If the replicas reveal concurrent versions that it must
+            // replace too, a second round sends it again with a context that covers them. A retry sends the object of
+            // the current round.
             let object = self.phase.round_mut().version.object.clone();
             let step = self.steps.follow_up(paused, ReplicaTask::Merge);
             actions.push(self.merge_action(step, paused.node, &object, self.replica_deadline(now)));
         }
 
         if due.includes_own_store {
+            // This repeats whichever operation the store has refused, and goes on with the write from there.
             self.repeat_here(now, actions);
         }
     }
 
-    /// Gives up on the replicas that were to be asked again. Each has missed the write, and gets a hint instead.
+    /// Gives up on the replicas that were to be asked again. Each counts as failed, and gets a hint if the write is
+    /// durable on this node.
     pub(super) fn give_up_retries(&mut self, now: Now, actions: &mut Actions) {
         let due = self.take_due_retries();
         if due.includes_own_store {
@@ -110,8 +118,8 @@ impl Write {
         let this = self.plan.this;
         let mut paused = self.steps.close_all(ReplicaTask::AskAgain);
 
-        // A step is outdated if it belongs to the first round, and the second has begun. This node's store then needs
-        // no retry, because the second round has asked it again.
+        // A step is outdated if it is from the first sending of the write, and a second round has begun since. This
+        // node's store then needs no retry, because that round has asked it again.
         let includes_own_store = paused.iter().any(|step| step.node == this && !step.is_outdated);
 
         paused.retain(|step| step.node != this);

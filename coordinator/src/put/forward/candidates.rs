@@ -18,9 +18,11 @@
 //! At a node E that is no replica and is nearest to C, an ordinary write would go to C, then to A and B, and last to D.
 //! Fallbacks are used only in a sloppy quorum, and never for a conditional write.
 //!
-//! `Write` is the state machine of one write. Its `plan` holds the key's replicas, and `plan.this` is this node. Only a
-//! replica that serves reads may coordinate, not one that is still receiving the partition. `plan.owns()` is true if
-//! this node is such a replica.
+//! The result is `coordinators`, which is `all_coordinators` cut off after this node. `other_coordinators` takes its
+//! place if this node's store refuses the write. Both are built from one of two orders of the replicas: `evaluators`,
+//! which is the same on every node, or `reachable_coordinators`, which is nearest first.
+//!
+//! `Write` is the state machine of one write. Its `plan` holds the key's replicas, and `plan.this` is this node.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -35,8 +37,12 @@ impl Write {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
 
-    /// The acknowledgements that the coordinator must be able to collect: a majority, the request's W (`Requested`), or
-    /// W including fallbacks (`Sloppy`).
+    /// Which acknowledgements another coordinator must be able to collect, if a slow one is to be skipped: a majority,
+    /// the request's W (`Requested`), or those of any nodes, including fallbacks (`Sloppy`).
+    ///
+    /// If A is slow but the write needs A's acknowledgement anyway, turning to B gains nothing. For an evaluator, the
+    /// answer must not depend on W. Otherwise a write with W=2 would skip A, a racing one with W=3 would not, and
+    /// different replicas would check their conditions.
     ///
     /// A slow candidate is skipped only if the next one can collect these without it. For an evaluator this must not
     /// depend on W, or requests with different W could choose different evaluators.
@@ -44,6 +50,7 @@ impl Write {
         if self.kind.is_conditional() {
             return VotesToLead::Majority;
         }
+        // Only a sloppy quorum has available fallbacks.
         if !self.fallbacks.available().is_empty() {
             return VotesToLead::Sloppy;
         }
@@ -80,6 +87,8 @@ impl Write {
         }
 
         let is_serial = self.request.locality.is_serial;
+        // `owns` is true if this node is a replica that serves reads. One that is still receiving the partition may not
+        // coordinate.
         if !is_serial && self.plan.owns() {
             return NodeList::from([self.plan.this]);
         }
@@ -113,7 +122,7 @@ impl Write {
     /// Whether a replica may coordinate the write. Any replica may, except for a write that `stays_in_site`: one with
     /// `local-quorum` whose condition, if it has one, can be checked in the client's site.
     pub(in crate::put) fn may_coordinate(&self, replica: NodeId) -> bool {
-        // True if the acknowledgements of fallbacks count towards W. The choice is then not restricted to a site.
+        // If the acknowledgements of fallbacks count towards W, the choice is not restricted to a site.
         let fallbacks_count = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
         if fallbacks_count || !self.request.stays_in_site() {
             return true;

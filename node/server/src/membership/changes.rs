@@ -12,9 +12,15 @@
 //! 4. Whenever a topology comes into force, each member records in its event history what has changed
 //!    ([`Member::note_changes`]).
 //!
-//! These are methods of `Member`, the membership task's state. Its field `chain` is this node's part in the decisions
-//! on the topology. `chain.reports` keeps both the requests made at this node and, on the driver, the members' reports.
-//! `chain.decisions.known()` is the latest decided topology, which can be ahead of `topology()`, the one in force.
+//! These are methods of `Member`, the membership task's state. Its field `task` has the node's other services, and
+//! `chain` is this node's part in the decisions on the topology. `chain.reports` keeps both the requests made at this
+//! node and, on the driver, the members' reports.
+//!
+//! A topology passes three stages on each node:
+//!
+//! - It is *decided*, and this node has heard of it: `chain.decisions.known()`.
+//! - It is *in force*, so new requests use it: `topology()`.
+//! - It is *installed*, once the operations under earlier topologies have finished: `chain.installation.installed`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,6 +48,8 @@ impl Member {
         let now = self.now();
         let view = self.task.published.load().view.clone().ok_or(ChangeError::NotServing)?;
 
+        // The change must be allowed after this node's pending requests, and the right members must be up or down for
+        // it.
         self.chain.reports.check(view.topology(), &requested.change)?;
         check_liveness(&view, &requested.change)?;
         let pending = self.chain.reports.changes();
@@ -51,6 +59,7 @@ impl Member {
 
         tracing::info!(change = ?requested.change, by = requested.by, "a membership change was requested");
         self.chain.reports.request(requested, now);
+        // The next `tick_changes` then reports it without waiting for `STEP_INTERVAL`.
         self.chain.next_step = now;
         Ok(())
     }
@@ -109,6 +118,7 @@ impl Member {
     fn change_that_admits(&self, info: &NodeInfo) -> Result<Change, ChangeRefused> {
         let topology = self.topology();
         let change = topology.admission(info.topology_member(), |node| self.is_down(node))?;
+        // The arguments are the pending changes to consider, here none, the new change, and every N that a bucket has.
         topology.check_majorities([], &change, &self.task.buckets.in_force())?;
         Ok(change)
     }
@@ -131,11 +141,14 @@ impl Member {
         let down = self.down_members(&topology);
         // The members that are `out_of_reach` have not connected to this node since it started.
         let is_reached_by_all = self.out_of_reach().all(|node| down.contains(&node));
+        // These two are for the check of the disk at the end, and have nothing to do with the reports to the driver.
         let reported_on_disk = self.members_that_reported_on_disk(&topology);
         let starts = self.task.store.peer_disks().starts();
+        // The partitions of which this node has received a complete copy.
         let copied = self.task.transfers.copied();
 
         self.chain.next_step = now + STEP_INTERVAL;
+        // If a member is back, this ends any pause between proposals, because there may be a majority again.
         self.chain.note_down(&down, now);
         // The driver gives a node partitions only after it has reported, and writes must be able to reach it from then
         // on. So its reports begin once all live members have connected to it, or after a time limit.
@@ -143,8 +156,9 @@ impl Member {
             self.chain.reports_to_driver = true;
         }
 
-        // Request a layout with as many replicas for each partition as the largest N of any bucket. Just after a start,
-        // this node's catalogue may be outdated, so that waits until it has caught up.
+        // `fit_layout_to` requests a layout with as many replicas for each partition as the largest N of any bucket.
+        // Just after a start, this node's bucket properties may be outdated, so it waits until they have caught up
+        // (`knows_buckets`). A cluster version without a catalogue does not wait.
         let knows_buckets = self.chain.knows_buckets(self.catalogue.as_ref(), now);
         if knows_buckets || self.catalogue.is_none() {
             self.chain.fit_layout_to(self.task.buckets.n_max(), now);
@@ -163,12 +177,15 @@ impl Member {
             self.send_report_if_due(driver, &topology, report, now);
         }
 
-        // A disk is an *old copy* if it was restored from a snapshot, and it may then lack votes. This shows when other
-        // members remember starts of this node that are not in the disk's own history, `starts`.
+        // A disk is an *old copy* if it was restored from a snapshot, and it may then have forgotten votes. The store
+        // finds that out from what the other members remember of it, and then changes `starts`, its history of this
+        // node's starts. `assess_disk` stops this node from voting, on the topology and on the catalogue, if `starts`
+        // has changed. It confirms the disk once enough members have told what they remember.
         let catalogue = self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine);
         self.chain.assess_disk(starts, reported_on_disk, catalogue);
-        // Every node calls this, also with empty facts: a node that is not the driver may have to propose a decision
-        // after which voters with old disks can vote again.
+        // On the driver, this proposes the next topology. The other nodes call it too, with facts that have only
+        // `down`. A voter with an old disk may vote again only after a new decision, and any node may have to propose
+        // one.
         self.chain.propose_if_due(&facts, now);
     }
 
@@ -229,8 +246,9 @@ impl Member {
         }
         facts.factors_in_force = self.task.buckets.in_force();
 
-        // A leaving member must stay until it is no longer a voter of the catalogue. It is released only once the facts
-        // say that it has installed the topology, so the driver holds it back by leaving that fact out.
+        // A leaving member must stay in the topology until it is no longer a voter of the catalogue, whose voters
+        // follow those of the topology with a delay. A member is dropped only once the facts say that it has installed
+        // the topology, so the driver holds it back by leaving that fact out.
         if let Some(catalogue) = &self.catalogue {
             for voter in catalogue.machine.state().known.voters() {
                 if topology.member(*voter).is_some_and(|member| member.role == Role::Leaving) {

@@ -16,9 +16,12 @@
 //! orders by_status      open    2024-01-03 order-4
 //! ```
 //!
-//! [`MergedRanges`] merges the ranges by position, so `order-4` comes first. A plain listing has only one range.
-//! `list.rs` takes the positions one at a time to fill a page, which is called a *walk*. A walk *stops* once it has
-//! examined too many names, such as removed ones, and says how far it has come, so that the next page continues there.
+//! A `RangeScan` reads one range. [`MergedRanges`] merges them by position, so `order-4` comes first. A plain listing
+//! has only one range. `list.rs` takes the positions one at a time to fill a page, which is called a *walk*.
+//!
+//! Rarely, a walk *stops* early. After a million keys were deleted, say, the engine would have to pass all their
+//! removed names to find the next key. At `EXAMINED_MAX` names, the walk says how far it has come, and the next page
+//! continues there.
 //!
 //! A walk can *jump* past the rest of a *folder*: the keys that are equal up to the listing's delimiter, which the
 //! client sees as one item.
@@ -70,6 +73,8 @@ impl<'a> MergedRanges<'a> {
         let mut walk = Self { order, ranges: Vec::new() };
 
         if let Some(search) = &selection.search {
+            // A query. In an index of groups, the group's entries have a further prefix. `search.ranges` are the ranges
+            // of positions that match, and are the same under each stem.
             let index = IndexId { bucket: listing.bucket.clone(), fields: search.fields.clone() };
             let prefix = [index.prefix(), IndexId::group_prefix(selection.group(&listing.bucket))].concat();
             for stem in &search.stems {
@@ -78,6 +83,7 @@ impl<'a> MergedRanges<'a> {
                 }
             }
         } else {
+            // A plain listing. Its names are the bucket, a zero byte, and the key.
             let prefix = [listing.bucket.as_bytes(), &[0]].concat();
             let from = selection.prefix.as_bytes();
             // UTF-8 never contains the byte 0xff, so this end is above every key with the listing's prefix.
@@ -104,6 +110,7 @@ impl<'a> MergedRanges<'a> {
         self.ranges.iter().any(|range| range.names.is_damaged())
     }
 
+    /// Returns the next step of the merged ranges, and scans the engine if necessary.
     pub(super) fn next(&mut self) -> Result<WalkStep, EngineError> {
         for range in &mut self.ranges {
             if range.peeked.is_none() {
@@ -131,8 +138,8 @@ impl<'a> MergedRanges<'a> {
             WalkStep::End => None,
         });
 
-        // The `bool` says whether the step is a stop. A stop tells the caller that its position is done, so another
-        // range's name at that position must come first.
+        // The `bool` says whether the step is a stop. If one range has stopped at `k` and another has a name at `k`,
+        // the name must come first, because the stop makes the next page begin after `k`.
         let (first, ..) = candidates.min_by(|(_, one, one_is_stop), (_, other, other_is_stop)| {
             self.order.compare(*one, *other).then(one_is_stop.cmp(other_is_stop))
         })?;
@@ -161,8 +168,8 @@ impl<'a> MergedRanges<'a> {
         positions
     }
 
-    /// Continues after this key. No peeked step needs to be dropped, because only a listing with a single range has
-    /// folders, and that range's step has just been returned.
+    /// Skips all positions up to and including this key, to leave a folder. No peeked step needs to be dropped, because
+    /// only a listing with a single range has folders, and that range's step has just been returned.
     pub(super) fn jump_past(&mut self, key: &str) {
         for range in &mut self.ranges {
             range.names.jump_past(key);
@@ -176,7 +183,7 @@ struct RangeScan<'a> {
     order: Order,
     /// What precedes the position in each name, including the stem.
     prefix: Vec<u8>,
-    /// The offset in an index entry at which the field values begin, and so the offset of the stem.
+    /// The length of the index's prefix, without the stem. The values of the indexed fields, the *terms*, begin there.
     terms_offset: usize,
     /// The start and the exclusive end of the whole range, over all pages.
     whole_range: [Vec<u8>; 2],
@@ -186,10 +193,11 @@ struct RangeScan<'a> {
     to: Vec<u8>,
     /// Names that were scanned and not returned yet. The next one is the last element.
     scanned: Vec<Bytes>,
-    /// The name at which the last scan reached [`EXAMINED_MAX`].
+    /// The name at which the last scan reached [`EXAMINED_MAX`]. It is reported once `scanned` is used up.
     stopped_at: Option<Bytes>,
     /// The number of names that the next scan asks for.
     scan_size: usize,
+    /// The number of names examined so far, in all scans.
     examined: usize,
 }
 
@@ -217,6 +225,7 @@ impl<'a> RangeScan<'a> {
     }
 
     fn is_damaged(&self) -> bool {
+        // The damaged rows are those from `first` to `last`, inclusive. Without a `last`, the damage has no upper end.
         let overlaps = |damage: &Damage| {
             damage.keyspace == Keyspace::Names
                 && *damage.first < *self.to
@@ -268,6 +277,8 @@ impl<'a> RangeScan<'a> {
             self.engine.scan_part(Keyspace::Names, &self.from, &self.to, order, self.scan_size, examined_max)?;
         self.examined += batch.examined;
 
+        // The next scan begins after the last name that this one has examined. That is the engine's `stopped_at` if the
+        // limit has cut the scan short, and otherwise the last row.
         let last_name = batch.rows.last().map(|(name, _)| name);
         match batch.stopped_at.as_ref().or(last_name) {
             Some(reached) => self.keep_after(reached, order),
@@ -275,9 +286,9 @@ impl<'a> RangeScan<'a> {
             None => self.to.clear(),
         }
 
-        // The engine reports a stop only if `examined_max` has cut its scan short. If the limit is reached exactly at
-        // the last entry, and that entry is skipped below, the caller would never learn how far the walk has come. So
-        // the walk reports a stop at that entry.
+        // Rare: the limit is reached exactly at the batch's last row, so the engine reports no stop. If that row is
+        // returned, it tells the caller how far the walk has come. But if it is filtered out below, nothing would, so
+        // the walk reports a stop at that row.
         self.stopped_at = batch.stopped_at;
         if self.stopped_at.is_none()
             && self.examined >= EXAMINED_MAX
@@ -299,7 +310,8 @@ impl<'a> RangeScan<'a> {
     /// key at 3, and skips the entry at 5, so it reads the row about once (X6).
     fn follows_earlier_entry(&self, name: &[u8], value: &[u8]) -> bool {
         let whole_range = self.whole_range.each_ref().map(Vec::as_slice);
-        // The entry's value says where the previous and the next entry of the same version are.
+        // The entry's value names its *neighbours*, the previous and the next entry of the same version: 3 for the
+        // entry at 5. A name of a plain listing has none.
         Neighbours::decode(value).has_earlier_in_range((name, self.terms_offset), whole_range, self.order)
     }
 

@@ -1,17 +1,27 @@
 //! Reads the object at each position of a listing, and turns it into a row of the page.
 //!
-//! A *position* is a key, or in an index query (a *search*) the encoded values of the indexed fields followed by the
-//! key. A key can have several index entries, but only a version's first one in the searched range puts it into the
-//! page: for `[2, 5, 9]` in a query for 4 to 10, the entry for 5. `Nominations` checks that against the row
-//! (`confirm`), and remembers the result, so that the key's other entries are skipped without a read (`rules_out`).
+//! In a plain listing, a *position* is a key. In an index query (a *search*), it is the encoded values of the indexed
+//! fields, followed by the key.
 //!
-//! A plain listing needs no values. For a large value, the engine keeps a [`Head`] (the object without its values) next
-//! to the key, and the reader uses that instead of reading the value. It reads whole rows only for a query, and for a
-//! page that is sent with its values.
+//! An object appears in three forms:
 //!
-//! A replica may be asked for only the digest of a page with values, which the coordinator compares with another
-//! replica's full page. It then reads only heads too. Each head has the digest and the size of its envelope, so the
-//! page's digest comes out the same as if the envelopes had been read.
+//! - The *envelope* is the whole encoded object, as it is stored. Its checksum is its *digest*.
+//! - The *summary* is the object without its values. A row of the page has one, unless the object is unreadable here.
+//! - A [`Head`] is a summary with the size and the digest of the envelope. The engine keeps one next to the key of each
+//!   large value, so it can be read without the value.
+//!
+//! The reader avoids reading large values where it can:
+//!
+//! ```text
+//!                                                reads
+//! a plain listing                                heads
+//! a plain listing with values                    envelopes
+//! the same, if only the page's digest is sent    heads
+//! a query                                        envelopes, which have the indexed fields
+//! ```
+//!
+//! In the third case, the coordinator compares this replica's digest of the page with another replica's full page. That
+//! digest is computed from those of the envelopes, which the heads have too, so it comes out the same.
 
 use std::collections::HashMap;
 
@@ -48,13 +58,15 @@ pub(super) struct RowReader<'a> {
     part: RowPart,
     /// How many of the next rows have been prefetched.
     prefetched: usize,
-    /// The digests of the envelopes that belong in the page but were not read, by position.
+    /// The digests of the envelopes that a full page would have, but of which only the head was read, by position. The
+    /// digest of the page uses them in place of the envelopes.
     unread: HashMap<String, u64>,
 }
 
 impl<'a> RowReader<'a> {
     /// A reader for a page that is sent.
     pub(super) fn for_page(store: &'a StoreCore, range: &'a ListRange) -> Self {
+        // The two readers differ only if the page has values.
         let mut reader = Self::for_digest(store, range);
         if range.selection.with_values {
             reader.part = RowPart::Whole;
@@ -75,8 +87,11 @@ impl<'a> RowReader<'a> {
     }
 
     /// Reads the row for a position. Returns `None` if its partition was not requested, or the object does not exist.
-    /// With `nominations`, it also returns `None` for an index entry that is outdated, or is not the first of its
-    /// version.
+    ///
+    /// With `nominations`, it also returns `None` for an index entry that is outdated, or is not its version's first in
+    /// the searched range. The value `[2, 5, 9]` has three entries, but a query for 4 to 10 must return its key only
+    /// once, at 5. `confirm` checks that against the object and remembers the result, so that `rules_out` can skip the
+    /// entry for 9 without a read.
     ///
     /// `upcoming(n)` returns up to `n` positions that will be read next, for prefetching.
     pub(super) fn read<'p>(
@@ -96,7 +111,7 @@ impl<'a> RowReader<'a> {
         }
 
         let key = self.key_at(position)?;
-        // `InSummary` means that the head was enough, so that the row itself was not read.
+        // `InSummary` means that the engine had a head, and that it was enough. `Row` has the whole stored object.
         match self.fetch(&key, upcoming) {
             HeadRead::InSummary(head) => Some(self.row_of_head(position, head)),
             HeadRead::Row(stored) => self.range.row_at(position, stored, nominations),
@@ -122,6 +137,7 @@ impl<'a> RowReader<'a> {
         }
 
         self.prefetched -= 1;
+        // A lookup that may block always has a result.
         self.look_up(key, IoMode::Blocking).unwrap_or(HeadRead::Row(StoredKey::Unknown(None)))
     }
 
@@ -172,7 +188,8 @@ impl ListRange {
         let (object, envelope) = match stored {
             StoredKey::Missing => return None,
             StoredKey::Found(envelope) if let Ok(object) = Object::decode(&envelope) => (object, envelope),
-            // A row without a summary tells the coordinator that this replica cannot vouch for the key.
+            // Rare: the object is damaged, or its partition may lack writes. A row without a summary tells the
+            // coordinator not to count this replica for the key.
             StoredKey::Found(_) | StoredKey::Unknown(_) => return Some(SizedRow::new(position, None, None, 0)),
         };
 
@@ -185,9 +202,9 @@ impl ListRange {
                     return None;
                 }
 
-                // The coordinator merges the replicas' rows before it decides whether the key matches. For that it
-                // needs a document whole, but of any other object only the position of each version, in place of its
-                // value.
+                // The coordinator merges the replicas' rows before it decides whether the key matches, so a query needs
+                // more than a summary. `reduce` keeps a document whole, because its fields are merged. In any other
+                // object, it replaces each version's value by that version's position in the index.
                 let reduced = search.reduce(object, selection.order);
                 let field_bytes = if reduced.is_document() { envelope.len() } else { reduced.values_bytes() };
                 (reduced, field_bytes)

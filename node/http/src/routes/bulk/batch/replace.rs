@@ -9,15 +9,17 @@
 //!
 //! A linearizable bucket takes only one version, and needs no read.
 //!
-//! From cluster version `EXACT_BATCHES` (release 0.4.0) on, a single write stores all versions. Before that,
-//! `one_by_one` sends a write for each.
+//! Normally a single write stores all versions (`write_at_once`). Before cluster version `EXACT_BATCHES` (release
+//! 0.4.0), `one_by_one` sends a write for each.
 //!
-//! If the batch has an `Idempotency-Key`, each version gets a write id that is derived from it. Suppose that another
-//! client writes `c` after step 3, and the batch is then retried. The retry's read would cover `c`, and its write would
-//! undo it. So a retry looks for its ids in what it reads, and writes with an empty context if it finds one.
+//! A retry must not undo later writes:
 //!
-//! A *receipt* is a key's record of a write's id, which outlasts the version. *Citations* are receipts that travel with
-//! a context: the write stores them, so that its replicas recognise a late retry of a version that it has replaced.
+//! 1. The line stores `a` and `b`, and its response is lost.
+//! 2. Another client writes `c`.
+//! 3. The batch is retried. Its read covers `c`, so a write with that context would replace `c`.
+//!
+//! To prevent this, each version gets a *write id*, derived from the batch's `Idempotency-Key` if it has one. A retry
+//! looks for its ids in what it reads, and writes with an empty context if it finds one.
 
 mod one_by_one;
 
@@ -58,16 +60,18 @@ pub(super) async fn replace(
     let line = SiblingsLine::check(state, &request, &versions)?;
 
     if line.live.is_empty() {
-        // `expired_puts` asks a replica whether one put is a retry. Ask about the version that expired last: an earlier
-        // attempt stored the versions that were live then, so if it stored any, it stored this one. `of_line` derives a
-        // version's own idempotency key from its position.
+        // Rare: all versions have expired, so the only question is whether this is the retry of an attempt that was
+        // stored in time. `expired_puts` asks a replica that about one put. Ask about the version that expired last: an
+        // earlier attempt stored the versions that were live then, so if it stored any, it stored this one.
+        // Despite its name, `of_line` is used here to derive a version's own idempotency key from its position.
         request.idempotency_key = line.idempotency_key.map(|key| key.of_line(line.last_expired));
         let content = versions[line.last_expired].content(request.value_bytes_max(state))?;
         let expired_put = put(&request, content);
         return expired_puts.answer(state, &request, expired_put, None, timing).await;
     }
 
-    // Any write replaces all that a register holds. A context would make the write conditional.
+    // Any write replaces all that a linearizable key holds, and a context would make it conditional. `check` has made
+    // sure that there is only one live version.
     if request.bucket.is_linearizable() {
         let only_version = line.prepare_write(state, &mut request, 0).await?;
         return write::answer(state, only_version, timing).await;
@@ -88,10 +92,11 @@ pub(super) async fn replace(
 
 /// What the line has stored. The ETag and the context of its result are made from this.
 struct StoredVersions {
-    /// The versions that a reader gets.
+    /// The dots of the versions that a reader gets.
     dots: Vec<Dot>,
     context: CausalContext,
-    /// The receipts that travel with the context, so that replicas recognise retries of the writes that it covers.
+    /// The receipts that travel with the context. A write with this context stores them, so that its replicas recognise
+    /// a late retry of a version that it has replaced.
     citations: Citations,
     /// Whether the replica has recognised a retry, and returned the result of the earlier attempt.
     is_replayed: bool,
@@ -157,8 +162,9 @@ impl ExistingObject {
             MajorityReason::Replacement.explain(state, request, problem)
         })?;
 
-        // Make the writes cite the receipts that the read has found. The field `seen_fields` carries citations if the
-        // key is not a document.
+        // A *receipt* is a key's record of a write's id, which outlasts the version. The line's writes carry the
+        // receipts that the read has found, as *citations*, so that a late retry of `x` is recognised and does not
+        // bring it back. The field `seen_fields` holds citations if the key is not a document.
         request.document.seen_fields = read.citations(line.now_us).0.into();
         Ok(Self { read, write_ids })
     }
@@ -167,7 +173,8 @@ impl ExistingObject {
     fn has_earlier_attempt(&self) -> bool {
         let object = &self.read.object;
         let receipts = object.receipts();
-        // An attempt shows as a receipt, or as a current version with its write id.
+        // An attempt shows as a receipt, which remains after its version is replaced, or as a current version with its
+        // write id.
         self.write_ids.iter().any(|&id| receipts.of(id).is_some() || object.written_as(id).is_some())
     }
 
@@ -188,7 +195,8 @@ struct SiblingsLine<'v> {
     live: Vec<LiveVersion<'v>>,
     /// Among the expired versions, the position of the one that expired last.
     last_expired: usize,
-    /// The line's idempotency key, combined with the content of all its versions.
+    /// The line's idempotency key, combined with the content of all its versions. That of each version is derived from
+    /// it.
     idempotency_key: Option<IdempotencyKey>,
     now_us: u64,
 }
@@ -218,7 +226,8 @@ impl<'v> SiblingsLine<'v> {
         for (position, version) in versions.iter().enumerate() {
             let Content { value, metadata, expiry } = version.content(request.value_bytes_max(state))?;
 
-            // Mix each version's content into the key, so that a retry in which any version differs is noticed.
+            // Mix a hash of each version's content into the idempotency key, so that a retry in which any version
+            // differs is noticed.
             if let Some(key) = idempotency_key {
                 let fingerprint = key.write_name_for(Some(&value), &metadata).fingerprint;
                 idempotency_key = Some(key.with_detail(fingerprint.get()));
@@ -266,7 +275,8 @@ impl<'v> SiblingsLine<'v> {
 /// The operation that stores one version.
 fn put(request: &ObjectRequest, Content { value, mut metadata, .. }: Content) -> Operation {
     if request.bucket.holds_documents() {
-        // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
+        // A document has no siblings, so these versions were dumped from another kind of bucket. A document keeps only
+        // their JSON and their user metadata.
         metadata.content_encoding.clear();
     }
     Operation::Put(value, metadata)

@@ -1,6 +1,7 @@
 //! Reads the keys of a watch's events, where the event alone is not enough.
 //!
-//! An event carries only a summary of its object, as one replica has reported it. The key must be read:
+//! An event carries only a *summary* of its object (the versions without their values), as one replica has reported it.
+//! The key must be read:
 //!
 //! - for every event, if the client asks for values;
 //! - for an expiry or an entry of the change feed, because the replica that reports it may have missed a later write.
@@ -61,12 +62,13 @@ impl ReadSize {
         }
     }
 
-    /// How much the read takes of `window`, the number of bytes that one request may work on at a time.
+    /// How much the read takes of `window`, the number of bytes that one request may work on at a time. Keys are read
+    /// together only while they fit into it.
     fn part_of(self, window: usize) -> usize {
         match self {
             Self::Bytes(bytes) => bytes,
-            // Such a read waits for the memory budget, which a request must not do while it holds another part of it.
-            // So the read fills the window, and runs alone.
+            // Such a read waits for memory from the node's budget. A request must not wait for that while it holds
+            // other memory from it, so the read fills the window, and runs alone.
             Self::LargeSiblings(_) => window,
         }
     }
@@ -97,8 +99,9 @@ pub(super) struct KeyReader {
     pub(super) sent_ahead: HashMap<String, CausalContext>,
     /// Whether the watch is limited to one group.
     pub(super) is_of_group: bool,
-    /// Whether the bucket has a change feed, but the watch cannot follow it for now. Its events may then report writes
-    /// that no majority of the replicas has, and its reads are those of a watch without a feed.
+    /// Rare: the bucket has a change feed, but the watch of a group does without it for now, because the majority of
+    /// the group's replicas is down. Its events may then report writes that no majority has, and its reads are those of
+    /// a watch without a feed.
     pub(super) is_provisional: bool,
 }
 
@@ -118,9 +121,10 @@ impl KeyReader {
         let mut reads = JoinSet::new();
 
         for (name, size) in sizes {
-            // In two cases the read is given the writes of the events, and must find them:
-            // - The watch follows the change feed (`waits_for_repairs`). It gets each entry only once, so a stale read would
-            //   never be corrected.
+            // In two cases the read is told which writes the events report, and includes them unless no replica that
+            // responds has them:
+            // - The watch follows the change feed, for which `current_options` sets `waits_for_repairs`. It gets each
+            //   entry only once, so a stale read would never be corrected.
             // - The watch is on a group. Its read may make do with less than a majority, which could miss the writes.
             let must_find_reported = options.waits_for_repairs || self.is_of_group;
             let reported = if must_find_reported { Some(reported_writes(name, &events[..count])) } else { None };
@@ -177,8 +181,9 @@ impl KeyReader {
         let options = RequestOptions { r: bucket.r, quorum: bucket.quorum, ..self.options };
 
         if bucket.keep_changes.is_some() && !self.is_provisional {
-            // No later event would correct a stale read for a client that follows the change feed.
-            // So the read needs a strict majority, and waits for its read repairs.
+            // No later event would correct a stale read for a client that follows the change feed. So the read needs a
+            // majority (`follower_quorum`). `for_follower` also rules out fallbacks, and makes the read wait for its
+            // read repairs, so that a majority has what the client gets.
             RequestOptions { r: bucket.follower_quorum(), ..options }.for_follower(&bucket)
         } else if self.is_of_group {
             // The watch of a group must be as available as a GET. So the read tries a majority first, and falls back to
@@ -289,13 +294,17 @@ fn reported_writes(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
 
 /// Whether readers really lose a value at `at_us`. `reported` is the object of the replica that reports the expiry, and
 /// `read` is what a read of the key has found since.
+///
+/// Say a replica reports that `v` expires at 10:00, but has missed a renewal until 11:00. The read finds no version
+/// that expires at 10:00, so the event is dropped.
 fn has_expired(reported: &Object, read: &Object, at_us: u64, conflict: Conflict) -> bool {
     // The ETag must change at that time. It does not if readers never got the version, such as one that lost to a later
     // writer.
     let was_shown = reported.etag(at_us.saturating_sub(1), conflict) != reported.etag(at_us, conflict);
 
-    // The version must not have been replaced: either the read still finds it, or the key has been reaped since. A
-    // reaped key has no value, and its vector clock has forgotten the reported writes.
+    // The version must not have been replaced. Usually the read still finds it. If it does not, the context tells why:
+    // a write that has replaced the version covers it, whereas reaping removes the key with its context, and leaves no
+    // value.
     let is_still_there = read.siblings.iter().any(|sibling| sibling.metadata.expires_us == at_us);
     let was_reaped = !read.context.covers(&reported.context) && read.shown(at_us, conflict).next().is_none();
     was_shown && (is_still_there || was_reaped)
