@@ -8,13 +8,18 @@
 //! - A node **sheds** the buckets that it no longer owns, in a partition that it keeps. It simply removes their rows,
 //!   because the remaining replicas have copied them (`transfer/shedding.rs`).
 //!
-//! The server passes each installed topology to [`Transfers::update`], and asks [`Transfers::next`] what to do. An
-//! [`Exchange`] moves the rows of one partition between two nodes. A node has *installed* a topology once its store
-//! refuses operations that were planned for older ones.
+//! For example, a partition moves from n1, n2, n3 to n1, n2, n4. Then n4 is a receiver, and n3 leaves. If instead a
+//! bucket's N falls from 3 to 2, n3 keeps the partition, and sheds that bucket.
 //!
-//! # Leftovers
-//! A receiver may still have rows from an earlier time as a replica. These *leftovers* have missed deletes, so it
-//! removes them **before** it installs the topology that makes it a receiver (`transfer/preparation.rs`).
+//! This file has the state and the entry points, and the submodules do the work. The server drives it like this for
+//! each new topology:
+//!
+//! 1. *Prepare.* A receiver may still have rows from an earlier time as a replica. These *leftovers* have missed
+//!    deletes, so they are removed first (`transfer/preparation.rs`). Later, that could remove new writes too.
+//! 2. *Install.* The store begins to refuse operations that were planned for older topologies. The server then calls
+//!    [`Transfers::update`], which works out what to copy and to remove.
+//! 3. The server asks [`Transfers::next`] what to do, and reports each result. An [`Exchange`] moves the rows of one
+//!    partition between two nodes.
 //!
 //! # Restarts
 //! Only the rows are durable, along with the installed topology, which every node keeps anyway. A restart is harmless
@@ -26,7 +31,7 @@
 //! - Sources and replicas keep no state.
 //! - An interrupted removal leaves some rows. They are found, compared and removed like any others.
 //!
-//! # Skipped sources
+//! # Skipped sources (rare)
 //! A bucket is stored on the first N nodes of a partition's replica list. If that list has three nodes in Europe and
 //! then two in Asia, buckets with N=3 have no replicas in Asia. So that they need not wait while Asia is unreachable, a
 //! copy may *skip* the sources there. The receiver then *distrusts* the partition: its reads of the buckets with a
@@ -81,16 +86,17 @@ pub struct Transfers {
     this: NodeId,
     /// The topology that was last passed to `update`.
     installed: Epoch,
-    /// The last topology for which leftovers were removed. This node may have acknowledged writes under it even if it
-    /// is not installed yet.
+    /// The last topology for which leftovers were removed. It can be ahead of `installed`. This node may already have
+    /// acknowledged writes under it, so that removal must never be repeated.
     prepared: Epoch,
-    /// The topology for which `receiving` was computed.
+    /// The topology for which `receiving` was computed. `update` compares it with `installed`, to plan once per epoch.
     planned: Epoch,
     /// The partitions that this node copies in the installed topology.
     receiving: BTreeMap<PartitionId, Receiving>,
-    /// The number of partitions that this node will receive later.
+    /// The number of partitions that will move to this node, but whose moves have not begun. Only for the progress.
     waiting: usize,
-    /// The partitions that this node no longer owns, and of which it still has rows. These rows are leftovers too.
+    /// The partitions that this node no longer owns, and of which it still has rows. Each `Leftover` tracks how far the
+    /// node has come with handing those rows to a replica and removing them.
     leaving: BTreeMap<PartitionId, Leftover>,
     /// Whether `leaving` lists all such partitions. It does not, for example, while Merkle trees are still being built
     /// after a start.
@@ -102,15 +108,19 @@ pub struct Transfers {
     postponed_until: Option<Duration>,
     /// The partitions whose rows are being removed.
     removing: BTreeSet<PartitionId>,
-    /// The leftovers that must be removed before the next topology, `preparation.epoch`, is installed.
+    /// The next topology (`epoch`), if one waits to be installed, and the partitions whose leftovers hold it up
+    /// (`to_remove`).
     preparation: Preparation,
     /// How much has been copied so far, for the estimates that operators see.
     arrived: ReceivedTotals,
+    /// The partitions that this node keeps, but in which it may have rows of buckets that it no longer stores.
     shedding: Shedding,
     /// The measured round trip to each member that is far away.
     distances: Distances,
-    /// The smallest N of the buckets whose N was never changed, as of the last topology that was prepared. The topology
-    /// has the N of all other buckets. Together they tell whether this node has buckets to shed.
+    /// The smallest N among the buckets whose N was never changed. `None` until a topology has been prepared.
+    ///
+    /// The topology lists only the buckets whose N has changed, so this stands for the others. If it is 2, the third
+    /// replica of a partition may have rows to shed.
     n_min: Option<ReplicationFactor>,
 }
 
@@ -155,10 +165,12 @@ impl Transfers {
             self.planned = self.installed;
             self.plan_copies(topology);
         }
+        // See "Skipped sources" at the top.
         for receiving in self.receiving.values_mut() {
             receiving.skip_absent_sources(view);
         }
 
+        // Work out which buckets to shed under this topology.
         self.shedding.follow(store, topology, self.this, self.n_min.unwrap_or(n_max));
 
         // Bring `leaving` up to date with the rows that the store has.
@@ -180,7 +192,8 @@ impl Transfers {
             .or_else(|| self.next_shedding(now))
     }
 
-    /// Notes the state of an exchange after one of its steps.
+    /// Notes the state of an exchange after one of its steps. The exchange either copies a partition to this node, or
+    /// hands over the rows of a partition that this node leaves.
     pub fn on_step(&mut self, exchange: &mut Exchange, now: Duration) {
         if exchange.is_copy() {
             self.on_copy_step(exchange, now);
@@ -193,8 +206,8 @@ impl Transfers {
     pub fn on_removed(&mut self, partition: PartitionId) {
         self.removing.remove(&partition);
 
-        // Only a removal for the next topology counts towards its preparation. Ordinary shedding of the same partition
-        // may have removed fewer rows than that topology requires.
+        // The removal may have been started by `shedding`, for the installed topology. That one covers only some
+        // buckets, perhaps fewer than the next topology requires, so the partition then stays in `to_remove`.
         let was_shedding = self.shedding.on_removed(partition);
         if !was_shedding {
             self.preparation.to_remove.remove(&partition);

@@ -5,9 +5,13 @@
 //! `lifecycle/join.rs` calls [`run`]. The state machine [`Refill`] says which rounds to run and when to trust, and this
 //! file carries that out.
 //!
-//! A partition can also be trusted *partly* while a distant region is unreachable (A1). Suppose that its replicas are
-//! n1 to n5, of which n4 and n5 are in that region, and that n1 has a new disk. After rounds with n2 and n3, n1 trusts
-//! the partition for the buckets with an N of up to 3, because n4 and n5 store none of their keys.
+//! Usually it goes like this. n1 has a new disk, and a partition's replicas are n1, n2 and n3. `Refill` asks for a
+//! `Round` with n2 and one with n3, and says `Wait` while they run. When both have succeeded, it says `Trust`, and then
+//! `Finished`.
+//!
+//! More rarely, a partition is trusted *partly* while a distant region is unreachable (A1). Suppose that it also has
+//! the replicas n4 and n5, in that region. After the rounds with n2 and n3, n1 trusts the partition for the buckets
+//! with an N of up to 3, because n4 and n5 store none of their keys.
 //!
 //! Two things happen before a partition is trusted:
 //!
@@ -89,25 +93,31 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
     let mut incomplete = IncompleteSources::new();
 
     loop {
-        // If this node has voted on the topology with an outdated disk, it may have contradicted its forgotten votes.
-        // Two groups of members may then have different topologies, and a refilled node would give its group a quorum
-        // that competes with the other's. So `run` tries again until the next decision leaves one topology (G26).
+        // A rare case, in which the refill must wait (G26):
+        //
+        // 1. This node votes for a topology of epoch 8, and is then restored from an older disk.
+        // 2. It has forgotten that vote, and helps to decide a different topology of epoch 8.
+        // 3. The members now disagree on the replicas. Once refilled, this node could complete a quorum for one group
+        //    while the other group has a quorum too.
+        //
+        // The voters' next decision leaves a single topology. Until then, `run` keeps calling this function.
         if anti_entropy.may_have_forked() {
             reached("refills that waited for one topology");
             return Ok(());
         }
 
-        // Partitions that become untrusted meanwhile join this refill, so that they need not wait until it ends.
+        // Once a second, look for partitions that have lost data during this refill. They join it, so that they need
+        // not wait until it ends.
         let awaits_earlier_refills = mutant("awaits earlier refills");
         if let Some(view) = anti_entropy.view()
             && clock.now() >= store_checked_at + RETRY_AFTER
             && !awaits_earlier_refills
         {
             store_checked_at = clock.now();
-            // The store withdraws its partial trust in a partition that loses further rows, and the rounds so far are
-            // then void. `confirm_partial_trust` drops such partitions from the refill. `add_untrusted_partitions` adds every untrusted partition
-            // that the refill lacks, so they begin again. `n_max` is the largest N of any bucket.
+            // If a partly trusted partition loses further rows, the store withdraws that trust, and its rounds must be
+            // repeated. So the refill forgets it here, and gets it back in the next line as a new partition.
             refill.confirm_partial_trust(&store.recovery().partly_trusted());
+            // `n_max` is the largest N of any bucket, which determines the sources.
             refill.add_untrusted_partitions(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
         // Tell the refill about moved partitions and lost members, if the epoch has changed.
@@ -125,6 +135,8 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
             }
             NextStep::TrustPartly(partitions, n) => {
                 note_feed_gaps(store, anti_entropy, &partitions, n.get(), &incomplete).await;
+                // This may fail for some partitions. `confirm_partial_trust` then drops them from the refill, so that
+                // they begin again at the next look at the store.
                 trust_partly(store, anti_entropy, &partitions, n).await;
                 refill.confirm_partial_trust(&store.recovery().partly_trusted());
                 reached("partitions trusted in part");
@@ -182,8 +194,8 @@ async fn note_feed_gaps(
         }
         disks.push(view.this());
 
-        // `replicas` is the range of N whose buckets are checked. Those with an N of up to `n_trusted` were already
-        // checked when the partition was trusted partly.
+        // `replicas` is a range of replication factors, and only the buckets with such an N are checked. If the
+        // partition was trusted partly up to N=3, those buckets were checked then, and the range begins at 4.
         let n_trusted = partly_trusted.get(&partition).copied().unwrap_or(0);
         let replicas = usize::from(n_trusted) + 1..=usize::from(n_max);
 
@@ -197,7 +209,10 @@ async fn note_feed_gaps(
 }
 
 /// Durably marks refilled partitions as trusted. Those whose linearizable buckets cannot elect a leader stay untrusted.
-/// `worst_source_status` says how complete the least complete source was.
+///
+/// `worst_source_status` says how complete the least complete source was. Unless it is `Complete`, some writes may be
+/// lost on every replica. The store may also keep a partition untrusted, for example if it has lost more data
+/// meanwhile.
 async fn trust(
     store: &Arc<Store>,
     anti_entropy: &AntiEntropy,

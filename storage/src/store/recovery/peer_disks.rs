@@ -18,6 +18,17 @@
 //!    report replaces what the peer remembers.
 //!
 //! A peer that was absent during the start may reveal the old copy later ([`DiskRecords::on_report`]).
+//!
+//! Three numbers of a node appear in the code:
+//!
+//! | number | counts | in the examples |
+//! |---|---|---|
+//! | `start.counter` | its starts | |
+//! | `durable` | the writes on its disk | 70 and 60 |
+//! | `turn`, `confirmed_below` | the reports that it has sent since it started | 7 and 8 |
+//!
+//! A report has two halves: `sender` is the progress of the sender's own disk, and `receiver` is what the sender
+//! remembers of the receiver's disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,8 +73,8 @@ struct PeerDisk {
     turn: u64,
     /// Writes that it coordinated and sent here, but has not reported as durable. Oldest first.
     unconfirmed: VecDeque<UnconfirmedWrite>,
-    /// Whether this node has finished the steps of its own start with this peer. Unlike the other fields, this is about
-    /// this node's disk.
+    /// Whether the peer has told this node all that it remembers of this node's disk (step 3 at the top). Unlike the
+    /// other fields, this is not about the peer's disk.
     has_reported_all: bool,
 }
 
@@ -91,7 +102,9 @@ impl PeerDisk {
                 self.reported = Some(ReportedDisk { start: progress.start, durable: progress.durable });
                 self.turn = progress.turn;
 
-                // Each process numbers its reports from 0, so the numbers of the previous start mean nothing now.
+                // Each process numbers its reports from 0, so the numbers of the previous start mean nothing now. The
+                // peer has fetched these writes before it sent this report, so they count as sent with it, and are
+                // dropped once it is confirmed.
                 for write in &mut self.unconfirmed {
                     write.turn = progress.turn;
                 }
@@ -130,20 +143,23 @@ impl KnownDisks {
     /// Compares this node's disk with what a peer remembers of it. If that reveals the disk as an old copy, records the
     /// verdict in the history of starts, and returns it.
     fn detect_old_copy(&mut self, from: NodeId, remembered: Option<ReportedDisk>) -> Option<StartVerdict> {
-        // Once the peer has reported all, it remembers this node's current start, which says nothing about earlier
-        // ones.
+        // After step 3, this node's own reports overwrite the peer's memory. `remembered` then only echoes the current
+        // start, and is no evidence about the disk on which this node started.
         let has_reported_all = self.peers.get(&from).is_some_and(|peer| peer.has_reported_all);
         if has_reported_all {
             return None;
         }
 
+        // The current storage instance. There is none until this node serves.
         let instance = self.own_starts.instance()?;
         let verdict = assess_start(&self.own_starts, [remembered]);
         if !matches!(verdict, StartVerdict::Stale { .. }) {
             return None;
         }
 
-        // `serve` records the verdict for the current start, and raises its number above what the peer has seen.
+        // Despite its name, `serve` only updates the history. It records the verdict for the current start, and raises
+        // that start's counter above the one that the peer remembers. Otherwise `on_progress` on the peer would ignore
+        // this node's reports as those of an earlier process.
         self.own_starts.serve(verdict, instance);
         Some(verdict)
     }
@@ -214,8 +230,8 @@ impl DiskRecords<'_> {
         let state = self.disks.state.lock();
         let Some(peer) = state.peers.get(&node) else { return DiskReport::default() };
 
-        // This node's progress would replace what the peer remembers, so it is held back until this node has fetched
-        // that.
+        // This node's progress would overwrite what the peer remembers of its earlier start, which is the evidence for
+        // an old disk. So it is left out until the peer has told this node all of that.
         let sender = match state.own_starts.last() {
             Some(start) if peer.has_reported_all => Some(self.core.writes.sync_progress.next_disk_report(start)),
             _ => None,
@@ -250,14 +266,16 @@ impl DiskRecords<'_> {
             self.save_reports();
         }
 
+        // The rest is the rare case that the sender has revealed this disk as an old copy.
         let Some(verdict) = stale_verdict else { return true };
         if let Some(serving) = self.core.serving.get() {
             tracing::error!(%from, ?verdict, "this disk is an older copy: its reads will count again after a refill");
 
             // This changes only the memory. `note_all_reported` makes it durable.
             self.core.recovery.eligibility.distrust_all(serving.trees.partitions());
-            // A stable context lists the writes that every replica has seen, so a write that is in it but not on this
-            // disk counts as deleted or replaced. That is wrong for the writes that this old copy lacks.
+            // Stop using the stable contexts, which list the writes that every replica has seen. The store takes a
+            // listed write that it lacks for one that was deleted or replaced, and refuses to merge it. On an old disk,
+            // that would keep the missing writes from coming back.
             serving.stable.suspend_all();
         }
         false
@@ -300,7 +318,9 @@ impl DiskRecords<'_> {
     /// merged. From now on that node gets reports of this disk's progress, which replace what it remembers. Writes to
     /// the disk if a peer's report has changed the verdict on this disk.
     pub fn note_all_reported(&self, node: NodeId) -> Result<(), DirectoryError> {
-        // If the disk was found to be an old copy, that must be durable before the peer's evidence is replaced.
+        // If `on_report` has found this disk to be an old copy, the starts in memory differ from those on disk. They
+        // must be stored before the peer's evidence is overwritten, or a crash would leave no trace of the verdict.
+        // `lifecycle` has the data directory, if the store has one.
         let own_starts = self.starts();
         if let Some(lifecycle) = &self.core.lifecycle
             && lifecycle.directory.starts() != own_starts

@@ -7,27 +7,31 @@
 //! 3. But her context names only writes, not values, and the coordinator has lost `jam`. It cannot tell whether she has
 //!    left `jam` alone or has set it.
 //!
-//! So a response puts the seen fields into the context token, and the client's next write brings them back. The `of_`
-//! functions encode them, and [`SeenFields`] decodes them. They have three parts:
+//! So a response puts the seen fields into the context token, and the client's next write brings them back. Ann's token
+//! has hashes of `jam: 1` and `tea: 2`, which show that she has changed only `tea`. The `of_` functions encode the seen
+//! fields, and [`SeenFields`] decodes them. They have three parts:
 //!
 //! ```text
 //! hashes      of the values that the client has read (seen_fields/hashes.rs)
 //! notes       pairs of an id and a number
-//! last life   optional: LAST_LIFE, and a context
+//! last life   rare: LAST_LIFE, and a context
 //! ```
 //!
-//! There are three sorts of *note*:
+//! A *note* records what the hashes cannot. Its id says what it is about:
 //!
-//! - The total of a *run*, one storage instance's share of a counter. If the client has read 10 and resets the counter,
-//!   its write removes those 10, and later increments stay.
-//! - The number of `Kind::Object` entries of a JSON object. Each write that creates the object leaves one such entry.
-//!   If fewer are left than the client has seen, another write has removed the object.
-//! - A flag or a number whose id is one of the constants below.
+//! | id | number | written for |
+//! |---|---|---|
+//! | of a *run*, one storage instance's share of a counter | the run's total | each run |
+//! | `object_id(path)` | how many writes have created that JSON object | counts other than 1 |
+//! | a constant below | 0 for a flag, or as the constant says | see there |
 //!
-//! A token is limited in size, so notes can be left out. The note `COMPLETE` says that none was.
+//! With the totals, a client that has read 10 and resets the counter removes exactly those 10, and later increments
+//! stay. With the counts, a write notices that another one has removed an object: fewer of its creations are left than
+//! the client has seen.
 //!
-//! A key can expire and be written again. Each such document is a *life*, and readers get only the last. An earlier one
-//! is an *expired predecessor*, whose entries may still be stored, and covered by the client's context.
+//! A token is limited in size, so notes can be left out. The flag `COMPLETE` says that none was. A read of
+//! `{"likes":10}`, where n1 has added 7 and n2 has added 3, gives the notes (n1's run, 7), (n2's run, 3), (`COMPLETE`,
+//! 0) and (`VALUES`, 1).
 
 mod hashes;
 
@@ -57,16 +61,21 @@ const SHARED_BYTES: usize = 2_480;
 const VALUES: u64 = 1 << 63;
 /// The id of a flag: no note was left out.
 const COMPLETE: u64 = VALUES + 1;
-/// The id of a flag: the context covers increments, or their removal, in runs that have no note. That is so if a write
-/// has removed a whole run, and in the response to a write, which has no totals.
+/// The id of a flag: the client's context covers runs whose totals are not noted. It is set in two cases:
+///
+/// - A read finds that a reset has removed a whole run, so there is no total to note.
+/// - The response is to a write. Such a response never has totals.
 const FURTHER_RUNS: u64 = VALUES + 2;
 /// The id of the note with the expiry time of the document, if the client was told that it has expired.
 const EXPIRED: u64 = VALUES + 3;
-/// The id of a flag like `FURTHER_RUNS`, for the runs of an expired predecessor. It is separate because it stops
-/// applying when `take_last_life` takes the predecessor out of the context.
+/// The id of a flag like `FURTHER_RUNS`, for the runs of an expired predecessor (see `LAST_LIFE`), which readers do not
+/// get. It is separate because it stops applying when `take_last_life` takes the predecessor out of the context.
 const HIDDEN_RUNS: u64 = VALUES + 4;
-/// Ends the notes. A context follows instead of a number: the writes of the document that the client got, without those
-/// of its expired predecessors.
+/// The id that ends the notes. A context follows instead of a number.
+///
+/// A key can expire and be written again. Each such document is a *life*, and readers get only the last. An earlier one
+/// is an *expired predecessor*. Its data may still be stored, and is then covered by the client's context although the
+/// client has not read it. The context that follows this id has only the writes of the last life.
 const LAST_LIFE: u64 = VALUES + 5;
 
 /// The decoded seen fields of a request.
@@ -84,8 +93,8 @@ pub(super) struct SeenFields {
 pub(super) enum HashBudget {
     /// Hashes of 32 bits, before cluster version 9.
     ShortHashes,
-    /// Hashes of 64 bits, from cluster version 9 on (`ClusterVersion::LONG_HASHES`). They and the notes share this many
-    /// bytes.
+    /// Hashes of 64 bits, from cluster version 9 on (`ClusterVersion::LONG_HASHES`). The number is the room in bytes
+    /// for the hashes and the notes together.
     LongHashes(usize),
 }
 
@@ -145,7 +154,8 @@ pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext
     let current_tallies = tallies.filter(|entry| life.has(entry)).map(|entry| Tally::of(*entry));
     let total_notes = current_tallies.map(|tally| (tally.run.id(), tally.total));
 
-    // `enclosing` gives the paths of all JSON objects. Most have exactly one entry, so only the other counts are noted.
+    // `enclosing` gives the paths of all JSON objects. Each write that creates an object leaves one `Kind::Object`
+    // entry. Most objects have exactly one, so only the other counts are noted.
     let count_entries =
         |path| entries::at(entries, path).iter().filter(|entry| entry.kind == Kind::Object && life.has(entry)).count();
     let objects = path::enclosing(nodes.iter().map(|node| node.path));
@@ -164,6 +174,7 @@ fn encode(
     last_life: Option<&CausalContext>,
     budget: HashBudget,
 ) -> Vec<u8> {
+    // The values are the leaves of the JSON tree.
     let values = leaves(nodes).count();
     let mut out = Vec::new();
 
@@ -284,6 +295,8 @@ impl SeenFields {
     }
 
     /// Whether the client's context may cover increments that the noted totals do not include.
+    ///
+    /// A replica that lacks some of the client's writes asks this, to learn whether those may be increments.
     pub(super) fn has_further_runs(&self) -> bool {
         if self.note(FURTHER_RUNS).is_some() || self.note(HIDDEN_RUNS).is_some() {
             return true;
@@ -293,8 +306,10 @@ impl SeenFields {
         !self.is_complete() && self.runs().next().is_some()
     }
 
-    /// Whether each run whose tally the client can have seen has a note. This is not the opposite of
-    /// `has_further_runs`: a run that was removed before the read has no tally, so `FURTHER_RUNS` does not matter here.
+    /// Whether a run without a note is certainly one whose total the client has not read.
+    ///
+    /// This and `has_further_runs` can both be true. If a reset had removed a run before the read, the context covers
+    /// that run (`FURTHER_RUNS`), but it had no total that the client could have read.
     pub(super) fn has_all_runs(&self) -> bool {
         self.is_complete() && self.note(HIDDEN_RUNS).is_none()
     }

@@ -2,11 +2,14 @@
 //!
 //! Before the first page, the source *catches up* (`source/catch_up.rs`). It fetches the rows of the other replicas and
 //! the hints that are kept for them, so that it has every write that a majority has acknowledged. It keeps no state
-//! between pages, so another replica can continue. This file reads the pages of rows, and also the pages of hints that
-//! any member sends to a source.
+//! between pages, so another replica can continue. The file has two entry points:
+//!
+//! - `own_page` serves the backup. It checks that this node can be the source (`make_page`), reads the rows (`scan`),
+//!   and prepares them for the backup (`to_page`).
+//! - `own_hints` serves another node that is catching up as a source. Any member may keep hints for it.
 //!
 //! A row key begins with its token, so a partition is one range of row keys. Throughout, `without` names the regions
-//! that the backup leaves out, because they are out of reach.
+//! that the backup leaves out, because they are out of reach. It is usually empty.
 //!
 //! Three things change what a page contains:
 //!
@@ -50,7 +53,7 @@ pub(super) const BYTES_MAX: usize = 512 << 10;
 /// bucket*. The bucket lacks keys meanwhile, and a backup without them would look complete.
 const CONVERTING: &str = "sends no rows while a bucket is being converted (see `rondo status`)";
 
-/// Where the next page of hints begins: the node that they are kept for, and the last row.
+/// Where the next page of hints begins: the node that they are kept for, and the row key after which to continue.
 pub(super) type HintCursor = (NodeId, Bytes);
 
 /// A page of hints, as rows.
@@ -72,7 +75,8 @@ pub(super) struct ScannedPage {
 }
 
 impl ScannedPage {
-    /// Leaves the rows from this index on to the next page.
+    /// Cuts the page short, so that the row with this index begins the next page. `index` must not be 0, or the backup
+    /// would make no progress.
     pub(super) fn end_before(&mut self, index: usize) {
         self.rows.truncate(index);
 
@@ -82,7 +86,7 @@ impl ScannedPage {
 }
 
 impl Backups {
-    /// Returns a page of this node's rows.
+    /// Returns an encoded page of this node's rows. Gives up if the disk hangs, so that another replica can continue.
     pub(super) async fn own_page(
         self: &Arc<Self>,
         partition: PartitionId,
@@ -100,8 +104,8 @@ impl Backups {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
         };
 
-        // This time is `None` while a bucket is being converted. It differs after each conversion, so the check at the
-        // end also notices one that has begun and ended in between.
+        // The time of the last conversion of a bucket (see `CONVERTING`), or `None` while one is running. The check at
+        // the end compares it, and so also notices a conversion that has begun and ended in between.
         let converted_us = self.parts.buckets.last_conversion_us();
         if converted_us.is_none() {
             return Err(interrupted(&view, partition, view.this(), CONVERTING));
@@ -119,7 +123,8 @@ impl Backups {
         if request.source.is_none() {
             self.check_servable(&view, partition, without)?;
 
-            // `synced` has the replicas whose writes were fetched. They must overlap every majority.
+            // `synced` has the replicas whose writes were fetched. `check_replicas` fails unless every majority
+            // includes one of them, because an acknowledged write could otherwise be missing.
             let synced = self.catch_up(&view, &[partition], without).await?;
             self.check_replicas(&view, partition, &synced[&partition], without)?;
             if snapshot.is_some() {
@@ -140,14 +145,19 @@ impl Backups {
         page
     }
 
-    /// Fails unless the replicas with which this node has caught up have every write of the partition's registers. If
-    /// regions are left out, the replicas that suffice for other buckets may lack such a write.
+    /// Fails unless the replicas with which this node has caught up have every write of the partition's *registers*,
+    /// the keys of linearizable buckets.
+    ///
+    /// This is stricter than `check_replicas` if regions are left out: a snapshot must be exact, so those regions'
+    /// replicas still count here when majorities are formed. Otherwise the snapshot cannot be served, which is reported
+    /// as `SnapshotLost`.
     fn check_register_replicas(
         &self,
         view: &View,
         partition: PartitionId,
         synced: &[NodeId],
     ) -> Result<(), BackupError> {
+        // There is one list of replicas for each N that a linearizable bucket has.
         for replicas in self.replicas_of_registers(view, partition) {
             if !meets_every_majority(&replicas, |replica| synced.contains(&replica)) {
                 return Err(BackupError::SnapshotLost);
@@ -247,13 +257,16 @@ pub(super) fn is_replica_of_row(buckets: &Buckets, view: &View, row: &Bytes) -> 
 fn scan(store: &Store, view: &View, partition: PartitionId, request: &PageRequest) -> Result<ScannedPage, StoreError> {
     let (first, last) = view.partitions().tokens(partition);
 
+    // `request.after` is the row key after which the page begins, and is empty for the first page. A cursor outside the
+    // partition gives an empty last page.
     let after = if request.after.is_empty() { None } else { Some(&request.after[..]) };
     let begin = after.map_or(first, token_of);
     if begin < first || begin > last {
         return Ok(ScannedPage::default());
     }
 
-    // The request lists the rows that an earlier backup has, but only up to some token. The page ends there.
+    // `request.known` has room for only some of the rows of the earlier backup: those up to the token `known_upto`. The
+    // page ends there, because later rows would be sent in full although the backup has them.
     let upto = request.known_upto.map_or(last, Token).clamp(begin, last);
     let scan = store.scan_tokens((first, upto), after, ROWS_MAX, BYTES_MAX)?;
     if scan.damaged > 0 {
@@ -295,8 +308,9 @@ fn to_page(
             return Err(StoreError::Damaged);
         };
 
-        // The XOR of the digests of all pages is the partition's Merkle root. So they include the rows of a
-        // conversion's staging bucket, which are not sent.
+        // The XOR of the digests of all pages must equal the partition's Merkle root, by which a later backup
+        // recognises an unchanged partition. So it covers the rows as they are stored: with their intents, and
+        // including the leftovers in a conversion's staging bucket, which are not sent.
         digest ^= Merkle::hash_of_row(&row, Object::digest(&envelope).unwrap_or_default());
         if Conversion::is_staging_bucket(key.bucket()) {
             continue;
@@ -348,8 +362,10 @@ fn cursor_after(token: Token) -> Bytes {
     [&token.0.to_be_bytes()[..], &[u8::MAX]].concat().into()
 }
 
-/// Reads a page of the hints in several token ranges. Also returns how many of the ranges have no further hints. The
-/// page's cursor belongs to the range that follows them.
+/// Reads a page of the hints in several token ranges. Also returns how many of the ranges are finished.
+///
+/// If the page fills up in the third range, the count is 2, and the page's `next` is a cursor within the third. The
+/// caller then asks again without the first two ranges, and passes that cursor as `from`.
 fn many_hints(
     store: &Store,
     ranges: &[(Token, Token)],
@@ -379,7 +395,7 @@ fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>)
     let mut targets = store.hints().targets().ok_or(StoreError::Damaged)?;
     targets.sort_unstable();
 
-    // A page begins after a cursor, so this is the end of the token before the range.
+    // The store reads the rows after a cursor. To get the whole range, start after the last row of the token before it.
     let range_start = first.0.checked_sub(1).map(|previous| cursor_after(Token(previous)));
 
     for target in targets {

@@ -6,7 +6,7 @@
 //! ```text
 //! edit     step      what happens
 //!          Draining  The bucket is closed to clients. The members finish their writes.
-//! freeze   Copying   The stores fence the bucket. The keys are copied to a temporary staging bucket.
+//! freeze   Copying   The stores refuse writes to the bucket. The keys are copied to a temporary staging bucket.
 //! switch   Filling   The bucket has its new properties and has lost its old rows. The keys are written back.
 //! open     Cleaning  The bucket is open again. The staging bucket is emptied.
 //! end
@@ -15,6 +15,8 @@
 //! The first two steps need the operator's [`Order`], which only the first runner has. Any failure *undoes* them: the
 //! conversion jumps to `Cleaning`, with the bucket unchanged. After `switch` it can only go forward, so the last two
 //! steps are retried until they succeed, and another node can resume them.
+//!
+//! In the code, `prepare` takes the first two steps, and `fill_and_clean` the last two.
 //!
 //! At any time, an operator can cancel the conversion, or another node can take it over. So the runner keeps checking
 //! the catalogue. It also reports its progress there, which shows the other nodes that it is alive.
@@ -89,6 +91,14 @@ impl Runner {
         }
     }
 
+    /// Takes the conversion from its present step to the end. The paths are:
+    ///
+    /// | situation | `prepare` | after `undo_if_early` | `fill_and_clean` |
+    /// |---|---|---|---|
+    /// | the usual case | succeeds | `Filling` | fills and cleans |
+    /// | a failure before `switch` | fails | `Cleaning` | cleans |
+    /// | taken over before `switch` | not run | `Cleaning` | cleans |
+    /// | taken over after `switch` | not run | unchanged | does what is left |
     async fn take_steps(&self, order: Option<Order>) {
         let is_early = self.is_in(ConversionStep::Draining) || self.is_in(ConversionStep::Copying);
         // A runner that has taken over has no order, so it cannot continue the first two steps.
@@ -107,6 +117,8 @@ impl Runner {
         // catalogue can say what comes next. This edit undoes a conversion that is still in its first two steps, leaves
         // any other alone, and returns the state that results.
         let conversion = self.undo_if_early().await;
+        // If the conversion is in `Filling` despite the failure, `switch` was made after all, and there is nothing to
+        // report.
         if let Some(why) = failure
             && is_over(conversion)
         {
@@ -117,9 +129,11 @@ impl Runner {
 
         self.fill_and_clean(conversion).await;
 
-        // The first runner may have written a page after another node had taken over and cleaned up, so it clears the
-        // staging bucket again. `undo_if_early` changes nothing by now. It only fetches the decided state, of which
-        // this node may not have heard yet.
+        // A rare case: this node stalls while it copies, another node takes over and cleans up, and then a late page of
+        // this node arrives. So the first runner clears the staging bucket once more at the end.
+        //
+        // `undo_if_early` changes nothing by now. It serves as a read of the voters' latest decision, which this node
+        // may not have heard. The staging bucket must stay if another runner is still filling from it.
         if order.is_some() && is_over(self.undo_if_early().await) {
             let _ = self.staging.clear().await;
         }
@@ -162,21 +176,24 @@ impl Runner {
         members::full_member(&self.driver, &self.shared.admin.peers).await
     }
 
-    /// Takes the steps `Draining` and `Copying`, and begins the next generation. Until that last edit, the bucket keeps
-    /// all its rows, so a failure can be undone.
+    /// Takes the steps `Draining` and `Copying`, and ends with the edit `switch`. Until that edit, the bucket keeps all
+    /// its rows, so a failure can be undone.
     async fn prepare(&self, order: &Order) -> Result<(), String> {
         let id = self.id;
         let node = self.shared.node;
 
         tracing::info!(bucket = self.name, "a conversion has closed the bucket");
         self.await_members(ConversionStep::Draining).await?;
+        // No client's write begins after this time. The age of receipts is measured at it, because clients cannot retry
+        // while the bucket is closed.
         let closed_us = self.now_us();
 
         self.advance(move |entry, writes| Ok(entry.freeze(id, node, writes))).await?;
-        // A register's ETag includes the round (term number) of its leader. This is the highest round so far. The
-        // converted registers must begin above it, or their ETags could go back.
+        // The ETag of a linearizable key includes the round (term number) of its leader. This is the highest round so
+        // far. The converted keys must begin above it, or their ETags could go back.
         let round = self.await_members(ConversionStep::Copying).await?;
 
+        // The bucket's properties before and after the conversion. `order.fields` has those that the operator changes.
         let before = self.shared.buckets.get(&self.name);
         let wanted = rules::converted(&before, &order.fields, &self.shared.buckets.current_defaults());
         let wanted = wanted.map_err(|error| error.to_string())?;
@@ -274,7 +291,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Writes the next page of the staging bucket.
+    /// Writes the next page of the staging bucket, and counts it in the progress. Pages are numbered from 0, so the
+    /// count so far is the new page's number.
     async fn stage(&self, items: &[Item]) -> Result<(), String> {
         if !self.is_in(ConversionStep::Copying) {
             return Err(INTERRUPTED.into());
@@ -328,8 +346,9 @@ impl Runner {
 
     /// Whether the bucket can be written with its new N.
     ///
-    /// If a bucket's N has ever changed while it had data (a *resize*), the N in force is the one in the topology,
-    /// which can lag behind the property `n`. A linearizable bucket cannot be written until the two are equal.
+    /// `bucket.n` is what the operator has asked for. The N in force comes from the topology (`view.replication`), and
+    /// lags behind until a change of N (a *resize*) is complete. A linearizable bucket cannot be written until the two
+    /// are equal. Other buckets need not wait.
     fn has_its_n(&self, bucket: &Bucket) -> bool {
         let Some(view) = (self.driver.newest_view)() else { return false };
         !bucket.is_linearizable() || view.replication(&self.name, bucket.first_n()) == bucket.n.into()
@@ -410,7 +429,7 @@ impl Runner {
         Ok(result)
     }
 
-    /// The conversion as this node knows it.
+    /// The conversion in this node's copy of the catalogue, which may lag behind the voters. `None` once it has ended.
     fn in_force(&self) -> Option<Conversion> {
         self.shared.buckets.get(&self.name).state.conversion.filter(|conversion| conversion.id == self.id)
     }

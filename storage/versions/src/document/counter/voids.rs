@@ -1,19 +1,26 @@
 //! Makes an increment of a document's counter count once, although several replicas have carried it out.
 //!
-//! A counter is the sum of its *tallies*. A tally is the total of one *run*: the increments that one storage instance
-//! has made from some dot counter on, the run's `origin`. A retry can get into two tallies:
+//! A counter is the sum of its *tallies*. A tally is the total of one *run*: a sequence of increments by one storage
+//! instance. A run is named by that instance (`actor`) and by the number of its first dot (`origin`). The run that
+//! begins with the dot n1:3 has the origin 3. A retry can get into two tallies:
 //!
 //! 1. Ann adds 5 at n1, whose tally becomes 5. The response is lost.
 //! 2. She retries at n2, which has not heard of her request. Its tally becomes 5 too.
 //! 3. After the merge the tallies add up to 10, and the row has two receipts with the id of her request.
 //!
-//! The attempt with the highest dot counter counts. The others are *void*, and their amounts are subtracted from their
-//! tallies, so readers get 5 + 5 - 5. If Bob has reset the counter after seeing any one attempt, all attempts are void.
-//! Otherwise the attempt that he has not seen would bring back an increment that he has removed.
+//! Only one attempt counts. Every replica must pick the same one, so it is the one whose dot has the highest number.
+//! The others are *void*, and their amounts are subtracted from their tallies, so readers get 5 + 5 - 5.
 //!
-//! A document is stored as *entries*, each with a path and a `Kind`. `Counter` is the decoded entries of one counter.
-//! Readers call `voids` to derive temporary `Kind::Void` entries from the receipts. Receipts are forgotten in time, so
-//! the next write stores those entries before it forgets any.
+//! A *reset* is a write that removes the increments that its client has seen. If Bob has reset the counter after seeing
+//! any one attempt, all attempts are void. Otherwise the attempt that he has not seen would bring back an increment
+//! that he has removed.
+//!
+//! A document is stored as *entries*, each with a path and a `Kind`. Readers call `voids` to derive temporary
+//! `Kind::Void` entries from the receipts. Receipts are forgotten in time, so the next write stores those entries
+//! before it forgets any.
+//!
+//! The type `Counter` is the decoded entries of one counter in a document. A field named `counter` is something else:
+//! the number of a dot, such as the 7 of n1:7.
 
 use rondo_simulation::mutant;
 
@@ -24,10 +31,10 @@ use crate::document::head::fields_dot;
 use crate::wire::{from_zigzag, zigzag};
 use crate::{ActorId, Dot, Receipt, Receipts};
 
-/// What one attempt has added to a tally. Increments are ordered by their dot counters first.
+/// What one attempt has added to a tally. Increments are ordered by the numbers of their dots, and then by their runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Increment {
-    /// The counter of the increment's dot.
+    /// The number of the increment's dot.
     pub(super) counter: u64,
     pub(super) run: RunId,
     pub(super) amount: i64,
@@ -46,7 +53,7 @@ impl Increment {
         // A write takes two consecutive dots, say n1:7 and n1:8. Its tally gets n1:7 and its receipt n1:8, which
         // `fields_dot` converts back to n1:7.
         let Dot { actor, counter } = fields_dot(receipt.dot);
-        // The receipt stores the origin as a distance, `extent`: 4 if that run began at n1:3.
+        // The receipt stores how far back its run began, as `extent`. For the dot n1:7 and the origin 3, that is 4.
         let origin = counter.saturating_sub(AttemptExtent::of(receipt).extent);
         Some(Self { counter, run: RunId { actor, origin }, amount })
     }
@@ -60,9 +67,11 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
         return voids;
     }
 
-    // `duplicates` yields the receipts of each request that was applied more than once. Only those of increments have
-    // an `amount`. A `Kind::Receipt` entry is the older form of a receipt, from before cluster version 8.
+    // `duplicates` yields the receipts of each request that was applied more than once, which is rare. Only those of
+    // increments have an `amount`.
     let has_duplicates = receipts.duplicates().any(|attempts| attempts[0].amount.is_some());
+    // Before cluster version 8, an increment's receipt was not kept in the row's `receipts`, but as a `Kind::Receipt`
+    // entry at the counter's path. A path with such an entry is always examined, for `across_upgrade` below.
     let may_have_voids =
         |entry: &Entry<'_>| entry.kind == Kind::Receipt || (has_duplicates && entry.kind == Kind::Tally);
 
@@ -80,8 +89,9 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
         let across_upgrade = receipts.iter().filter(|receipt| counter.has_receipt(receipt.id));
 
         for void in duplicated.chain(across_upgrade.filter_map(Increment::of_receipt)) {
-            // A receipt does not name its path, so `is_in_tally` picks out the increments of this counter. It also skips those
-            // that a reset has removed, which must not be subtracted a second time.
+            // A receipt does not name its path, so `is_in_tally` picks out the increments of this counter. It also
+            // skips those that a reset has removed, which must not be subtracted a second time. `counter.voids` has the
+            // increments that already have a stored `Kind::Void` entry.
             if counter.is_in_tally(&void) && !counter.voids.contains(&void) {
                 let data = varints([void.run.actor.0, void.run.origin, void.counter, zigzag(void.amount)]);
                 voids.push(Entry { path: at_path[0].path, kind: Kind::Void, dot, data: &data });
@@ -92,7 +102,8 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
 }
 
 impl Counter<'_> {
-    /// The void attempts of one request: all but the last, or all of them if a reset has removed any.
+    /// The void attempts of one request: all but the one with the highest dot number, or all of them if a reset has
+    /// removed any.
     fn void_attempts<'r>(&self, attempts: &'r [Receipt]) -> impl Iterator<Item = Increment> + use<'r> {
         let increments = attempts.iter().filter_map(Increment::of_receipt);
         let is_removed = attempts.iter().any(|attempt| self.has_removed(attempt));
@@ -102,8 +113,8 @@ impl Counter<'_> {
 
     /// Whether the increment is in one of this counter's tallies, and no reset has removed it.
     ///
-    /// A reset records how far it has seen each run. `taken_of(run).upto` is the highest dot counter that was removed
-    /// in this way, or 0.
+    /// A reset records how far it has seen each run. If a run has the increments n1:3, n1:5 and n1:7, and a reset has
+    /// removed the first two, `taken_of(run).upto` is 5. Without a reset, it is 0.
     pub(super) fn is_in_tally(&self, increment: &Increment) -> bool {
         self.has_run(increment.run) && increment.counter > self.taken_of(increment.run).upto
     }
@@ -111,8 +122,9 @@ impl Counter<'_> {
     /// Whether a reset has removed the increment of this attempt. False if the attempt is not an increment.
     pub(in crate::document) fn has_removed(&self, attempt: &Receipt) -> bool {
         let Some(increment) = Increment::of_receipt(attempt) else { return false };
-        // An increment also leaves its tally without a reset, when the tallies of ended runs are compacted into one
-        // sum, the *carry*. It then still counts. `may_carry` is true if that may have happened to it.
+        // An increment can be missing from the tallies for two reasons. Either a reset has removed it, or its tally was
+        // compacted with those of other ended runs into one sum, the *carry*, where it still counts. So it is taken as
+        // removed only if no carry spans its dot number (`may_carry`).
         !self.is_in_tally(&increment) && !self.may_carry(increment.counter)
     }
 }

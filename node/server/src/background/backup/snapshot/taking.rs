@@ -1,9 +1,14 @@
 //! Takes a snapshot on all members, at a moment when no transaction is half done (B9). The member that a backup asks
 //! for the snapshot runs this code.
 //!
-//! A transaction stores an *intent* in each of its keys, and commits by changing one of them, the *primary*. The
-//! primary is released only after every key has its new version. A member is *quiet* if it has no intent that changes
-//! keys. Its *mark* is a number that changes whenever it stores such an intent.
+//! A transaction goes through these stages, each of which a majority of the key's replicas must store:
+//!
+//! - It puts an *intent*, a provisional change, into each of its keys.
+//! - It commits, by marking the intent in one of the keys, the *primary*.
+//! - It replaces the other intents with the new values, and the primary's intent last.
+//!
+//! A member is *quiet* if it has no intent of a writing transaction. Its *mark* is a number that changes whenever it
+//! stores such an intent, even one that is gone again a moment later.
 //!
 //! The members pause new transactions, but that proves nothing: a member that is cut off does not know of the pause.
 //! So this node checks in three *rounds* that no transaction was half done. In each, it sends one step to all members
@@ -17,14 +22,15 @@
 //! time in between. The snapshot is valid if every majority of replicas includes a witness: with N = 3, two of the
 //! three must be witnesses.
 //!
-//! To see why, take any transaction. A majority stores its commit, so some witness does, at one of three times:
+//! To see why, take any transaction that commits. Each of its stages reaches a majority, and so some witness. No
+//! witness stores an intent or a commit between rounds 1 and 3, because its mark would have changed. That leaves two
+//! cases:
 //!
-//! - Before round 1. That witness was quiet in round 1, so the primary had been released. A majority therefore had each
-//!   new version, and the snapshots have all of the transaction.
-//! - Between rounds 1 and 3. This cannot happen, because the commit is stored in an intent, which changes the mark.
-//! - After round 3. The snapshots then have nothing of the transaction. For them to have a part, the commit would have
-//!   had to be sent before round 2 ended. But a majority has the intents before the commit is sent, so a witness would
-//!   have had one.
+//! - A witness stored the commit before round 1. It was quiet in round 1, so the primary's intent had already been
+//!   replaced, which comes last. The snapshots have all of the transaction.
+//! - Witnesses store the commit only after round 3. Then it was not sent before round 2 ended: it is sent only once a
+//!   majority has the primary's intent, so a witness would have had that intent during the rounds. The snapshots have
+//!   nothing of the transaction.
 //!
 //! `Confirm` then makes the snapshot readable. The backup's later requests to renew and release it also pass through
 //! this file.
@@ -94,12 +100,14 @@ impl Backups {
             SnapshotRequest::Release(id) => (id, SnapshotStep::Release),
         };
 
+        // A renewal or a release is a single round for an existing snapshot, and its responses do not matter.
         let attempt = SnapshotAttempt { backups: self, view, id };
         attempt.round(attempt.everyone(), step).await;
         Ok(SnapshotAnswer::Done)
     }
 
-    /// Has a member, which may be this node, carry out a step. `None` if it is too slow or takes no further part.
+    /// Has a member, which may be this node, carry out a step. Returns its response, which the code calls its
+    /// `standing`: its mark, whether it is quiet, and its epoch. `None` if it is too slow or takes no further part.
     async fn send_snapshot_step(
         self: Arc<Self>,
         node: NodeId,
@@ -117,8 +125,8 @@ impl Backups {
 
 impl SnapshotAttempt {
     async fn run(self) -> SnapshotAnswer {
-        // A member that hangs makes a round last until its time limit. This round finds such members before the pause
-        // begins, so that no client waits for them.
+        // A member that hangs makes a round last until its time limit. This extra round, before round 1, finds such
+        // members before the pause begins, so that no client waits for them.
         let responsive = self.round(self.everyone(), SnapshotStep::Look).await;
         if let Err(failure) = self.check_members(&responsive) {
             return SnapshotAnswer::Failed(failure.to_string());
@@ -143,6 +151,7 @@ impl SnapshotAttempt {
 
         // The members that take no part may still coordinate transactions, so they are told to pause too.
         self.tell_all_but(responsive, SnapshotStep::Pause);
+        // Round 1.
         let paused = self.round(responsive.keys().copied(), SnapshotStep::Pause).await;
 
         let taking = timeout(PAUSE_MAX, self.take(paused));
@@ -170,10 +179,12 @@ impl SnapshotAttempt {
                 continue;
             }
 
+            // Rounds 2 and 3.
             let taken = self.round(before.keys().copied(), SnapshotStep::Take).await;
             let after = self.round(taken.keys().copied(), SnapshotStep::Look).await;
 
-            // `meet_majorities` tests whether every majority of every register's replicas includes such a node.
+            // `meet_majorities` tests whether every majority includes such a node, in every partition of every
+            // linearizable bucket.
             if self.backups.meet_majorities(&self.view, |node| is_witness(node, &before, &after)) {
                 return Ok(after);
             }
@@ -210,8 +221,9 @@ impl SnapshotAttempt {
         members
     }
 
-    /// Sends a step to these members, and waits for their responses. Leaves out a member with another epoch, because it
-    /// may not agree on who the replicas are.
+    /// Sends a step to these members, and returns those that respond in time. So the set of participants can only
+    /// shrink from round to round. A member with another topology epoch is left out too, because it may not agree on
+    /// who the replicas are.
     async fn round(&self, members: impl IntoIterator<Item = NodeId>, step: SnapshotStep) -> Participants {
         let mut requests = JoinSet::new();
         for node in members {

@@ -12,8 +12,16 @@
 //! 3. The result (`StoredVersions`) has the dots of A and B, for the client's ETag, and their joined contexts, for its
 //!    context token.
 //!
-//! Two contexts are therefore in play: `write_context` says what a write replaces, and `context` says what the client
-//! has seen afterwards. `citations` are the receipts of recent writes, which go into the token too.
+//! The code handles two contexts, which go in opposite directions:
+//!
+//! | variable | goes to | says | in the example |
+//! |---|---|---|---|
+//! | `write_context` | the replicas | what the next write replaces | X |
+//! | `context` | the client | what its next write will replace | A and B |
+//!
+//! The rest deals with a batch that is retried under its `Idempotency-Key`. Each version is then a write with its own
+//! id, which the replicas recognise by a *receipt*. The result's `citations` are such receipts. They travel in the
+//! client's token, so that a late retry of a version that the client has replaced is recognised too.
 
 use rondo_coordinator::Outcome;
 use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot};
@@ -55,24 +63,32 @@ pub(super) async fn write(
         let write = line.prepare_write(state, request, index).await.map_err(with_outcome)?;
         let mut written = carry_out(state, write, timing).await.map_err(with_outcome)?.answer;
 
-        // The line may be a retry although the read saw no sign of that. A replica that recognises the retry returns
-        // the old result, and replaces nothing. X may then still exist. The client has not seen X, so the context of
-        // the result must not cover it.
+        // A rare case, in which the line is a retry although the read saw no sign of that:
+        //
+        // 1. The first attempt stores A on one replica only. Another client then writes X.
+        // 2. The retry's read finds X, but misses A. So the write of A has a context that covers X.
+        // 3. That replica recognises the retry, and replaces nothing. X still exists.
+        //
+        // The client has not seen X, so the context of the result must not cover it. This case cannot be told from a
+        // first attempt, so the old versions are always taken out.
         let may_be_unnoticed_retry = has_idempotency_key && !is_retry;
-        // `can_edit` is true in a bucket of documents. `withhold` takes a version out of the context.
+        // Documents, for which `can_edit` is true, are exempt: their writes merge. `withhold` takes a version out of
+        // the context.
         if may_be_unnoticed_retry && !request.can_edit() {
             for version in &old_object.siblings {
                 old_object.withhold(version.dot, &mut written.context);
             }
         }
 
-        // Normally each write repeats the context of the read. With an `Idempotency-Key`, or in a bucket of documents,
-        // only the first write gets it, and the later ones get an empty context, which replaces nothing.
+        // With an `Idempotency-Key`, or in a bucket of documents, only the first write replaces the old versions: B
+        // gets an empty context. Otherwise B repeats the context that covers X. Neither covers A, so A stays in both
+        // cases.
         if has_idempotency_key || request.bucket.holds_documents() {
             write_context = CausalContext::default();
         }
 
-        // Unless the bucket shows siblings, readers see only the last version.
+        // The ETag is made from the dots of the versions that a reader gets. Unless the bucket shows siblings, that is
+        // only the last version.
         if request.bucket.conflict != Conflict::Siblings {
             dots.clear();
         }
@@ -91,6 +107,7 @@ pub(super) async fn write(
 fn initial_result_context(existing: &ExistingObject, is_retry: bool) -> CausalContext {
     let object = &existing.read.object;
     let receipts = object.receipts();
+    // The dots under which an earlier attempt has stored this line's versions. `write_ids` has the id of each version.
     let own_dots: Vec<Dot> =
         existing.write_ids.iter().filter_map(|&id| receipts.of(id)).map(|receipt| receipt.dot).collect();
 
