@@ -31,8 +31,9 @@
 //!
 //! There can still be exponentially many configurations. These rules skip most of them. Each rule is safe: if the
 //! remaining steps have an order from a configuration that it skips, they have one from a configuration that it keeps.
-//! To follow the code in this file, M1 (in `advance`) and M5 (in `Visited::insert`) are enough. The others specify
-//! which choices `moves::successors` returns.
+//!
+//! **The code in this file can be read without them.** It applies only M1 and M5, and explains both where it does so.
+//! The others specify which choices `moves::successors` returns.
 //!
 //! - **M1** *A step without an effect happens as soon as it can.* It changes nothing for the others, and everything
 //!   that must come before it has ended.
@@ -100,10 +101,12 @@ struct Event {
 #[derive(Clone, Copy)]
 enum Tracking {
     /// A step with an end has a *slot*, a small number that no other step has while this one is open.
-    /// [`Configuration::done`] is the set of the slots whose steps have happened.
+    /// [`Configuration::done`] is the set of the slots whose steps have happened. In the example above, `write a` has
+    /// slot 0 and `write b` slot 1. The read begins after `write a` has ended, and reuses slot 0.
     Slot(usize),
 
-    /// An endless step is counted with the others of its kind, which have the same guard and effect.
+    /// An endless step (one without a response) is counted with the others of its *kind*, which have the same guard and
+    /// effect and so are interchangeable. A kind is named by the index of its first step.
     Endless(EndlessKind),
 }
 
@@ -111,7 +114,7 @@ enum Tracking {
 pub(crate) struct Search<'a> {
     steps: &'a [Step],
 
-    /// Facts about the steps that begin after any given moment, which M3, M4 and M6 need.
+    /// Facts about the steps that begin after any given moment. Only `moves::successors` uses them.
     lookahead: Lookahead,
 
     /// The begins and ends of the steps, in the order of time.
@@ -187,6 +190,8 @@ impl<'a> Search<'a> {
                 continue;
             };
 
+            // Skip a configuration that was already tried at this event. M5: also skip it if one was tried that differs
+            // only in having used fewer of the endless steps.
             let is_new = self.visited.insert(event, &configuration);
             if !is_new {
                 continue;
@@ -194,6 +199,8 @@ impl<'a> Search<'a> {
 
             let successors = self.successors(event, &configuration);
             *budget = budget.saturating_sub(1 + successors.len() as u64);
+            // A successor starts at the same event. If the step that ends there has still not happened, the successor
+            // becomes pending there again, for a further choice.
             for successor in successors {
                 self.advance(event, successor);
             }
@@ -226,7 +233,7 @@ impl<'a> Search<'a> {
             let Tracking::Slot(slot) = self.tracking[event.step] else { continue };
 
             if !event.is_end {
-                // M1: a witness of the current state happens as soon as it begins.
+                // M1: a step that only reads the current state (a witness) happens as soon as it begins.
                 if self.steps[event.step].is_witness_of(configuration.state) {
                     configuration.done.insert(slot);
                 }
@@ -234,6 +241,7 @@ impl<'a> Search<'a> {
                 // The step has happened in time, and frees its slot.
                 configuration.done.remove(slot);
             } else {
+                // The step ends and has not happened, so a choice is needed.
                 self.furthest_event = index.max(self.furthest_event);
                 self.pending.entry(index).or_default().push(configuration);
                 return;
@@ -273,6 +281,7 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// Takes a step out of `open`. For an endless step, this only happens when the cursor moves back over its begin.
     fn close_step(&mut self, step: usize) {
         match self.tracking[step] {
             Tracking::Slot(slot) => self.open.by_slot[slot] = None,

@@ -12,8 +12,8 @@
 //! The task's output is the [`PublishedMembership`], which the rest of the node reads. Its main part is the [`View`]:
 //! the topology together with each member's liveness, by which coordinators route requests.
 //!
-//! A disk is an *old copy* if it has gone back in time, like a restored snapshot. Its node may have forgotten its
-//! votes.
+//! For example, n2 crashes. Gossip finds that it is down. At the next tick, `refresh_view` sees that this differs from
+//! `published_liveness`, records the event for the operator, and calls `publish`. Coordinators then route around n2.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -64,10 +64,10 @@ pub(super) struct Member {
     pub(super) catalogue: Option<CatalogueChain>,
     /// The bucket properties and access tokens below cluster version 7, where gossip spreads them.
     pub(super) registry: RegistryState,
-    /// The number and the storage instance of this start. Set once the node has checked whether its disk is an old
-    /// copy.
+    /// The number and the storage instance of this start of the node. Set once the node has checked whether its disk is
+    /// an *old copy*: one that has gone back in time, like a restored snapshot, and so may lack the node's votes.
     pub(super) start: Option<NodeStart>,
-    /// Whether this node takes requests.
+    /// Whether this node takes requests. Until then, it publishes no view.
     pub(super) serving: bool,
     /// The wall clocks that the other members have reported.
     pub(super) clocks: MemberClocks,
@@ -83,6 +83,7 @@ pub(super) struct Member {
     pub(super) members_unsaved: bool,
     /// When the members' records may be written again.
     pub(super) next_save: Duration,
+    /// When `invite_absent_member` next runs.
     pub(super) next_invitation: Duration,
 }
 
@@ -98,6 +99,7 @@ impl Member {
             MembershipEvent::Reply { from, request, message } => self.on_response(from, &request, message),
             // A client wants to change bucket properties or access tokens.
             MembershipEvent::Edit(edit) => self.edit(edit),
+            // A closure that needs this state, such as the step that follows the write of a file.
             MembershipEvent::ForMember(continuation) => continuation(self),
             MembershipEvent::Disk { used_bytes, available_bytes } => {
                 self.gossip.set_disk(used_bytes, available_bytes);
@@ -164,6 +166,7 @@ impl Member {
     fn tick(&mut self) {
         let now = self.now();
 
+        // A node that advertises a host name also gossips its present IP address, which can change.
         if self.gossip.members().this().peer_socket != self.task.this.peer_socket {
             self.gossip.set_socket(self.task.this.peer_socket);
         }
@@ -255,9 +258,11 @@ impl Member {
         }
     }
 
-    /// Lets this node serve as soon as it has installed a topology. Until then, the store refuses every operation.
+    /// Lets this node serve as soon as it has *installed* a topology, that is, put it in force in its store. Until
+    /// then, the store refuses every operation.
     ///
-    /// `starts` is the disk's history of starts, as it was when the node checked whether the disk is an old copy.
+    /// It is called once the node has checked whether its disk is an old copy. `start` is this start of the node, and
+    /// `starts` is the disk's history of starts as of that check.
     pub(super) fn serve(&mut self, start: NodeStart, starts: StartHistory) {
         self.start = Some(start);
         self.chain.allow_serving(starts, self.now());
@@ -275,6 +280,7 @@ impl Member {
         self.next_save = Duration::MAX;
 
         let members = self.gossip.members().infos();
+        // The first closure runs on the thread for files. The second runs in this task, once the write has ended.
         self.write(
             move |files| files.save_members(&members),
             |member, written| {
@@ -334,8 +340,8 @@ impl Member {
         liveness
     }
 
-    /// Whether the published state is up to date apart from liveness: in whether this node serves, in the round-trip
-    /// times to distant members (`distances`), and in the two fields below.
+    /// Whether the published state is up to date apart from liveness. That covers whether this node serves, the
+    /// round-trip times to distant members (`distances`), `may_have_forked`, and the number of members `out_of_reach`.
     fn is_rest_of_view_current(&self) -> bool {
         let published = self.task.published.load();
         let is_view_current = match &published.view {
@@ -409,6 +415,7 @@ impl Member {
         });
     }
 
+    /// The topology, with each member's liveness, its distance, and what the health monitor has measured of it.
     fn build_view(&self) -> View {
         View::new(self.task.this.id, self.topology().clone(), |id| self.liveness_in_view(id))
             .with_distances(self.gossip.distances().clone())
@@ -420,7 +427,8 @@ impl Member {
             return *liveness;
         }
 
-        // This node has no record of the member, which is either lost or new.
+        // This node has no record of the member. Either the member was declared lost, or it is new, and its first
+        // record is not overdue yet.
         let is_lost = self.topology().member(id).is_some_and(|member| member.role == Role::Lost);
         if is_lost { Liveness::Down } else { Liveness::Suspect }
     }

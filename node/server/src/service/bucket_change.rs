@@ -9,14 +9,20 @@
 //! 3. List the bucket again, counting only the members that have confirmed the fence.
 //! 4. Make or refuse the change, and lift the fence, in one edit.
 //!
+//! `examine` takes steps 1 to 3, and returns the bucket's `Content`. `Change::finish` in `rules.rs` is step 4:
+//!
+//! ```text
+//! content                              a change of the mode   a change of N
+//! Empty                                is made                takes effect at once
+//! Key                                  is refused             (does not occur)
+//! Unknown: not proved to be empty      fails                  needs a resize
+//! ```
+//!
 //! If another client changes the bucket meanwhile, the steps start again. If this node fails after step 2, the other
-//! nodes lift the fence after a timeout. This file does the I/O, and `rules.rs` computes the edits.
+//! nodes lift the fence after a timeout.
 //!
 //! Below cluster version 7, the properties are in the gossiped registry, which has no fences. A change of the mode then
 //! skips steps 2 and 3, and waits for gossip to spread it.
-//!
-//! An *edit* is a closure that reads the catalogue's `entries` and appends to `writes`. `Membership::edit` has the
-//! voters decide on it, and returns its result together with the members that have confirmed it.
 
 mod request;
 pub(super) mod rules;
@@ -73,6 +79,7 @@ impl Service {
             return Err(BucketError::NoGroupsYet);
         }
 
+        // This has the request, and all else that is needed to compute the new properties.
         let change = Arc::new(Change {
             name: name.into(),
             request,
@@ -125,7 +132,8 @@ impl Service {
     }
 }
 
-/// Refuses the properties that members of an earlier release would ignore.
+/// Refuses the properties that members of an earlier release would ignore. `change.wanted` computes the properties
+/// that the bucket would have after the change.
 fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion) -> Result<(), BucketError> {
     // This node's copy of the bucket's indexes may be outdated, so a change of a single index is checked without them.
     let current = &Bucket { indexes: Indexes::new(), ..current.clone() };
@@ -155,6 +163,8 @@ impl ChangeTask {
             let examination = self.examine(bucket).await?;
 
             let change = self.change.clone();
+            // The closure reads the catalogue's `entries` and appends to `writes`, on which the voters then decide.
+            // `edit` returns the closure's result, and the members that have confirmed the edit.
             let finishing = self.membership.edit(move |entries, writes| {
                 let step = change.finish(&examination, entries, writes)?;
                 Ok((step, change.current(entries)))
@@ -163,10 +173,12 @@ impl ChangeTask {
 
             match step {
                 ChangeStep::Done(after) => return Ok(ChangedBucket { before, after }),
+                // Below cluster version 7, no fence stops writes in the old mode. The client must wait for gossip.
                 ChangeStep::AwaitGossip(after) => {
                     tokio::time::sleep(REGISTRY_SPREAD_TIME).await;
                     return Ok(ChangedBucket { before, after });
                 }
+                // The examination is outdated, and nothing was changed. `current` has the latest properties.
                 ChangeStep::ExamineAgain(current) => bucket = current,
             }
         }
@@ -176,6 +188,7 @@ impl ChangeTask {
 
     /// Finds out whether the bucket is empty, if the change depends on that. Only a bucket that seems empty is fenced.
     async fn examine(&self, bucket: Bucket) -> Result<Examination, BucketError> {
+        // The precondition says what the change needs to know about the bucket's content, which is usually nothing.
         let precondition = match self.change.precondition(&bucket, &self.change.defaults) {
             Ok(precondition) => precondition,
             // This node may not have heard of the last change of the indexes, so the edit decides on these errors.
@@ -219,7 +232,7 @@ impl ChangeTask {
         match precondition {
             // The change does not depend on the content, so nothing is listed.
             Precondition::Nothing => Content::Unknown,
-            // The N changes. That needs a resize, unless every replica is empty.
+            // The N changes. That needs a resize, unless every replica is empty. So `Unknown` is always a safe result.
             Precondition::NothingToMove(new_n) => {
                 // A member that lacks the fence would go on writing to the old replicas.
                 if fenced.is_some() && !are_all_fenced {

@@ -4,11 +4,11 @@
 //! an HTTP handler ends only its request, but one in the driver or the store must end the process. That is what the
 //! wrappers [`vital`] and [`vital_call`] are for.
 //!
-//! A read can demand a result that includes every write in the client's context, so that the client sees its own
-//! writes. If some of those writes no longer exist anywhere, the read is retried here without them: see
-//! [`retry_with_reduced_context`].
+//! The usual read and write only pass through. A read has two rare detours:
 //!
-//! A read also waits here while its bucket is *fenced*: paused for a change of its mode or N.
+//! - It waits while its bucket is *fenced*: paused for a change of its mode or N.
+//! - It can demand a result that includes every write in the client's context (`at_least`), so that the client sees its
+//!   own writes. If some of those no longer exist anywhere, [`retry_with_reduced_context`] retries it without them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,10 +47,14 @@ impl Service {
 
     /// The greatest age that the first attempt of a retried request can have, if the client has stated `stated_age`.
     ///
-    /// Replicas discard old receipts, and use the age to tell whether they would still have that of the first attempt.
-    /// If the age were too low, a replica that has discarded the receipt would conclude that there never was one, and
-    /// write again (V15). The retry may have waited in a socket since the client stated the age, so the longest time in
-    /// transit is added.
+    /// A replica recognises a retry by the *receipt* that the first attempt has left. It discards old receipts, so it
+    /// needs the age to tell whether it would still have that one (V15):
+    ///
+    /// 1. Say the replica has discarded the receipts that are older than 60 s.
+    /// 2. The client states an age of 58 s, but the retry waits in a socket for another 5 s.
+    /// 3. With 58 s, the replica would conclude that there never was a receipt, and write again.
+    ///
+    /// So the longest time in transit is added.
     pub fn age_on_arrival(&self, stated_age: Duration) -> Duration {
         if mutant("takes a retry for instant") {
             return stated_age;
@@ -90,8 +94,8 @@ impl Service {
         }
 
         // A restore uses conditional writes, which could overlook and hide a concurrent write that another replica
-        // coordinates. So it makes its bucket *serial* for the time being: all writes of a key go to the one replica
-        // that evaluates the key's conditions.
+        // coordinates. So a restore announces that its bucket is *serial* for the time being, and this looks that up.
+        // All writes of a key then go to the one replica that evaluates the key's conditions.
         request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now());
         if mutant("coordinates writes anywhere during a restore") {
             request.locality.is_serial = false;
@@ -189,8 +193,11 @@ fn start_read(
 /// A context can name writes that no row has any more, and then no read would ever cover it. There are two causes, and
 /// each gets a retry without the writes concerned:
 ///
-/// 1. All replicas have seen the write, and its row has been reaped since.
+/// 1. All replicas have seen the write, and its row has been reaped since. For example, Ann's context has her write
+///    n1:7. Bob deletes the key, and the tombstone is reaped. No reply mentions n1:7 again.
 /// 2. The write was lost with the only disk that had it.
+///
+/// If neither helps, the client gets the failure.
 async fn retry_with_reduced_context(
     shared: Arc<SharedServices>,
     driver: Arc<Driver>,
@@ -201,7 +208,7 @@ async fn retry_with_reduced_context(
     let key = request.key.clone();
     let deadline = shared.clock.instant(request.deadline);
 
-    // First leave out the writes that all replicas have seen. `without_stable_writes` returns the rest of the context, or `None` if
+    // First leave out the writes that all replicas have seen. `unsettled` is the rest of the context, or `None` if
     // there is nothing to leave out.
     let unsettled = timeout_at(deadline, shared.anti_entropy.without_stable_writes(key.clone(), needed.clone())).await;
     if let Ok(Some(unsettled)) = unsettled {
@@ -218,6 +225,7 @@ async fn retry_with_reduced_context(
     else {
         return response;
     };
+    // An *actor* is the storage instance that made a write. If all of them are still in use, no write is lost.
     if needed.actors().all(|(actor, _)| live_instances.contains(&actor)) {
         return response;
     }
@@ -237,7 +245,7 @@ async fn retry_with_reduced_context(
 }
 
 /// Runs a read whose result has to cover only `needed`, a part of the request's context. The request carries that part
-/// as `without_stable_writes`.
+/// as `unsettled`.
 async fn read_needing(
     shared: &SharedServices,
     driver: &Arc<Driver>,

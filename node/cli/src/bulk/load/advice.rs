@@ -9,7 +9,15 @@
 //! like a key. So the advice is `--records /users --key id`.
 //!
 //! A set of flags is a `ReadOptions`, whose fields are named after the flags. `key` lists the fields or columns that
-//! form the key, and `records` is a JSON Pointer to the records. `Lines` is the loader's own reader, for every format.
+//! form the key, and `records` is a JSON Pointer to the records. Three sets have similar names:
+//!
+//! ```text
+//! given   the user's flags, with which the file was rejected
+//! bare    no flags that control parsing
+//! base    the flags that a group of guesses has in common; the guesses vary the others
+//! ```
+//!
+//! `Lines` is the loader's own reader, for every format. It detects the format unless the flags name one.
 
 mod lists;
 mod names;
@@ -63,7 +71,7 @@ struct Search<'a> {
     /// The flags with which the file was rejected.
     given: &'a ReadOptions,
 
-    /// The bytes that all attempts have read together.
+    /// The bytes that all attempts have read together. A reader's `recording` is a copy of what it has read.
     bytes_read: usize,
 }
 
@@ -107,6 +115,7 @@ impl Search<'_> {
             return None;
         }
 
+        // Without any record there is no first key, and no advice.
         let first = shortened(&first_key?);
         let part = if self.sample.is_whole { "the file" } else { "the start of the file" };
         let format = lines.interpretation().format.in_words();
@@ -165,11 +174,13 @@ impl Search<'_> {
         };
 
         match format {
+            // A table has its own guesses, whether or not its first record is valid. All other formats are JSON.
             Format::Csv | Format::Tsv | Format::Cassandra | Format::CassandraOld => self.table_candidates(),
 
             // The first record is valid, so a later one is probably damaged, and quite different flags would only hide
-            // that. Only two small changes are tried: reading the file as a Consul export, or adding a part to the key.
+            // that. So only a small change is tried. Without `--key`, it is to read the file as a Consul export.
             _ if first.is_valid && given.key.is_empty() => self.consul_candidates(given),
+            // With `--key`, it is to add a part to the key: `id` becomes `id,name`, and so on for each field.
             _ if first.is_valid => {
                 let field_names = names::in_first_record(&first.lines);
                 with_each_key(given, names::extended_keys(&given.key, &field_names))
@@ -198,14 +209,16 @@ impl Search<'_> {
 
         let HeaderGuess { delimiter, names: mut columns } = detection::guess_header(&self.sample.bytes, &base);
 
-        // If the supposed header looks like data, the file has no header, and its first record would be lost. Suggest
-        // `--columns c1,c2,…` then, unless `--key` names a cell of that row, which shows that it is a header.
+        // `columns` has the cells of the first row. If `--key` names one of them, that row is a header.
         let names_key = base.key.iter().any(|key| columns.iter().any(|name| rondo_text::is_word(name, key)));
+        // Otherwise, if the row looks like data, the file has no header, and its first record would be lost. So the
+        // advice includes `--columns c1,c2,…`.
         if base.columns.is_empty() && !names_key && names::look_like_data(&columns) {
             columns = (1..=columns.len()).map(|number| format!("c{number}")).collect();
             base.columns.clone_from(&columns);
         }
 
+        // As given, with `--trim`, or with the guessed `--delimiter`.
         let mut ways_to_split =
             vec![base.clone(), ReadOptions { trim: true, ..base.clone() }, ReadOptions { delimiter, ..base.clone() }];
 

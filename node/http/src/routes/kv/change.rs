@@ -237,7 +237,7 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
         let noted = Box::pin(check_repeated_increment(state, &mut request, context, timing)).await;
-        // `check_repeated_increment` reads a majority, whatever W is. If it fails for lack of one, the error blames `repeats`.
+        // The check reads a majority, whatever W is. If it fails for lack of one, the error blames `repeats`.
         noted.map_err(|problem| MajorityReason::Retry.explain(state, &request, problem))?;
     }
 

@@ -1,9 +1,10 @@
 //! Carries out compactions: reads the input tables, drops the rows that are no longer needed, and commits new tables.
 //!
 //! There are two kinds:
-//! - A [`Merge`] rewrites tables of the levels. The compaction threads call [`step`], which asks the levels for the
-//!   next merge. The *reclaimer*, which frees disk space, and an *erasure*, which rids all files of replaced rows,
-//!   choose their own merges, and call [`carry_out`].
+//! - A [`Merge`] rewrites tables of the levels. Its `sources` are *runs*, lists of tables that do not overlap, with the
+//!   newest run first. The result goes to the level `to`. Most merges come from the compaction threads, through
+//!   [`step`]. The *reclaimer*, which frees disk space, and an *erasure*, which rids all files of replaced rows, choose
+//!   their own merges, and call [`carry_out`].
 //! - [`rewrite_values`] rewrites *value tables*, which hold the large values to which rows in the levels refer. It
 //!   keeps only the *live* values: those to which the newest row of their key refers.
 //!
@@ -60,6 +61,8 @@ const MERGE_TABLES_MAX: u64 = 24;
 const TIERED_KEYSPACE: Keyspace = Keyspace::Objects;
 
 /// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
+///
+/// This is one turn of a compaction thread's loop. It runs the whole merge, with all its `MergeStep`s.
 pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     let work = BackgroundWork::Merge(keyspace);
     // `room.ample()` is the space that can be used without coming near the reserve that is kept for deletes.
@@ -93,6 +96,7 @@ fn merge_limits(core: &Core, keyspace: Keyspace, room_bytes: u64) -> MergeLimits
     };
     MergeLimits {
         level_1_bytes: LEVEL_1_MEMTABLES * options.memtable_bytes,
+        // How much of level 0 one merge may take.
         level_0_bytes: upper_bytes_max.max(options.memtable_bytes),
         style,
     }
@@ -116,11 +120,12 @@ fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64
     carry_out(core, keyspace, merge)
 }
 
-/// Merges tables. If a running erasure has yet to clean one of them, the merge must do that cleaning too.
+/// Merges tables. Rarely, a running erasure has yet to clean one of them, and the merge must do that cleaning too.
 ///
-/// An ordinary merge sees only its own tables, and keeps a row that some table outside the merge hides. It would carry
-/// that row into a new table, which the erasure never examines. So the merge becomes `thorough`: it also reads the
-/// other tables in its key range, to drop every needless row.
+/// An erasure goes through the tables that existed when its *round* began, and removes the rows that are hidden. Say
+/// table T has an old row of a key, and a newer table outside this merge hides it. An ordinary merge of T does not see
+/// that, and carries the row into a new table, which the erasure never examines. So the merge becomes `thorough`: it
+/// also reads the other tables in its key range, to drop every needless row.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
     if !core.erasing.takes_table_of_round(keyspace, &merge) {
         return merge_in_steps(core, keyspace, merge);
@@ -172,11 +177,12 @@ fn rows_of_step<'a>(
     step: Option<&'a MergeStep>,
     from: &'a [u8],
 ) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
-    // Each source is a *run*: a list of tables in key order that do not overlap.
+    // The runs are ordered from the newest to the oldest, and `MergeIterator` keeps the newest row of each key.
     let mut runs: Vec<&[Arc<Table>]> = merge.sources.iter().map(Vec::as_slice).collect();
     let mut to = None;
 
-    // The last run has the tables of the target level that later steps replace. Swap it for this step's tables.
+    // The last run is from the target level. In the first step of the example above, it has only C and D, because
+    // `take_step` has moved A and B to `step.replaced`. So use those instead, and stop at the first key of C.
     if let Some(step) = step {
         runs.pop();
         runs.push(&step.replaced.sources[0]);
@@ -217,8 +223,10 @@ pub(super) fn drops_rows(rewrite: &Merge, table: &Table) -> Result<bool, ReadErr
     Ok(kept < table.info.rows)
 }
 
-/// Leaves out the rows that are needless according to `merge.newer` and `merge.older`, the tables outside the merge
-/// that it consults. An ordinary merge consults none. No row may come before the key `from`.
+/// Leaves out the rows that tables outside the merge make needless: `merge.newer` may hide a row, and `merge.older` may
+/// show that a removal hides nothing. An ordinary merge has neither, and keeps all rows here.
+///
+/// No row may come before the key `from`.
 fn needed_rows<'a>(
     rows: impl Iterator<Item = Result<Row, ReadError>> + 'a,
     merge: &'a Merge,
@@ -343,7 +351,7 @@ fn copy_damaged_files<'a>(core: &Core, tables: impl Iterator<Item = &'a Arc<Tabl
 /// Reads tables without the damaged blocks that the store has given up, and notes which objects were left out.
 struct SalvagingReader<'a> {
     core: &'a Core,
-    /// A range that covers all objects that were left out so far.
+    /// A range of keys that covers all objects that were left out so far. It is committed with the new tables.
     lost: RefCell<Option<LostRange>>,
 }
 
@@ -393,9 +401,9 @@ impl<'a> SalvagingReader<'a> {
         };
         let Some(damage) = self.core.table_set.shared.damages.given_up(table.info.id) else { return Err(error) };
 
-        // Rows in this key range may now refer to large values that are gone. Record the range, so that later reads do
-        // not report that as new damage. `before` limits it to the tables that exist now. Only objects have such
-        // references.
+        // The lost block may have had a large value, or the newest row of a key. So a surviving row in this key range
+        // may refer to a large value that is gone. Record the range, so that later reads do not report that as new
+        // damage. `before` limits it to the tables that exist now. Only objects have such references.
         if damage.keyspace == Keyspace::Objects {
             let last = match damage.last {
                 Some(last) => Vec::from(last),

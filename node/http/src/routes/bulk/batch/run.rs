@@ -9,6 +9,9 @@
 //!    queue. Any other takes memory only if it is free at once.
 //! 3. A slot. Any [`USUAL_LINES`] lines may run at the same time.
 //!
+//! For example, a batch has `put a`, `put b` and `get a`. The two puts start at once. The get has the key of the first
+//! put, so it starts when the result of that put has been sent.
+//!
 //! # Extra lines
 //! Concurrent writes share their disk syncs, so a bulk load gains from more slots. A line is *light* if it is a plain
 //! overwrite, whose cost is known from its own size. Reads, deletes and conditional writes are *heavy*. A light line
@@ -16,6 +19,8 @@
 //! finish quickly. It must also get *spare room*, the node's allowance for the extra lines of all batches.
 //!
 //! # Lines that run again
+//! Both cases are rare:
+//!
 //! - Extra lines may fill a queue, so that a light line is refused without having written anything. Its task waits
 //!   until the node has no extra lines, and runs it again: the *second turn*.
 //! - A line may find a larger value than it has memory for. Its task ends with `NeedsMemory`. When the line has become
@@ -94,7 +99,7 @@ struct Scheduler {
     /// Whether the last result was a 429. The next line then does not wait for memory. Otherwise, on a node that stays
     /// out of memory, each of thousands of lines would wait for its whole timeout.
     was_refused: bool,
-    /// Tracks how the lines fare, and decides from that whether extra lines may start.
+    /// Decides the *width*, the number of lines that may run at once, from how quickly they finish.
     width: Arc<Width>,
     /// Results that have not been sent yet.
     out: Vec<u8>,
@@ -156,7 +161,8 @@ impl Scheduler {
         self.flush().await
     }
 
-    /// Sends the results of earlier lines until this one may start.
+    /// Sends the results of earlier lines until this one may start: its key is free, and it has memory and a slot.
+    /// Returns whether it runs as a heavy, a light or an extra line, and its reservation of memory.
     async fn wait_for_turn(
         &mut self,
         index: usize,
@@ -168,9 +174,9 @@ impl Scheduler {
             self.send_next_result().await?;
         }
 
-        // Memory comes before spare room. The other order could deadlock:
+        // Memory comes before the slot, for which an extra line takes spare room. The other order could deadlock:
         // 1. This line takes spare room, finds no memory, and waits for the result of an earlier line.
-        // 2. That line needs a second turn, which waits until all spare room is free.
+        // 2. That line was refused and must run again, for which it waits until all spare room is free.
         let is_light = width::is_light(&self.state, &self.batch, line);
         let memory = self.wait_for_memory(index, line, is_light).await?;
         let weight = self.wait_for_width(index, is_light).await?;
@@ -180,6 +186,7 @@ impl Scheduler {
     /// Sends the results of earlier lines until fewer than [`USUAL_LINES`] are running, or this line may be an extra
     /// one.
     async fn wait_for_width(&mut self, index: usize, is_light: bool) -> Result<LineWeight, StopReason> {
+        // Only in a simulation.
         if is_light && let Some(room) = self.room_by_chance(index) {
             return Ok(LineWeight::Extra(room));
         }
@@ -231,12 +238,13 @@ impl Scheduler {
         LineMemory::for_oldest(&self.state, &self.batch.client, size, wait_max)
     }
 
-    /// The size of the stored value that a line loads. `None` for a read of unknown size.
+    /// The size of the stored value that a line loads, for which it needs memory. `None` for a read of unknown size.
     async fn value_size(&mut self, index: usize, line: &ParsedLine, is_light: bool) -> Option<ValueSize> {
         const LOADS_NOTHING: Option<ValueSize> = Some(ValueSize::Known(0));
         let Ok(Some(line)) = line else { return LOADS_NOTHING };
 
-        // An overwrite reads the stored value only if it has an `Idempotency-Key`, to recognise a retry.
+        // A light line, which is a plain overwrite, reads the stored value only if it has an `Idempotency-Key`, to
+        // recognise a retry.
         if is_light && self.batch.idempotency.is_none() {
             return LOADS_NOTHING;
         }
@@ -286,6 +294,7 @@ impl Scheduler {
         let state = self.state.clone();
         let batch = self.batch.clone();
         let width = self.width.clone();
+        // `started` holds the weight, and with it the spare room of an extra line, until it is passed to `width.end`.
         let started = self.width.begin(weight);
 
         rondo_host::spawn(async move {
@@ -302,6 +311,7 @@ impl Scheduler {
             // their size as its `Err`. Any other failure is an `Ok` with the error response.
             let siblings = memory.size.siblings();
 
+            // The first run of the line, which is usually the only one. Only the oldest line may still wait for memory.
             let first_turn = async {
                 if let Err(refused) = memory.wait_until_granted().await {
                     return failed(refused.outcome(Outcome::NotApplied));
@@ -315,8 +325,8 @@ impl Scheduler {
             // Fewer extra lines start while the node reads from its disk, whichever request caused the read.
             let has_read_disk = state.service().disk_jobs_total() != disk_jobs_before;
             let rows = if has_read_disk { Rows::OnDisk } else { Rows::InMemory };
-            // `end` adapts the number of extra lines to this line's duration. It returns true if the line is light and
-            // was refused without writing anything, in a batch that has had extra lines.
+            // `end` adapts the number of extra lines to this line's duration. It returns true if the line must run
+            // again: it is light and was refused without writing anything, in a batch that has had extra lines.
             let gets_second_turn = width.end(started, ending, rows, began.elapsed());
 
             if gets_second_turn {
