@@ -72,7 +72,7 @@ pub(super) async fn write(
         // The client has not seen X, so the context of the result must not cover it. This case cannot be told from a
         // first attempt, so the old versions are always taken out.
         let may_be_unnoticed_retry = has_idempotency_key && !is_retry;
-        // Documents, for which `can_edit` is true, are exempt: their writes merge. `withhold` takes a version out of
+        // This does not apply to a bucket of documents, for which `can_edit` is true. `withhold` takes a version out of
         // the context.
         if may_be_unnoticed_retry && !request.can_edit() {
             for version in &old_object.siblings {
