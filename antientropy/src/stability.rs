@@ -20,10 +20,11 @@
 //! 4. The replicas add (*join*) to their stable contexts what was seen **in step 1**. If a replica had seen A:72, only
 //!    A:70 is added, because A:71 may have begun after A's report.
 //!
-//! Registers need one more step. Their counters come from their leaders, and not from a storage instance that could
-//! report them, so a new version might get a counter that the stable context covers. After step 1, the replicas
-//! therefore [seal](rondo_storage::store::Registers::seal) the highest counter of the deleted registers: they promise
-//! to use only higher ones.
+//! Registers (the keys of linearizable buckets) need one more step, *sealing*. Their counters come from whichever
+//! replica writes them, and not from a storage instance that could report them. Say a register was deleted at counter
+//! 50, and 50 becomes stable. A new version with the counter 45 would then look as if it had been deleted and reaped.
+//! So after step 1, the replicas [seal](rondo_storage::store::Registers::seal) the highest counter of the deleted
+//! registers: they promise to use only higher ones.
 //!
 //! A member that does not respond, a hint, a slow repair or a move ends the attempt for the affected partitions. That
 //! does no harm, because the rows simply stay until the next attempt.
@@ -121,7 +122,7 @@ pub struct Stability {
     members: Vec<NodeId>,
     /// The replicas of each partition that is still in this attempt.
     replicas: BTreeMap<PartitionId, Vec<NodeId>>,
-    /// What the members reported in step 1.
+    /// Each member's *standing*, as its report is named in the code, from step 1.
     standings: BTreeMap<NodeId, MemberReport>,
     stage: AttemptStage,
     /// The outstanding questions, each with the member that was asked.
@@ -180,6 +181,7 @@ impl Stability {
         self.ask_for_standings(AttemptStage::AskingAgain)
     }
 
+    /// Asks every member for its report, in step 1 or 2.
     fn ask_for_standings(&mut self, stage: AttemptStage) -> StabilityAction {
         let partitions: Vec<PartitionId> = self.replicas.keys().copied().collect();
         let questions =
@@ -245,6 +247,7 @@ impl Stability {
         if standing.configuration != self.configuration {
             self.delay_all(member, ReapingDelay::Configuration);
         }
+        // `hinted` lists the partitions in which an old write could still arrive, from a hint or a slow repair.
         if !standing.hinted.is_empty() {
             self.delay(member, ReapingDelay::Hint, |partition, _| standing.hinted.contains(&partition));
         }
@@ -303,7 +306,8 @@ impl Stability {
         if self.replicas.is_empty() { self.finish() } else { StabilityAction::WaitForInterval }
     }
 
-    /// Checks the standings of step 2 against those of step 1.
+    /// Step 2: repeats the checks of step 1 on the new reports, and makes sure that each member still writes under the
+    /// same storage instances. The new counters are not used.
     fn on_standings_again(&mut self, responses: Vec<MemberResponse>) -> StabilityAction {
         for MemberResponse { member, answer, .. } in responses {
             let instances_before = self.standings.get(&member).map(|standing| standing.instances);
@@ -370,7 +374,8 @@ impl Stability {
                 continue;
             }
 
-            // The instance under which the member writes as a replica. It refuses to join if that has changed.
+            // A member has two instances: the first for its writes as a replica, and the second for those as a
+            // fallback. It refuses to join if the first has changed since its report.
             let instance = standing.instances[0];
             questions.push((
                 member,
@@ -382,6 +387,9 @@ impl Stability {
     }
 
     /// What the replicas of a partition had seen between them in step 1. After step 3, each of them has seen all of it.
+    ///
+    /// Say A has reported 70 as used, and the replicas have seen A:68 and A:72. One has also seen B:9, and no member
+    /// writes as B any more. The result is `{A: 70, B: 9}`, with B listed as `gone`.
     fn context_of(&self, partition: PartitionId, replicas: &[NodeId]) -> StableContext {
         // The storage instances that still write, each with the highest counter that its member had used.
         let mut writing: BTreeMap<ActorId, u64> = BTreeMap::new();
@@ -427,6 +435,7 @@ impl Stability {
             }
         }
 
+        // Every delay has removed its partitions, so those that are left have completed all steps.
         self.outcome.settled = self.replicas.len();
         self.finish()
     }

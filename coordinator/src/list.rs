@@ -20,7 +20,8 @@
 //! (`deciding.rs`). If the pages of n1, n2 and n3 end at `k`, `p` and `t`, the keys up to `k` are decided, and n1 is
 //! asked for its next page. If a replica is slow, another one is asked as well, for the keys that are not decided yet.
 //!
-//! `advance` is the main step: it opens streams, decides keys, and then answers or requests pages (`asking.rs`).
+//! `advance` runs after every event, and is the place to start reading. It opens streams, decides keys, and then
+//! answers or requests pages.
 //!
 //! Replicas send each object without its values, which is enough to merge copies that differ. Pages leave out deleted
 //! keys. So if only some replicas report a key, the others are asked whether they have a tombstone for it.
@@ -28,6 +29,8 @@
 //! If a partition moves, the listing continues with the new replicas, after the last key that is decided (C15).
 //!
 //! # Folders, queries and groups
+//!
+//! These are three optional variants. A plain listing has no `ranking`, no `comparison` and no fallbacks.
 //!
 //! With a delimiter, keys that share a prefix up to the delimiter are shown as one *folder*. A replica sends only the
 //! first key of each folder, and is asked for the following keys if that key turns out to be deleted.
@@ -142,8 +145,7 @@ pub struct List {
     /// Set in a listing of a group with values. One replica sends its first page, and the others only a digest of
     /// theirs. A matching digest counts as the same page (`digests.rs`).
     comparison: Option<DigestComparison>,
-    /// Every key up to here is decided. A query goes back to its beginning if a replica that joins late reports a new
-    /// key before this point.
+    /// Every key up to here is decided. It only moves forward, except in a query (see `on_page`).
     decided: Position,
     /// The request's selection of keys, without the parts that replicas cannot apply.
     replica_selection: Selection,
@@ -159,8 +161,8 @@ pub struct List {
     rows_read: usize,
     /// If replicas are still building the index: the lowest percentage that one of them has reported.
     index_built_percent: Option<u8>,
-    /// Whether a replica has lost its vote because it no longer knows which keys have moved in the index since the
-    /// query began. Without that knowledge, a key that a write has moved to an earlier page could be missed.
+    /// Whether a replica has lost its vote in a query, because it does not remember far enough back which keys have
+    /// moved in the index (see `on_page`).
     is_too_old: bool,
     /// Whether a fallback has sent a page.
     is_sloppy: bool,
@@ -223,6 +225,8 @@ impl List {
             ListEvent::Wake => self.hedge(now),
         }
 
+        // In a listing of a group with values, a digest that matches the full page counts as a page of its own stream.
+        // Otherwise that replica is asked for its page.
         self.compare_digests(now);
         self.advance(now, &mut actions);
         actions
@@ -241,11 +245,15 @@ impl List {
 
     /// Takes the next page of the stream with this index. Without a page, the stream fails.
     fn on_page(&mut self, index: usize, page: Option<ListPage>, now: Now) {
+        // `pending` is the stream's outstanding request. Without one, the stream has been given up, and the page is
+        // late.
         let Some(pending) = self.streams.get(index).and_then(|stream| stream.pending.as_ref()) else { return };
         let Some(page) = page else { return self.fail_stream(index) };
 
-        // In a query, a page must also name the keys that writes have moved out of its range since the query began. If
-        // the replica does not remember that far back, it loses its vote.
+        // This is only for queries. Say a query by price has read the prices up to 50, and a write then lowers a key's
+        // price from 80 to 20. No page would have the key. So a page must also name the keys that writes have moved out
+        // of its range since the query began. In rare cases the replica does not remember that far back, and loses its
+        // vote.
         if pending.may_miss_moved_keys(&page, now) {
             // Replicas are asked to look back only far enough for a page that arrives by the deadline. A later page is
             // ignored, and the wake-up at the deadline answers with the hits so far.
@@ -267,8 +275,11 @@ impl List {
         self.rows_read += rows;
         self.is_sloppy |= stream.is_fallback;
 
-        // A query starts over if the page has a new key at a decided position. The stream then drops its decided rows.
+        // A replica that joins a query late can report a new key at a position that is already decided, because
+        // replicas can hold different values of the key. `go_back_for` then resets `decided` to the beginning. In a
+        // plain listing it does nothing.
         self.go_back_for(index);
+        // Rows at decided positions are not needed.
         self.streams[index].drop_decided_through(&self.decided);
         if !untrusted.is_empty() {
             self.drop_partitions(index, &untrusted);
@@ -287,6 +298,8 @@ impl List {
         }
     }
 
+    /// Gives up on a stream. Its node loses its vote in the stream's sections, so the next `advance` asks other
+    /// replicas.
     fn fail_stream(&mut self, index: usize) {
         let stream = &mut self.streams[index];
         stream.fail();
@@ -316,8 +329,10 @@ impl List {
         self.cover = PartitionCover::new(view, &self.request);
     }
 
-    /// Handles partitions in which the stream's replica is damaged or not trusted. It has no vote on them (C4), so they
-    /// become new sections of the cover, for which other replicas are asked.
+    /// Handles the rare partitions in which the stream's replica is damaged or not trusted, and so has no vote (C4).
+    ///
+    /// Say a section has the partitions 1 to 4, and n1's partition 3 is damaged. Partition 3 becomes a section of its
+    /// own, in which another replica is asked instead of n1. n1 keeps its vote on 1, 2 and 4.
     fn drop_partitions(&mut self, index: usize, untrusted: &PartitionSet) {
         let node = self.streams[index].node;
         let sections = self.streams[index].sections.clone();
@@ -351,6 +366,8 @@ impl List {
             return self.answer(Err(self.failure_of(section)), actions);
         }
 
+        // The main path: give each section enough streams for R votes, and merge the rows that have arrived. `decide`
+        // moves `decided` forward, and adds the keys to `found`, or to `ranking` in a query.
         let replicas = self.cover.ask_as_needed();
         self.open_streams(replicas);
         self.decide();
@@ -365,7 +382,8 @@ impl List {
         self.request_pages(now, actions);
     }
 
-    /// The position up to which the answer is complete.
+    /// The position up to which the answer is complete. In a query, the ranking tracks the point up to which no hit can
+    /// be missing.
     fn complete_through(&self) -> &Position {
         match &self.ranking {
             Some(ranking) => ranking.through(),
@@ -386,7 +404,8 @@ impl List {
         if let Some(ranking) = self.ranking.take() {
             ranking.finish(&self.request, &mut page);
         } else if !self.has_surplus {
-            // Everything that was found is in the page, so the next page can skip all that is decided.
+            // Everything that was found is in the page, so the next page can skip all that is decided, including
+            // deleted keys. With a surplus, `next` stays at the page's last key.
             page.next = self.decided.key().map(str::to_owned);
         }
 
@@ -429,7 +448,8 @@ impl List {
         Failure::Unavailable { required: votes.required(), acked, n: votes.n(), outcome: Outcome::NotApplied }
     }
 
-    /// Counts the nodes that have reported the section beyond the keys that are decided.
+    /// Counts the nodes that have reported the section beyond the keys that are decided. This is only for the numbers
+    /// in an error, such as "1 of the 2 required replicas".
     fn votes_on_next_key(&self, section: SectionId) -> Quorum {
         let mut votes = self.cover.quorum(section).clone();
         for stream in &self.streams {

@@ -17,8 +17,9 @@
 //!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a *lease*, a
 //!    majority's promise to elect no other leader for a while, it answers reads from its own copy (`lease.rs`).
 //!
-//! This file has what those phases share: dispatching events, pausing, and failing. One reason to pause is that the
-//! partition moves. Suppose that this node plans with epoch 7, and a replica at epoch 8 refuses with `Moved`:
+//! This file has what those phases share: dispatching events, pausing, and failing. To *pause* is to wait about 10 ms,
+//! and then begin again with the newest view. One reason is that the partition moves. Suppose that this node plans with
+//! epoch 7, and a replica at epoch 8 refuses with `Moved`:
 //!
 //! 1. The request notes that (`has_moved`). If it then misses its majority, it pauses instead of failing (`moved_at`).
 //! 2. After the pause it is planned again. Usually this node has epoch 8 by then, and the request succeeds.
@@ -107,8 +108,8 @@ pub struct RegisterRequest {
     pub reached: u64,
     /// True if an earlier leader may have carried out the request.
     pub was_attempted: bool,
-    /// True for a read if this node leads the key and can have a lease. The read then goes through the leader, which
-    /// establishes that its copy is the latest, so that it can answer the next read by itself.
+    /// Whether a read may use a lease. It then goes through the leader, which can answer from its own copy, instead of
+    /// asking a majority.
     pub is_leased: bool,
     /// The time by which the client is answered.
     pub deadline: Now,
@@ -147,7 +148,8 @@ pub struct Register {
     step: StepNumber,
     /// If some replica may have carried out the request: a version counter that the key had reached before that.
     attempted_after: Option<u64>,
-    /// Whether any replica may have taken the write.
+    /// `Unknown` once some replica may have taken the write, and `NotApplied` until then. The method `outcome` also
+    /// counts the messages that are still unanswered.
     outcome: Outcome,
     /// The highest round that a replica has promised to another leader.
     outvoted_by: Round,
@@ -205,6 +207,7 @@ impl Register {
         options: &CoordinatorOptions,
         now: Now,
     ) -> (Self, RegisterActions) {
+        // An earlier attempt at another node may have applied the write already.
         let attempted_after = if request.was_attempted { Some(request.reached) } else { None };
         let outcome = if request.was_attempted { Outcome::Unknown } else { Outcome::NotApplied };
         let plan = majority_plan(&request, view);
@@ -378,9 +381,10 @@ impl Register {
     /// Fails a request whose earlier attempt may have been applied, when the key no longer has the receipts that would
     /// tell. Every other leader would say the same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
-        // `OutcomeForgotten` is meant for a client that retries. If only this node has made several attempts, the
-        // client just learns that the outcome is unknown. `needs_version_8` is true for a client's retry, for an operation
-        // with data by which retries are recognised, and for a part of a transaction.
+        // `OutcomeForgotten` is meant for a client that retries. If the client has sent the request once, and only this
+        // node has repeated it, the client just learns that the outcome is unknown. `needs_version_8` stands in for
+        // "the client may have retried": it is true for a marked retry, an operation with data by which retries are
+        // recognised, and a part of a transaction.
         let is_clients_first_attempt = self.is_from_client() && !self.request.operation.needs_version_8();
         let failure =
             if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };
@@ -410,6 +414,8 @@ impl Register {
 
     /// The outcome to report if the request fails now: whether any replica may have taken the write (L4).
     fn outcome(&self) -> Outcome {
+        // `has_proposed` is set together with `outcome`, when the leader sends its version to the replicas. A read can
+        // propose too, by writing the present version again, but that applies nothing.
         let has_written = self.has_proposed && self.request.operation.writes();
         assert!(!has_written || self.outcome == Outcome::Unknown, "invariant: a proposed write may be applied (L4)");
 

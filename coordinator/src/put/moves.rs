@@ -22,8 +22,7 @@
 //!
 //! The write's `plan` holds the replicas, their epoch and their votes. Its *write set* has all nodes that take writes,
 //! which during a move are the old replicas and the new ones. To `reopen` a replica is to discard its vote and mark it
-//! as not asked. A *step* is an operation whose result is outstanding. It is *outdated* if its acknowledgement would no
-//! longer count.
+//! as not asked (`is_open`), so that `send_to_unasked` sends it the write again.
 
 use rondo_ring::{Epoch, FirstN, NodeId, Phase as MovePhase};
 use rondo_storage::store::StoreError;
@@ -43,6 +42,8 @@ impl Write {
     }
 
     /// Handles an operation that this node's own store has refused because the partition has other replicas.
+    ///
+    /// `step` is the record of that operation: which node was asked to do which `task`.
     pub(super) fn on_moved_here(&mut self, step: OpenStep, replicas: &MovedReplicas, now: Now, actions: &mut Actions) {
         let can_repeat = self.follow(replicas, now, actions);
         if can_repeat {
@@ -87,10 +88,11 @@ impl Write {
     pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
         match self.phase.round() {
             None => self.restart(now, actions),
-            // The write has found concurrent versions, and the store was to write it again so that it replaces them.
-            // Ask the store once more.
+            // Rare: the write has found concurrent versions on the replicas, and has asked the store for a second
+            // version that replaces them. `update` repeats that request.
             Some(ReplicationRound { here: LocalCommit::Rewriting, .. }) => self.update(actions),
             Some(round) => {
+                // The version exists already, so the store only has to merge it, like any other replica.
                 self.merge_here(round.version.object.clone(), actions);
                 self.send_to_unasked(now, actions);
             }
@@ -109,14 +111,15 @@ impl Write {
 
     /// Sends the write to the replicas that the plan has now, after another replica has refused this step.
     pub(super) fn ask_current_replicas(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
-        // If the step is outdated, an earlier refusal has already changed the plan, and the replica was sent the write
-        // again then.
+        // A *step* is a request whose result was outstanding. It is *outdated* if an earlier refusal has changed the
+        // plan and discarded this replica's vote. The replica was sent the write again then.
         if !refused.is_outdated {
             // Mark the replica as not asked yet, so that it gets the write again.
             self.plan.quorum.reopen(refused.node);
         }
 
         self.send_to_unasked(now, actions);
+        // Answers the client if W is now reached, or impossible.
         self.decide(now, actions);
     }
 
@@ -129,7 +132,9 @@ impl Write {
         }
 
         let old_plan = self.plan.clone();
+        // This can be true without a change here, if an earlier refusal has already brought the plan up to date.
         let can_repeat = self.plan.follow(replicas);
+        // The write's *kind* records, among other things, whether W is a majority. That depends on the replicas.
         if self.plan.epoch > old_plan.epoch {
             self.decide_kind();
             self.forget_votes(&old_plan, replicas.phase);
@@ -138,7 +143,8 @@ impl Write {
         can_repeat
     }
 
-    /// Forgets the votes of replicas that may have removed the write since, and marks their open steps as outdated.
+    /// Forgets the votes of replicas that may have removed the write since. Their outstanding requests are marked as
+    /// outdated, so that a late acknowledgement does not count either.
     fn forget_votes(&mut self, old_plan: &Plan, phase: MovePhase) {
         let mut doubtful_replicas = self.plan.write_set_nodes();
         doubtful_replicas.retain(|node| self.may_have_dropped_write(*node, old_plan, phase));
@@ -166,7 +172,10 @@ impl Write {
         }
 
         // Several moves may lie between the two plans. So a replica that was joining or leaving in the old plan may
-        // have left, and returned without the write. One that a fallback stands in for is not asked again.
+        // have left, and returned without the write. `is_in_all_sets` is false for such a replica, which was only among
+        // the old replicas or only among the new ones.
+        //
+        // The exception is a replica for which a fallback was asked to store the write. It is not asked again.
         let was_moving = !old_plan.quorum.is_in_all_sets(node);
         let has_fallback = self.fallbacks.asked().iter().any(|(_, replica)| *replica == node);
         was_moving && !has_fallback
@@ -233,8 +242,9 @@ impl Write {
         self.decide_kind();
         self.reset_fallbacks();
 
-        // `Unknown` means that a node to which the write was forwarded may have stored it. `begin` chooses a
-        // coordinator afresh. `coordinate` makes it this node, which must be a replica (`owns`).
+        // `earlier_outcome` is `Unknown` if this node has forwarded the write before, and the other node may have
+        // stored it. `begin` chooses a coordinator afresh, and may forward the write. `coordinate` carries it out here,
+        // for which this node must be a replica (`owns`).
         match self.earlier_outcome {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),

@@ -16,13 +16,14 @@
 //!
 //! At the next start, `recovery` reads the batches that are not in tables back from the log.
 //!
-//! # Terms
 //! - A *batch* is a list of writes that are applied together. It gets a *sequence number*, and is *published* once
 //!   readers can see it. Its callback, `done`, receives the result.
 //! - A *keyspace* is one of four separate maps: objects, names, hints and metadata.
+//! - A large value is kept apart from its key. Its *summary* is a small extract that stays beside the key, so that some
+//!   reads need not load the value.
 //! - The *table set* is the engine's record of its memtables and tables, which `table_set.now()` returns.
-//! - The *generation* counts write failures. A batch that was built before the last failure is rejected, because it
-//!   may depend on the failed write.
+//! - The *generation* counts write failures. A batch that was built before the last failure is rejected, because it may
+//!   depend on the failed write.
 //! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
 //!
 //! # When a file call fails
@@ -124,7 +125,8 @@ impl DiskEngine {
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
         let engine = Self::open_with_summaries(dir, options, |_, _| None)?;
 
-        // The replay reads old values from the current tables, so their files could not be removed while it exists.
+        // The *replay* lists the objects that were read back from the log, and this caller has no use for it. It holds
+        // on to the current tables, whose files could not be removed while it exists.
         drop(engine.take_replay());
         Ok(engine)
     }
@@ -192,6 +194,8 @@ fn is_possible_key(key: &[u8]) -> bool {
 }
 
 impl Engine for DiskEngine {
+    // The methods named `_from_memory` never wait for the disk. They return `None` instead, and the caller then uses
+    // the variant without that suffix.
     fn get_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
         if let Err(closed) = self.check_open() {
             return Some(Err(closed));
@@ -206,6 +210,7 @@ impl Engine for DiskEngine {
         }
     }
 
+    // The approximate length of an object. For a large one, `size_in` takes it from the summary.
     fn size_from_memory(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         self.check_open().ok()?;
         self.core.table_set.now().size(key, size_in, IoMode::NonBlocking)
@@ -241,6 +246,8 @@ impl Engine for DiskEngine {
     }
 
     fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
+        // Loads these objects into the page cache. `needs_value` decides from a summary whether to load the large
+        // value.
         let contents = Arc::clone(&self.core.table_set.now());
         contents.prefetch(keys, needs_value);
     }
@@ -269,6 +276,7 @@ impl Engine for DiskEngine {
         examined_max: usize,
     ) -> Result<ScanPart, EngineError> {
         self.check_open()?;
+        // A scan has to step over removed rows. `examined_max` bounds that work, so the part may be short.
         let limits = ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: examined_max };
         self.core.scan(keyspace, from, Some(to), order, limits)
     }
@@ -290,6 +298,7 @@ impl Engine for DiskEngine {
     }
 
     fn observe_flushes(&self, observer: Arc<dyn FlushObserver>) {
+        // Only the first call has an effect.
         let _ = self.core.observer.set(observer);
     }
 
@@ -333,8 +342,11 @@ impl Engine for DiskEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
-        // The claim is the disk space to set aside. This method's batches, such as deletes, may use the reserve
-        // (`Upkeep`). Those of the next two methods must leave most of it free (`Values`).
+        // The three `submit` methods queue a batch for the writer, and *claim* disk space for it:
+        //
+        // - `submit` is for deletes and bookkeeping, which may use the reserve (`Upkeep`).
+        // - `submit_values` is for new values, which must leave most of the reserve free (`Values`).
+        // - `submit_copy` is the same for rows that are copied from another node in bulk.
         let claim = SpaceClaim::new(&batch, bytes, BatchPurpose::Upkeep);
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
@@ -379,6 +391,8 @@ impl Engine for DiskEngine {
     }
 
     fn erase(&self, bytes_max: u64) -> Result<u64, ErasureError> {
+        // Takes one step of an *erasure*, which rewrites files until they have no replaced or removed rows. The result
+        // is an estimate of the bytes that are left.
         let mut in_progress = self.erasure.lock();
         self.check_open()?;
 
@@ -481,7 +495,9 @@ impl Engine for DiskEngine {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
         }
 
-        // The log counts copies that bypassed it as written only once they are in tables.
+        // Both numbers are sequence numbers of batches. A copy that has bypassed the log is published at once, but
+        // counts as written only once it is in a table. So a difference means that the last flush has not stored such
+        // copies.
         let has_lost_copies = self.core.log.written() < self.published();
         if has_lost_copies {
             return Err(EngineError::Write("the last copied rows could not be written to tables".to_owned()));

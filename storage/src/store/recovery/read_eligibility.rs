@@ -3,8 +3,9 @@
 //! After a loss of data a partition is *untrusted*: this node might answer with an old value or with none, although it
 //! has acknowledged a newer write. The partition is trusted again once it has been refilled from the other replicas.
 //!
-//! [`ReadEligibility`] is the set of *trusted* partitions: `distrust_lost` distrusts, `trust_refilled` trusts again, and every read asks
-//! `trusts_token` with its key's ring token. It is stored as its complement, [`UntrustedPartitions`], which is usually empty.
+//! [`ReadEligibility`] is the set of *trusted* partitions, which every read consults. `distrust_lost` takes partitions
+//! out, and `trust_refilled` puts them back. It is stored as its complement, [`UntrustedPartitions`], which is usually
+//! empty.
 //!
 //! A partition can also be *partly trusted*. Suppose that its replicas are n1 to n5, that n1 has a new disk, and that
 //! n4 and n5 are unreachable. Once n1 has copied from n2 and n3, its reads count in buckets with an N of up to 3,

@@ -17,8 +17,8 @@
 //! addition of 1 has made the number 8. A later attempt finds the receipt, and gets 8 again without adding. If it finds
 //! none, it is evaluated as new, unless the row may have forgotten the receipt. It is then refused.
 //!
-//! The register is an `Object`, and `register()` returns its one version. A write is a `Change`. Its `attempt.asked_us`
-//! is the *request's time*: when the first node began the client's request, or 0 if unknown.
+//! The register is an `Object`, and `register()` returns its one version. A write is a `Change`, and `facts` is what
+//! this node knows, such as the time and the cluster version. A *renewal* is a write that only sets a new TTL.
 //!
 //! `register/operation.rs` has the requests, `register/new_version.rs` computes the value that a write stores, and
 //! `register/intents.rs` handles the requests of transactions.
@@ -124,13 +124,13 @@ impl RegisterVerdict<'_> {
         Self::Keep(UnchangedRegister { outcome: RegisterOutcome::Locked(Box::new(lock)), history: None })
     }
 
-    /// The verdict on an operation that does not write. It needs no facts.
+    /// The verdict on an operation that does not write.
     pub const READ: Self = Self::Keep(UnchangedRegister { outcome: RegisterOutcome::Read, history: None });
 }
 
 impl UnchangedRegister {
-    /// The present version once more, so that a majority accepts it in this round. A register that was never written gets a
-    /// version without a value.
+    /// The present version once more, so that a majority accepts it in this leader's round. A register that was never
+    /// written gets a version without a value.
     pub fn write_again(self, current: &Object) -> NextVersion<'static> {
         let version = current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()));
         NextVersion { version, origin: Origin::Present(self.outcome), history: self.history }
@@ -146,7 +146,9 @@ impl NextVersion<'_> {
 
         let outcome = match origin {
             Origin::Write(change) => {
-                // A version lists the write that made it as its last past write, whose counter is the version's name.
+                // `past_writes` ends with the write that has made this version, and that entry's counter is the
+                // version's *name*, by which clients know it. It stays the same if the version is later written again
+                // under another dot.
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
                 own.counter = dot.counter;
 
@@ -199,9 +201,10 @@ pub fn evaluate<'a>(
 
     let history = RequestHistory::of(current, facts);
     let earlier = match find_earlier_attempt(&history, current, change, attempted_after, facts) {
-        // The lines of a batch on one key apply in order, and a later one has already taken effect here. But that line
-        // may be on this leader's disk alone, while the other replicas have applied this one. An error would go
-        // straight to the client, so the refusal is returned as an outcome, which a majority must confirm first.
+        // Rare: the lines of a batch on one key must apply in order, and a later line has already taken effect here.
+        // But that later line may be on this leader's disk alone, while the other replicas have applied the present
+        // one. An `Err` would go straight to the client. So the refusal is returned as an outcome, which a majority
+        // must confirm first.
         Err(Refusal::Overtaken) => {
             return Ok(RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Overtaken, history: None }));
         }
@@ -219,6 +222,7 @@ pub fn evaluate<'a>(
     if mutant("writes pass intents") {
         return Ok(evaluate_anew(current, operation, change, history, facts));
     }
+    // The request is new. An *intent* is a transaction's lock on the key.
     if let Some(intent) = current.intent() {
         return Ok(intents::locked(intent));
     }
@@ -240,8 +244,8 @@ fn replay(
     mut history: RequestHistory,
     facts: &WriteFacts<'_>,
 ) -> RegisterVerdict<'static> {
-    // A renewal responds with the name of the version that it renewed. That is the present version, unless the present
-    // version is newer than the receipt.
+    // A write responds with the dot in its receipt. But a renewal keeps the name of the version that it renews, so it
+    // responds with the present version's name, unless that version was written after the renewal.
     let dot = match current.register() {
         Some(version) if change.renews() && earlier.is_not_before(version) => version.name(),
         _ => earlier.dot,
@@ -322,6 +326,8 @@ fn find_earlier_attempt(
 ) -> Result<Option<Receipt>, Refusal> {
     let id = change.metadata.write_id;
 
+    // `check_attempt` looks up the receipt with the write's id. It fails for a client's retry that might count twice,
+    // and for a line of a batch that is out of order.
     if let Some(earlier) = history.check_attempt(change, facts)? {
         // A script may send the same `Idempotency-Key` with all its renewals. If each only got the first outcome, the
         // value would expire, so a renewal can be new in spite of a receipt (`renews_again`). It is never new if a node
@@ -345,9 +351,13 @@ fn find_earlier_attempt(
     // 2. After many other writes, the row forgets the receipt.
     // 3. The node sends the addition to the next leader, and it would count twice.
     //
-    // The lost receipt would have a counter above `attempted_after`, and a time no earlier than the request's. So
-    // refuse only if the row may have forgotten receipts by both measures. The time helps a node that knew no counter
-    // of the key. It holds whatever the clocks show, because no attempt dates its receipt before the request's time.
+    // The row records the highest counter and the latest time among the receipts that it has forgotten. The lost
+    // receipt would have a counter above `attempted_after`. Its time would be no earlier than `asked_us`, when the
+    // first node began the client's request (0 if unknown), because no attempt dates its receipt before that.
+    //
+    // So refuse only if the row has forgotten that far by both measures. Say it has forgotten up to counter 40 and
+    // 10:00. A request with `attempted_after` 45 is new. So is one that began at 10:01, even if its node knew no
+    // counter.
     if let Some(counter) = attempted_after {
         let asked_us = change.attempt.asked_us;
         let may_lack_by_time = asked_us == 0 || history.receipts.may_lack_since(id, asked_us);
@@ -363,12 +373,15 @@ fn find_earlier_attempt(
     Ok(None)
 }
 
-/// Whether the client has sent this write before, and that earlier request has left the receipt. False if the receipt
-/// may come from the present request, which a node has also sent to another leader or in another round.
+/// Whether the receipt is from an earlier request of the client, so that the response is marked as a replay.
+///
+/// Otherwise it may be from the present request, which a node has sent more than once. The client has then not retried.
 fn is_of_earlier_request(earlier: &Receipt, change: &Change, attempted_after: Option<u64>) -> bool {
+    // No node has sent this request before, so the request cannot have left the receipt itself.
     let is_first_attempt = attempted_after.is_none();
-    // A receipt is never dated before its request's time, so an older receipt belongs to an earlier request.
+    // `asked_us` is when the first node began this request. The request's own receipts are never dated before that.
     let is_older = earlier.at_us < change.attempt.asked_us;
+    // Two requests can share an id only through an `Idempotency-Key`.
     Metadata::is_chosen_by_client(earlier.id) && (is_first_attempt || is_older)
 }
 

@@ -93,7 +93,8 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         return Ok(deleted_nothing(request, &read));
     }
 
-    // A client that replaces a document has seen the fields that it sends, so its new token must record them.
+    // A client that replaces a document has seen the fields that it sends, so its new token must record them. They are
+    // copied here, because `carry_out` consumes the write.
     let sent_fields = match write.change.edit.as_ref().map(|edit| &edit.action) {
         Some(Action::Replace(fields)) => Some(fields.clone()),
         _ => None,
@@ -116,7 +117,8 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         return Ok(Reply { is_representation: true, is_replayed, warning: request.warning.clone(), ..read });
     }
 
-    // Collect what the context token holds beside the causal context.
+    // Build the token's attachment. Despite its name, `seen_fields` gets either a document's seen fields, or, at the
+    // end, the citations of any other value.
     let mut seen_fields = match sent_fields {
         Some(fields) => written.seen_fields(state, fields).await,
         None => Vec::new(),
@@ -132,7 +134,8 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     Ok(reply(request, kind, written, &seen_fields))
 }
 
-/// The receipts that the token in the response to a write cites.
+/// The *citations* for the token in the response to a write: copies of receipts, which the client's next write carries
+/// to replicas that lack them.
 pub(crate) fn answer_citations(state: &HttpState, request: &ObjectRequest, answer: &WriteAnswer) -> Citations {
     // Unless the write has reached a strict majority, a majority may still lack the receipts that the request cited. So
     // the new token cites them again.
@@ -168,14 +171,15 @@ pub(crate) async fn carry_out(
     }
 
     if let Err(refusal) = quota::check(state, &write) {
-        // The bucket is full. `excuse_non_growing_put` returns the refusal, unless the write replaces a known version of a register
-        // with a value that is no larger, as when a lock is renewed.
+        // The bucket has reached its quota. The write is refused, unless it replaces a known version of a register with
+        // a value that is no larger, as when a lock is renewed.
         Box::pin(quota::excuse_non_growing_put(state, &write, refusal, timing)).await?;
     }
 
-    // A restore from a backup writes each key under a condition, and must not replace what an application writes
-    // meanwhile. Conditions are checked by one replica of the key, and an unconditional write normally bypasses it. So
-    // there are two safeguards:
+    // This block is only for a client that restores an eventual bucket from a backup. It writes each key under a
+    // condition, and must not replace what an application writes meanwhile. Conditions are checked by one replica of
+    // the key, and an unconditional write normally bypasses it. So there are two safeguards:
+    //
     // 1. `serialize_writes` routes all of the bucket's writes through that replica.
     // 2. If the condition still misses a write during a failover, `is_restored` makes the restored version rank below
     //    that write (V17).
@@ -190,8 +194,9 @@ pub(crate) async fn carry_out(
         }
     }
 
-    // For a retry with `If-Match`, keep its ETags, because `send` consumes the write. If the failure shows that they
-    // have been replaced, no attempt can succeed any more, and the error tells the client that the rejection is final.
+    // For a retry with `If-Match`, keep its ETags, because `send` consumes the write. Say the retry expects the ETag 7,
+    // and fails because 7 has been replaced. An ETag never returns, so an earlier attempt that is still on its way must
+    // fail too. The error then tells the client that the rejection is *final*.
     let expected_etags = ExpectedETags::of(state, &write);
     let failure = match send(state, write, timing).await? {
         Ok(written) => return Ok(written),
@@ -217,7 +222,8 @@ async fn send(
     write: Write<'_>,
     timing: &mut RequestTiming,
 ) -> Result<Result<CompletedWrite, Failure>, Problem> {
-    // With an `Idempotency-Key`, the name has the id that all attempts share, and a fingerprint of the content.
+    // The write's *name* is `None` without an `Idempotency-Key`. It has the id that all attempts share, and a
+    // fingerprint of the content.
     let name = write.name();
     let Write { request, kind, mut change, preferred } = write;
 
@@ -271,8 +277,8 @@ async fn send(
     Ok(result.map(|answer| CompletedWrite { answer, content, warning }))
 }
 
-/// Fills in what the replicas need to know about this attempt. Each part is set only once the cluster version supports
-/// it.
+/// Fills in what the replicas need to recognise this *attempt* as a retry, and a few flags. Each part is set only once
+/// the cluster version supports it.
 #[inline]
 fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<WriteName>, attempt: &mut Attempt) {
     if let Some(keyed) = keyed_attempt(state, request) {
@@ -304,13 +310,16 @@ fn cluster_supports(state: &HttpState, version: ClusterVersion) -> bool {
 pub(crate) fn keyed_attempt(state: &HttpState, request: &ObjectRequest) -> Option<Attempt> {
     let idempotency_key = request.idempotency_key?;
 
+    // A retry states its *age*, the time since the first attempt. A first attempt has none.
     let age = match idempotency_key.age() {
         Some(age_when_sent) => Some(state.service().age_on_arrival(age_when_sent)),
         // The retry of an increment can carry `repeats`, the context that the client had before its first attempt. That
-        // says how far back the key must remember, so any age will do to mark the request as a retry.
+        // already tells how far back the key's receipts must reach. So the age is not needed, and zero only marks the
+        // request as a retry.
         None if request.document.repeats.is_some() => Some(Duration::ZERO),
         None => None,
     };
+    // A *series* is writes that a client sends one at a time. Each shows that the earlier ones will not be retried.
     Some(state.service().attempt(age, idempotency_key.series()))
 }
 
@@ -346,6 +355,7 @@ async fn read_back(
     get::read(state, &request, now, ExpectedSiblings::default(), &format, &conditions, timing).await
 }
 
+/// Builds the reply to a successful write. `seen_fields` is the attachment of its context token.
 fn reply(request: &ObjectRequest, kind: WriteKind, written: CompletedWrite, seen_fields: &[u8]) -> Reply {
     let CompletedWrite { answer, content, warning } = written;
     let WriteAnswer { dot, modified_us, expires_us, .. } = answer;
@@ -375,6 +385,7 @@ fn reply(request: &ObjectRequest, kind: WriteKind, written: CompletedWrite, seen
         conflicts: 0,
         written: None,
         warning: warning.or_else(|| request.warning.clone()),
+        // Only a patch, an increment or a renewal reports the expiry time. 0 leaves the header out.
         expires_us: if matches!(kind, WriteKind::Put | WriteKind::Delete) { 0 } else { expires_us },
     }
 }

@@ -43,8 +43,10 @@ use crate::request::drive::Driver;
 use crate::request::register::without_replicas;
 use crate::request::steps::Answered;
 
-/// On whose behalf requests are made. It matters in a bucket that [is lost](crate::Service::is_blocked_by_loss), which means that
-/// a recovery has given up most copies of some of its registers.
+/// On whose behalf requests are made.
+///
+/// It matters only in a bucket that [is lost](crate::Service::is_blocked_by_loss), which means that a recovery has
+/// given up most copies of some of its registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// A lost bucket refuses the requests of clients.
@@ -157,17 +159,22 @@ impl Driver {
             let now = self.clock.now();
             let wall_us = self.time_for_ages(errand);
 
-            // Choose how to resolve the intent. Every policy finishes a transaction that is decided. They differ in
-            // what they do to an undecided one: `Patient` leaves it alone, and `by_age` aborts it if it is overdue or
-            // has a lower rank. `None` means that no attempt is made in this iteration.
+            // Choose how to resolve the intent. `resolve` reads the primary, and always finishes a transaction that is
+            // decided. The policy says what it does to an undecided one:
+            //
+            // - `Patient` leaves it alone.
+            // - `by_age` aborts it if its primary is older than `patience`, or if it has a lower rank.
+            // - With `None`, the primary is not even read in this iteration, and the transaction counts as undecided.
             let abort_policy = match on_undecided {
                 _ if may_pass => Some(AbortPolicy::Patient),
                 // `meet` escalates while the same transaction holds the key. It returns `None` at first, because the
                 // coordinator is probably about to finish. Then it returns `by_age`, and after `patience` a policy that
                 // always aborts.
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
-                // The caller's transaction has precedence, or has already waited long, perhaps for a dead coordinator.
-                // So it may abort the other transaction, although it may not wait for it.
+                // The remaining arms are for a call of a transaction that must not wait, because that could deadlock.
+                //
+                // `is_late`: the caller has precedence, or has already waited for a while, perhaps for a dead
+                // coordinator. So it may abort the other transaction.
                 OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
                 // The transaction of a secondary may be decided already, which only its primary can tell.
                 OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(AbortPolicy::Patient),
@@ -185,8 +192,10 @@ impl Driver {
                         break;
                     }
                 }
+                // The transaction has not committed, so the old value that the read already has is its result.
                 Progress::Undecided if may_pass => break,
-                // In the last two arms, the transaction is undecided or a call has failed.
+                // In the last two arms, the transaction is undecided or a call has failed. Give up, or pause and try
+                // again.
                 _ if on_undecided == OnUndecided::GiveUp => return Failure::Locked(Box::new(lock)).into(),
                 _ => {
                     let retry_at = self.clock.now() + waiter.pause(rondo_host::random());
@@ -221,7 +230,10 @@ impl Driver {
         if has_waited_long { clock.fastest_us() } else { clock.slowest_us() }
     }
 
-    /// Resolves the intent that was met at this key, as far as its primary allows. Never returns [`Progress::Ask`].
+    /// Resolves the intent that was met at this key, as far as its primary allows.
+    ///
+    /// `Resolution` is the state machine that names the calls to make, by returning [`Progress::Ask`]. The final result
+    /// is `Resolved`, `Undecided` if the transaction is still running, or `Failed` if a call has failed.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         key: &Key,
@@ -281,9 +293,10 @@ impl Driver {
         let bucket = self.buckets.get(key.bucket());
         let generation = generation.unwrap_or(bucket.state.generation);
 
-        // A call on an intent names the generation in which the intent was laid. The generation rises when the bucket's
-        // mode changes, which happens only while it has no intents. So an intent of an earlier generation is gone. If
-        // the call was attempted before, the receipt that would show its outcome has gone too.
+        // The next two cases are rare. A call on an existing intent names the bucket's generation in which the intent
+        // was laid, and any other call uses the present one. The generation rises when the bucket's mode changes, which
+        // happens only while it has no intents. So an intent of an earlier generation is gone. If the call was
+        // attempted before, the receipt that would show its outcome has gone too.
         if generation < bucket.state.generation {
             let reply = if was_attempted {
                 Err(Failure::OutcomeForgotten)
@@ -309,6 +322,7 @@ impl Driver {
             was_attempted,
             is_leased: bucket.lease_reads,
             deadline: errand.deadline,
+            // Requests on registers do not use this id.
             origin: Origin::Client { write_id: NonZeroU64::MIN },
         };
         Ok((request, view))

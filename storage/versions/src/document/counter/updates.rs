@@ -1,10 +1,19 @@
 //! What a write does to the counters of a document: it increments them, resets them, and removes spent bookkeeping.
 //!
-//! Each storage instance adds its increments to a *tally* of its own, and the increments in one tally are a *run*. A
-//! *reset*, a write that sets or removes the counter, must *take* the increments that its client has seen, and no
-//! others (D2). But a tally stores only a sum. So a read puts the total of each run into the client's context, and the
-//! reset stores that total in a *note* (`Kind::Taken`), which readers subtract. Say Ann has read a tally of 10, and
-//! resets:
+//! Each storage instance adds its increments to a *tally* of its own, so concurrent increments never conflict. The
+//! increments in one tally are a *run*, which is identified by the instance and by its `origin`, the dot counter of its
+//! first increment. The tally has the dot of its last:
+//!
+//! ```text
+//! write         tally of n1 afterwards
+//! n1:20  +4     total 4,   dot n1:20,  origin 20
+//! n1:26  +6     total 10,  dot n1:26,  origin 20
+//! ```
+//!
+//! A *reset*, a write that sets or removes the counter, must *take* the increments that its client has seen, and no
+//! others (D2). But a tally stores only a sum. So a read puts the total of each run into the client's context. The
+//! reset stores that total in a *note* (`Kind::Taken`), which readers subtract: "10 of this run are taken, `upto` the
+//! dot counter 26". Say Ann has read that tally of 10, and resets:
 //!
 //! ```text
 //! the tally here is    Ann has seen     her reset                                    left of the tally
@@ -18,12 +27,13 @@
 //!
 //! These are methods of `Draft`, a document while a write changes it. They use these fields:
 //!
-//! - `held`: the entries from before the write. `life.has` is false for those that have expired.
+//! - `held`: the entries from before the write. `life.has` is false for those that have expired. `discard` removes an
+//!   entry, and `add_numbers` adds one.
 //! - `author`: the instance that writes, with its dot and its client's context (`seen`).
-//! - `seen_fields`: the totals that came with that context. `note(id)` is the total of one run, and `runs()` lists
-//!   their ids. Space is limited, so `has_all_runs()` says whether that list is complete. The context in the response
-//!   to a write has no totals.
-//! - `footing.is_exact`: whether the cluster version is 8 or later.
+//! - `seen_fields`: the totals that came with that context. Its `note(id)` is the total that the client has read of one
+//!   run, and has nothing to do with the stored notes. `runs()` lists the ids. Space is limited, so `has_all_runs()`
+//!   says whether that list is complete. The context in the response to a write has no totals.
+//! - `footing.is_exact`: whether the cluster version is 8 or later. Before that, `refuse_if_exact` returns `Ok`.
 
 use rondo_simulation::mutant;
 
@@ -79,8 +89,9 @@ impl<'a> Draft<'a> {
         let counter = self.counter_at(path);
         let own = counter.tallies.iter().find(|tally| self.may_add_to(tally, &counter));
 
-        // The new tally replaces the old one. It stores the start of its run (`origin`) as `age`, the distance from its
-        // own dot counter. `zigzag` encodes a signed number.
+        // The new tally replaces the old one. It stores the run's `origin` as `age`, the distance from its own dot
+        // counter: with the origin 20 and the dot 26, that is 6. A new run has the age 0. `zigzag` encodes a signed
+        // number.
         let mut total = amount;
         let mut age = 0;
         if let Some(own) = own {
@@ -117,7 +128,8 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // `is_followed` means that the instance has begun a later run.
+        // A run has ended if its instance has begun a later one (`is_followed`), or, rarely, if too many of its
+        // increments were duplicates of requests that another instance has carried out too.
         let has_run_ended = counter.is_followed(tally.run) || counter.void_amounts(tally.run).count() >= VOIDS_MAX;
         !has_run_ended
     }
@@ -129,6 +141,8 @@ impl<'a> Draft<'a> {
             return false;
         }
 
+        // `taken` is what earlier resets have removed of the run: its `total`, and the dot counter `upto` which it
+        // reaches. Both are 0 if there was no reset.
         let run = Tally::of(*entry).run;
         let taken = self.counter_at(entry.path).taken_of(run);
 
@@ -142,9 +156,10 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // The client's context must cover some increment that is not yet taken (`has_any` tests a range of dots). That
-        // need not be the first one, because the response to an increment may cover that increment alone. Every write
-        // uses two consecutive dot counters, so the increment after `taken.upto` has at least `taken.upto + 2`.
+        // The client's context must also cover an increment that is not yet taken. Say the run has the dots 20, 26 and
+        // 30, and is taken up to 20. `has_any` then looks for any dot from 22 to 30, and not just for 26, because the
+        // response to an increment may cover that increment alone. The range begins at 22 because every write uses two
+        // consecutive dot counters.
         let first_untaken = run.origin.max(taken.upto.saturating_add(2));
         self.author.seen.is_none_or(|seen| seen.has_any(first_untaken, entry.dot))
     }
@@ -190,11 +205,14 @@ impl<'a> Draft<'a> {
             self.discard(&entry);
         }
 
-        // This node can also be behind the client: Ann has read 12 from another replica, and the tally here is still
-        // 10.
+        // This node can also be behind the client (`is_behind`): Ann has read 12 from another replica, and the tally
+        // here is still 10.
         let may_have_seen_more = self.footing.is_exact && self.is_behind && seen.contains(entry.dot);
-        // If the client's total can differ from the stored one, in either direction, the client's total is taken.
-        // Otherwise the stored total is, provided that the client has seen the whole tally.
+        // Choose the total for the note:
+        //
+        // - Ann has read 10 of 11, or 12 where this node has 10. The total from her context is taken.
+        // - Ann has seen exactly this tally, or all of it without a total in her context. The stored total is taken.
+        // - Otherwise nothing is taken.
         if (!has_seen_all || may_have_seen_more)
             && let Some(seen_total) = self.seen_fields.note(tally.run.id())
         {
@@ -206,6 +224,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Whether the write can remove the increments of a tally that its client has seen, and no others (D2).
+    ///
+    /// It usually can. The function tests for three rare exceptions.
     fn can_take_exactly(&self, tally: &Tally<'_>, part: SeenPart, seen: &CausalContext) -> bool {
         // Ann adds 1, and Bob adds 5 to the same tally. She resets the counter with the context from her increment,
         // which has no totals. Nothing tells how much of the 6 is hers.
@@ -221,9 +241,10 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // A fold replaces several tallies with one sum, the carry, from which no single run can be taken. Say runs of 3
-        // and 4 are folded into 7, and Ann has seen only the 3: her reset could take 0 or 7, but not 3. Tallies that
-        // are due for a fold count too, because another replica may be folding them.
+        // A counter with many ended runs is *folded*: their tallies are replaced with one sum, the *carry*, from which
+        // no single run can be taken. Say runs of 3 and 4 are folded into 7, and Ann has seen only the 3: her reset
+        // could take 0 or 7, but not 3. Tallies that are due for a fold count too, because another replica may be
+        // folding them.
         //
         // So she must have seen either all of the fold or none of it. The first test also passes if there is no fold,
         // which is the usual case.
@@ -236,7 +257,8 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // She has seen nothing of this tally, but a run that she has seen and that is absent here may be in the carry.
+        // She has seen nothing of this tally. But if she has seen a run that has no tally here, that run may be in the
+        // carry. If her list of runs is incomplete, any context that is not empty may cover such a run.
         let may_have_seen_folded =
             if self.seen_fields.has_all_runs() { self.has_seen_absent_run() } else { !seen.is_empty() };
         !may_have_seen_folded
@@ -284,12 +306,15 @@ impl<'a> Draft<'a> {
             }
 
             let counter = Counter::of(at_path);
+            // Drop old receipts, and the void increments and carries that have no effect on the sum any more
+            // (`is_spent`).
             self.forget_receipts(&counter);
             for entry in at_path.iter().filter(|entry| counter.is_spent(entry)) {
                 self.discard(entry);
             }
 
             for taken in &counter.taken {
+                // A note is needless once the tally from which it subtracts is gone, and cannot come back.
                 if counter.is_needless(taken, self.author) {
                     self.discard(&taken.entry);
                 } else if counter.tallies.is_empty() {

@@ -10,8 +10,15 @@
 //! - If he has deleted the document, writing only `tea` would *tear* it: readers would get `{"tea":5}`, which no client
 //!   has written. So the save *restores* the removed object, by writing the unchanged `jam` too (D5).
 //!
-//! Where the context does not tell what the client has done, `refuse_if_exact` refuses the save. That needs cluster
-//! version 8 (`footing.is_exact`). Before it, the call returns `Ok`, and the code after it makes a best guess.
+//! `save` has the steps in order:
+//!
+//! 1. `divide_leaves` sorts the body's values into changed and unchanged ones.
+//! 2. `objects_to_restore` and `is_restored` find the unchanged values that must be written all the same.
+//! 3. `replace_all_but` removes the old entries, and `add_leaves` adds the new ones.
+//!
+//! Most saves meet no concurrent write, and step 2 finds nothing. The rest of the file is for the rare races. If the
+//! context does not tell what the client has done, `refuse_if_exact` refuses the save. That needs cluster version 8
+//! (`footing.is_exact`). Before it, the call returns `Ok`, and the code after it makes a best guess.
 //!
 //! # The stored document
 //!
@@ -22,7 +29,8 @@
 //!
 //! These are methods of `Draft`, a document while a write changes it:
 //!
-//! - `held` has the entries from before the write, including those of expired *lives* of the key.
+//! - `held` has the entries from before the write. They can include those of expired *lives*: earlier documents under
+//!   the same key, which a replica that is out of reach may have renewed.
 //! - `life.shows` is true for an unexpired field, and `is_alive` says whether there is any.
 //! - `current_at` gives the unexpired entries at a path that this write has not removed so far.
 //! - `author.has_seen` says whether the client's context covers a dot. `self.has_seen` also counts an entry as seen if
@@ -59,7 +67,7 @@ enum EntryFate {
 impl<'a> Draft<'a> {
     /// Writes the values of the body that the client has changed, and removes the fields that it has taken out.
     pub(super) fn save(&mut self, fields: &Fields) -> Result<(), DocumentError> {
-        // The body comes as entries too.
+        // The body comes as entries too. `{"a":{"b":1},"c":{}}` has the leaves `/a/b` and `/c`.
         let sent = fields.0.to_vec();
         let nodes = shown::nodes(&sent);
         let DividedLeaves { mut written, mut unchanged } =
@@ -120,6 +128,8 @@ impl<'a> Draft<'a> {
 
     /// Decides for each leaf of the body whether the client has changed it.
     fn divide_leaves<'n>(&self, sent: &[&'n ShownNode<'n>]) -> Result<DividedLeaves<'n>, DocumentError> {
+        // In a large document, several values share one hash. The stored values that the client has seen, and that are
+        // still intact, then help `compare` to tell what it has read.
         let intact = shown::nodes_where(self.held, |entry| self.is_intact(entry));
         let changes = self.seen_fields.compare(sent, &intact);
         assert_eq!(changes.len(), sent.len(), "a value that is not compared would be lost");
@@ -203,11 +213,13 @@ impl<'a> Draft<'a> {
         changed: &[&'n [u8]],
         unchanged: &[&ShownNode<'_>],
     ) -> Result<Vec<&'n [u8]>, DocumentError> {
+        // The candidates are all objects around a changed value: for `/a/b`, those are `/a` and the whole document.
         let mut objects = path::enclosing(changed.iter().copied());
         if objects.is_empty() && self.changes_without_a_value(unchanged) {
             objects.push(&[]);
         }
 
+        // An object without unchanged values is written in full anyway.
         objects.retain(|object| has_leaf_within(unchanged, object) && self.was_removed_since_read(object));
         if objects.is_empty() {
             return Ok(objects);
@@ -238,8 +250,14 @@ impl<'a> Draft<'a> {
         Ok(objects)
     }
 
-    /// Whether a write that the client has not seen has removed the object, as far as this node can tell. Any of three
-    /// signs is enough: a mark says so, the object's own entry is gone, or nothing is left that the client saw in it.
+    /// Whether a write that the client has not seen has removed the object, as far as this node can tell.
+    ///
+    /// Any of three signs is enough:
+    ///
+    /// - A mark says so.
+    /// - The object's own entry, which the client has seen, is gone. That proves a removal too.
+    /// - Nothing is left that the client has seen in it. That is only a hint: others may have overwritten all its
+    ///   members.
     fn was_removed_since_read(&self, object: &[u8]) -> bool {
         self.has_unseen_removal_mark(object) || self.has_lost_object(object) || !self.has_seen_any(object)
     }
@@ -262,13 +280,15 @@ impl<'a> Draft<'a> {
     /// Whether a PUT that writes no value still counts as a change of the whole document.
     fn changes_without_a_value(&self, unchanged: &[&ShownNode<'_>]) -> bool {
         // Ann sends back what she has read. That stores an expired document again, but it does not undo Bob's delete.
+        // Every write leaves a *head* entry, which shows whether it was a delete.
         let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
         let has_expired = !self.is_alive && !is_deleted;
         if has_expired {
             return true;
         }
 
-        // If Ann sends fewer values than she has read (`values`), she has taken members out, which is a change too.
+        // `values()` is the number of values that Ann has read. If she sends fewer, she has taken members out, which is
+        // a change too.
         unchanged.len() < self.seen_fields.values()
     }
 
@@ -288,7 +308,8 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // Look for an object in which this node lacks both an unchanged member and a changed one.
+        // Look for an object in which this node lacks both an unchanged member (`price`) and a changed one (`count`). A
+        // member is missing if this node has nothing of it that the client has seen.
         let is_missing = |path: &&[u8]| !self.has_seen_any(path);
         let incomplete_objects = path::enclosing(unchanged.iter().map(|leaf| leaf.path).filter(is_missing));
         let mut changed_objects = changed.iter().copied().filter(is_missing).filter_map(path::parent);
@@ -304,7 +325,8 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // Compare the seen entries that are left with the number that the client has read.
+        // The seen fields record how many such entries the client has read, or 0 if they had no room for that. Compare
+        // it with the number of seen entries that are left.
         let left = self.current_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
         left.count() < self.seen_fields.object_entries(path)
     }
@@ -316,6 +338,7 @@ impl<'a> Draft<'a> {
     /// 2. When she adds `milk`, `jam` is gone. Bob may have removed either the member or the whole object.
     /// 3. If he has removed the member, restoring the object would bring it back.
     fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&ShownNode<'_>]) -> bool {
+        // The count of 0 is reliable only if nothing was left out of the seen fields (`is_complete`).
         let had_no_entry = self.seen_fields.is_complete() && self.seen_fields.object_entries(object) == 0;
         if !had_no_entry || !self.exists(object) {
             return false;
@@ -367,6 +390,8 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Decides what the save does to one stored entry. `sent` is the body. Heads and marks pass through here too, but
+    /// `replace_if_seen` never removes them.
     fn fate_of(&self, entry: &Entry<'_>, sent: &[Entry<'_>], unchanged: &[&ShownNode<'_>]) -> EntryFate {
         let Some(field) = entries::at(sent, entry.path).first() else {
             // The client has taken the field out.
@@ -409,7 +434,8 @@ impl<'a> Draft<'a> {
             }
         }
 
-        // The entry has lost the conflict. A member of an object is only hidden, for the reason given at `overrule`.
+        // The entry has lost the conflict. A value inside an object stays stored and is only hidden, because removing
+        // it could tear the object (see `overrule`). Anything else is removed.
         let is_member = entry.kind.is_value() && !entry.path.is_empty();
         if is_member && self.footing.is_exact { EntryFate::Overruled } else { EntryFate::Replaced }
     }
