@@ -13,12 +13,19 @@
 //! Filled    A, B, C, F     A, B, F
 //! ```
 //!
-//! The methods named `shares…` test who takes writes, and `reads_from_this` and `is_owned_by_peer` test the read set. A *resize*
-//! is a change of a bucket's N, and moves partitions in the same way.
+//! The similar tests in this file differ in who is tested, and in which sense:
 //!
-//! The store keeps only the leaves of each partition's Merkle tree. The digest of any other tree node, including the
-//! root, is the XOR of the leaves below it. `Roots` collects the roots with which a round begins, and `digests`
-//! computes the lower levels.
+//! | test | of a partition | of a row |
+//! |---|---|---|
+//! | both nodes take writes | `shares` | `shares_row` |
+//! | this node is in the read set | `reads_from_this` | `takes_row` (with one rare exception) |
+//! | the peer is in the read set | | `is_owned_by_peer` |
+//! | both take writes, and the peer must copy it | | `hands_over_row` |
+//!
+//! A *resize* is a change of a bucket's N, and moves partitions in the same way.
+//!
+//! The store keeps no inner levels of a partition's Merkle tree. The digest of any subtree is the XOR of its leaves.
+//! `Roots` collects the roots with which a round begins, and `digests` computes the lower levels.
 
 use rondo_ring::{
     Epoch, FirstN, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View,
@@ -82,14 +89,14 @@ impl ReplicaPair<'_> {
             return false;
         }
 
-        // A node that is already a replica can be a receiver too, if it gains some buckets. If a repair delivered those
-        // rows before the copy did, they would count as new writes, for example in watches.
+        // Is either node a receiver? Even a replica can be one, if it gains the buckets with a smaller N. If a repair
+        // delivered those rows before the copy did, they would count as new writes, for example in watches.
         let nodes = [self.peer, self.view.this()];
         if self.view.topology().handovers(partition).iter().any(|handover| nodes.contains(&handover.receiver)) {
             return true;
         }
 
-        // A new replica joins the read set only after its copy.
+        // Both nodes take writes. So one that is outside the read set is a new replica, and its copy is not complete.
         !nodes.iter().all(|node| placement.read_set().contains(node))
     }
 
@@ -104,7 +111,8 @@ impl ReplicaPair<'_> {
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
 
-        // `current` is the table before the move, and `goal` is the table after all moves. Each has its own width, N.
+        // `current` is the table before the move, and `goal` is the table after all moves. Each has its own width
+        // (replicas per partition), and `topology.n()` is the width that was requested. The widest covers all of them.
         let mut n_before = topology.current().n();
         if mutant("forgets the replicas of a wider table") {
             n_before = topology.n();
@@ -140,8 +148,9 @@ impl ReplicaPair<'_> {
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
         let Some(replicas) = self.placement(row) else { return false };
 
-        // A peer in the read set normally has the row. The exception is a bucket whose number of replicas changes: the
-        // replicas that stay then copy from all old ones too, so that a majority of the new set has every write.
+        // A peer in the read set normally has the row already. The rare exception is a bucket whose number of replicas
+        // changes (`may_fill_old_replicas`). If N falls from 5 to 3, a write on C, D and E would be left on C alone. So
+        // A and B, which stay, copy from all old replicas too.
         let is_needed = replicas.may_fill_old_replicas() || !replicas.read_set().contains(&self.peer);
         is_needed && replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
     }
@@ -169,7 +178,10 @@ impl ReplicaPair<'_> {
     }
 
     /// Whether the cluster has forgotten the other node: the topology lists it neither as a member nor as a recent
-    /// former member (G26). Such a node offers its rows to all replicas, including the new replicas of a move.
+    /// former member (G26).
+    ///
+    /// This is rare, and happens if the decision that admitted the node was lost. Such a node offers its rows to all
+    /// replicas, including the new replicas of a move.
     pub(crate) fn is_peer_forgotten(&self) -> bool {
         self.view.topology().is_stranger(self.peer)
     }
@@ -191,6 +203,7 @@ impl ReplicaPair<'_> {
     fn placement(&self, row: &[u8]) -> Option<Placement<'_>> {
         let key = Key::from_row(bytes::Bytes::copy_from_slice(row)).ok()?;
         let first_n = (self.n)(key.bucket());
+        // The topology records the resizes, and so turns the bucket's first N into the N in force.
         let replication = self.view.replication(key.bucket(), first_n);
 
         Some(self.view.placement(key.token(), replication))
@@ -277,8 +290,9 @@ impl Roots {
 
 /// Computes the digests that a `DigestRequest` asks for. `None` if there is no tree, or the request does not fit it.
 ///
-/// A request names some tree nodes at `depth`, and asks for the digests `below` levels under them. For example, in a
-/// tree with 1,024 leaves, the root with `below` = 6 gives 64 digests of 16 leaves each.
+/// A request names some subtrees by their `depth` and their indexes at that depth (`nodes`), and asks for the digests
+/// `below` levels further down. For example, in a tree with 1,024 leaves, the root with `below` = 6 gives 64 digests of
+/// 16 leaves each.
 pub(crate) fn digests(store: &Store, group: &DigestRequest) -> Option<Vec<u64>> {
     let leaves = store.merkle().leaves(group.partition)?;
     let height = leaves.len().ilog2();

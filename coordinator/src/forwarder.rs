@@ -1,25 +1,37 @@
 //! Keeps the timers of a forwarded request: which candidate node is asked next, and when.
 //!
 //! Two state machines use a [`Forwarder`]: a write that goes to a replica which coordinates it, and a request on a
-//! register that goes to its leader. They send the messages and interpret the replies themselves.
+//! register that goes to its leader. They send the messages and interpret the replies themselves. A `Now` is a
+//! duration, which also serves as a time on the monotonic clock.
 //!
+//! # The main path
 //! Only one node at a time may begin the request, or a late attempt could overwrite what the client writes next. So
 //! each attempt has two times:
 //!
 //! - The *time to begin* is sent with the request. After it, the node must refuse to begin.
 //! - The *turn* is how long this node waits for a reply before it asks the next one. It covers the time to begin.
 //!
-//! Normally both are the forwarding timeout, by default 400 ms. Say that A is asked at 0 ms and does not reply, B is
-//! the next candidate, and the failover delay (a short time, derived from measured response times) is 50 ms:
+//! Normally both are the forwarding timeout, by default 400 ms. With the candidates A and B:
 //!
-//! | case | A must begin by | B is asked at |
-//! |---|---|---|
-//! | normal | 400 ms | 400 ms |
-//! | *extended*: B would be no quicker | 400 ms | later, see `extended_length` |
-//! | *brief*, and A has stalled: it is silent while other nodes respond (C20) | 50 ms | from 50 ms on |
-//! | brief, and A is merely late: it refuses, and is asked again with the full time | 50 ms | as in the normal case |
+//! ```text
+//!   0 ms   begin([A, B])
+//!          ask(A)          A may begin until 400 ms. Usually it replies at once: take_reply(A).
+//! 400 ms   advance()       true: A has not replied, and its turn is over
+//!          ask(B)          A can no longer begin, but its reply may still come (`waiting`)
+//! ```
 //!
-//! Only the first attempt can be brief. A turn is extended for one of two reasons:
+//! # Exceptions
+//! | A's turn | why | A must begin by | B is asked | decided by |
+//! |---|---|---|---|---|
+//! | is extended | B would be no quicker | 400 ms | after 400 ms | `extend_turn_if_needed` |
+//! | ends early | a brief attempt, and A has stalled | 50 ms | from 50 ms on | `pass_over_stalled` |
+//! | continues | A has failed, but gets another try | a new time | after that try | `ask_again` |
+//!
+//! The first attempt can be *brief*: its time to begin is only the failover delay, a short time that is derived from
+//! measured response times, here 50 ms. If A then stalls, that is, stays silent while other nodes respond, B need not
+//! wait for 400 ms (C20). If A is merely late, it refuses, and is asked again with the full time.
+//!
+//! B would be no quicker in two cases:
 //!
 //! - B would need A's *vote*, its acknowledgement towards the quorum, anyway (C22).
 //! - A is a *common node* and the other replicas are slow too. A common node is the key's leader, or the evaluator of
@@ -27,9 +39,7 @@
 //!   overload. The measure is the replicas' [`pace`](crate::pace), the time that they currently take to respond or to
 //!   sync.
 //!
-//! The state machine calls `begin` with the candidates, `ask` for each request that it sends, and `take_reply` for each
-//! reply. After a failure, `ask_again` may put the same node first again. At a wake-up, `extend_turn_if_needed` may extend the turn,
-//! `pass_over_stalled` may end it early, and `advance` tells whether it is over.
+//! At each wake-up, the state machine calls `extend_turn_if_needed` and `pass_over_stalled` before `advance`.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
@@ -58,9 +68,11 @@ pub(crate) struct Forwarder {
     pub(crate) waiting: SmallVec<NodeId, 3>,
     /// The end of the current turn, when the next node is asked: `min_turn_end`, or later if the turn is extended.
     pub(crate) next_ask_at: Now,
-    /// The node that may still begin the request, until `next_ask_at`.
+    /// The node whose turn it is, as long as it may still begin the request. While it is set, no other node may be
+    /// asked. It is cleared by that node's reply, or by `advance` at `next_ask_at`.
     may_begin: Option<NodeId>,
-    /// The end of the current turn without any extension. `next_ask_at` falls back to it once the extension is moot.
+    /// The end of the current turn without any extension, which is normally the end of the time to begin. `next_ask_at`
+    /// falls back to it when there is no reply left to wait for.
     min_turn_end: Now,
     /// Whether the candidate is a common node: a leader or an evaluator, which all nodes must choose alike.
     pub(crate) seeks_common_node: bool,
@@ -74,7 +86,7 @@ pub(crate) struct Forwarder {
     brief: Option<BriefAttempt>,
 }
 
-/// An attempt whose node has only the failover delay to begin.
+/// A first attempt whose node has only a short time to begin, so that it can be passed over early if it stalls.
 #[derive(Clone, Copy, Debug)]
 struct BriefAttempt {
     node: NodeId,
@@ -92,9 +104,9 @@ struct CandidateTurn {
     asks: u8,
     /// How long the turn lasts if the other replicas are quick.
     normal_length: Now,
-    /// The last result of `Forwarder::extended_length`, counted from `began`. Zero before the first `extend_turn_if_needed`.
+    /// How long the turn may last instead, counted from `began`. Zero until `extend_turn_if_needed` finds a reason.
     extended_length: Now,
-    /// When `extend_turn_if_needed` next decides whether to extend the turn.
+    /// When `extend_turn_if_needed` next decides whether to extend the turn. It does so again every `compare_interval`.
     compare_at: Now,
     compare_interval: Now,
 }
@@ -146,12 +158,12 @@ impl Forwarder {
         let brief_time = if is_brief { timers.failover_delay(view) } else { None };
         self.brief = brief_time.map(|time| BriefAttempt { node: to, begin_until: now + time, check_at: now + time });
 
-        // `patience` is the node's time to begin, unless the attempt is brief. A new turn has no extension yet, so that
-        // a hung node blocks the other candidates only for the forwarding timeout. A node that is asked again in an
-        // extended turn gets the length of that turn.
+        // `patience` is the node's time to begin, unless the attempt is brief. In a new turn it is just the forwarding
+        // timeout, so that a hung node blocks the other candidates no longer than that. If the node is asked again in a
+        // turn that was extended, it is known to be slow, and gets the extended length.
         let turn = self.begin_or_continue_turn(to, &timers, now);
-        // `CLIENT_PATIENCE_MIN` (2 s) is the least that a client is assumed to wait, and no write may begin after its
-        // client has given up.
+        // No write may begin after its client has given up, and a client is assumed to wait at least
+        // `CLIENT_PATIENCE_MIN` (2 s). That caps the time to begin.
         let extension = turn.extended_length.min(CLIENT_PATIENCE_MIN);
         let patience = timers.forward_timeout().max(extension);
 
@@ -170,8 +182,8 @@ impl Forwarder {
     fn begin_or_continue_turn(&mut self, node: NodeId, timers: &Timers, now: Now) -> CandidateTurn {
         let patience = timers.forward_timeout();
 
-        // For a common node, `extend_turn_if_needed` has to measure the other replicas. That takes a while, so it starts half-way
-        // through the turn. For any other node it is first needed at the end of the turn.
+        // For a leader or an evaluator, `extend_turn_if_needed` has to measure the other replicas. That takes a while,
+        // so it starts half-way through the turn. For any other node it is first needed at the end of the turn.
         let compare_at = if self.seeks_common_node { now + patience / 2 } else { now + patience };
         let compare_interval = if self.seeks_common_node { timers.comparison_interval() } else { timers.retry_pause() };
 
@@ -250,6 +262,7 @@ impl Forwarder {
         if now < brief.check_at {
             return;
         }
+        // `check_at` starts at `begin_until`, and only moves later.
         assert!(now >= brief.begin_until, "C20: only one node at a time may begin a request");
 
         // True if the node is unhealthy in this view, and the next node would not need its vote.
@@ -261,8 +274,8 @@ impl Forwarder {
         }
     }
 
-    /// When to call [`extend_turn_if_needed`](Self::extend_turn_if_needed) and [`pass_over_stalled`](Self::pass_over_stalled) next, or [`Now::MAX`]
-    /// if there is no need.
+    /// When to wake up next for [`extend_turn_if_needed`](Self::extend_turn_if_needed) or
+    /// [`pass_over_stalled`](Self::pass_over_stalled). [`Now::MAX`] if no reply is awaited in the current turn.
     pub(crate) fn compare_at(&self) -> Now {
         let stall_check_at = self.awaited_brief_attempt().map_or(Now::MAX, |brief| brief.check_at);
         let comparison_at = self.awaited_turn().map_or(Now::MAX, |turn| turn.compare_at);
@@ -287,14 +300,15 @@ impl Forwarder {
         let extended_length = self.extended_length(turn.node, plan, measure);
         self.turn = Some(CandidateTurn { extended_length, ..turn });
 
-        // The extension shrinks if the peers have become quicker. If the turn should then have ended already, it ends
-        // now. An end that had passed before this call stays as it is.
+        // The extension can shrink, if the peers have become quicker. Say the turn was to end at 900 ms, it is now 700
+        // ms, and the new end is 500 ms. `earliest` makes it end now, and not in the past, which the state machine
+        // would take for a stall of this node. An end that had passed before this call stays as it is.
         let turn_ends_at = self.min_turn_end.max(turn.began + extended_length);
         let earliest = now.min(self.next_ask_at);
         self.next_ask_at = turn_ends_at.max(earliest);
     }
 
-    /// The peers whose pace may explain the delay of this node. Only a common node has any.
+    /// The other replicas whose slowness would excuse this node's delay. Empty unless it is a leader or an evaluator.
     fn peers_to_compare(&self, node: NodeId, plan: &Plan, view: &View) -> NodeList {
         if !self.seeks_common_node {
             return NodeList::new();
@@ -308,6 +322,7 @@ impl Forwarder {
     /// How long the turn of a late node may last, from its beginning. Zero if there is no reason to extend it.
     fn extended_length(&self, node: NodeId, plan: &Plan, measure: ReplicaTimings<'_>) -> Now {
         let ReplicaTimings { view, pace_of, .. } = measure;
+        // `is_needed`: another candidate could not get its votes without this node.
         let is_needed = plan.needs(node, self.votes, view);
         let is_silent = view.is_silent(node);
 
@@ -323,7 +338,7 @@ impl Forwarder {
             return AwaitedReply::Request.limit(PACE_MAX);
         }
 
-        // A common node gets as long as the next node would take.
+        // A leader or an evaluator gets as long as the next node would take, judging by the other replicas' pace.
         if self.seeks_common_node && !is_silent {
             return AwaitedReply::Request.limit(plan.pace_without(node, view, pace_of));
         }
@@ -346,8 +361,10 @@ impl Forwarder {
         true
     }
 
-    /// Makes a node that has just failed the next candidate again, if its attempt was brief, or if it is a common node
-    /// and another replica would do no better. Returns true in those cases.
+    /// Makes a node that has just failed the next candidate again, and returns true if it has done so. It sends
+    /// nothing.
+    ///
+    /// That happens after a brief attempt, and for a leader or an evaluator whose turn still `allows_retry`.
     pub(crate) fn ask_again(&mut self, from: NodeId, setback: ForwardingFailure, now: Now) -> bool {
         if self.requeue_if_brief(from) {
             return true;

@@ -12,16 +12,23 @@
 //!   without locking its key.
 //!
 //! These calls are the *inquiry*. `refuse` plans it, `inquire` makes the calls once the transaction has released its
-//! locks, and `on_inquired` gives the answer:
+//! locks, and `on_inquired` gives the answer.
 //!
-//! 1. A witness replies `Repeated`: it has the receipt. The client gets the results of that commit.
-//! 2. No key can prove that the request is *new*, that is, that no attempt has committed. A witness proves it by
-//!    replying `New`: it has no receipt and cannot have discarded one. Without proof, the client gets a witness's
-//!    error, or else `forgotten()`, a failure with an unknown outcome.
-//! 3. Otherwise the client gets the first failed trial, or else the original refusal.
+//! A refusal may be reported only if the request is known to be *new*: no earlier attempt has committed. Keys forget
+//! old receipts, so a missing receipt is not proof. A witness therefore has three replies: `Repeated` (it has the
+//! receipt), `New` (it has none, and cannot have forgotten one), and the failure `OutcomeForgotten`. The first row that
+//! applies counts:
+//!
+//! | finding | the client gets |
+//! |---|---|
+//! | a witness replies `Repeated` | the results of that commit |
+//! | a witness has the idempotency key with other content | that error |
+//! | nothing shows that the request is new | a witness's other error, or else "outcome unknown" (`forgotten()`) |
+//! | a trial has failed | the failure of the first such line |
+//! | otherwise (the usual case) | the original refusal |
 //!
 //! An *entry* is one line, and is named by its index in `entries`, which is sorted by key. `entry.line` is its position
-//! in the request.
+//! in the request, and `entry.intent` is set if this attempt has evaluated the line and locked its key.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -55,6 +62,7 @@ impl Transaction {
             return self.remove_secondaries_and_answer(Err(refusal), moment);
         }
 
+        // True if the request cannot be a retry, or a written key has taken an intent and was sure to have no receipt.
         let is_new = self.is_known_to_be_new();
         let trials = self.lines_to_try(&refusal);
         let witnesses = self.witnesses_to_ask(&refusal);
@@ -84,12 +92,14 @@ impl Transaction {
     /// The entries of the written keys that must still be asked for a receipt. A key that has taken an intent has
     /// already replied that it has none.
     fn witnesses_to_ask(&self, refusal: &TransactionFailure) -> Vec<usize> {
+        // Only a transaction that writes and has an `Idempotency-Key` can be recognised as a retry. At old cluster
+        // versions, the keys cannot be asked either.
         if !self.may_be_retry() {
             return Vec::new();
         }
 
-        // The key that has refused its line has no receipt, but has not said whether it may have forgotten one. That
-        // matters only if no other key has shown the request to be new.
+        // The key that has refused its line has no receipt, or it would have replied `Repeated`. But it has not said
+        // whether it may have forgotten one. So it is asked again only if no other key has shown the request to be new.
         let is_new = self.is_known_to_be_new();
         let can_skip = |entry: &Entry| is_new && Some(entry.line) == refusal.line;
         self.entries_where(|entry| entry.writes() && entry.intent.is_none() && !can_skip(entry))
@@ -107,6 +117,8 @@ impl Transaction {
             calls.push(self.trial_call(entry));
         }
         for &entry in &inquiry.witnesses {
+            // This `attempt` says since when the client has been trying, and so how far back the key's receipts must
+            // reach. It is unrelated to `self.attempt`, the number that marks this transaction's intents.
             let attempt = self.entries[entry].change().attempt.clone();
             calls.push(self.receipt_call(entry, attempt));
         }
@@ -127,7 +139,7 @@ impl Transaction {
     pub(super) fn on_inquired(&mut self, replies: Vec<(usize, Reply)>, inquiry: RefusalInquiry) -> TransactionStep {
         if any_reply_is(&replies, IntentAnswer::Repeated) {
             reached("refusals of transactions that had committed");
-            // Answer with the results of that commit, which the receipts hold.
+            // `recall` fetches the results of that commit, which the receipts hold, and answers with them.
             return self.recall(Committer::Earlier);
         }
 

@@ -115,16 +115,17 @@ impl Object {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_duplicates();
 
+        // `is_seen_in`: the context has the version's dot or, for an overwrite that was written again, its first dot.
         let seen_versions = self.siblings.iter().filter(|version| version.is_seen_in(context));
         let seen_ids: SmallVec<u64, 1> = seen_versions.map(|version| version.metadata.write_id).collect();
         self.siblings.retain(|version| {
-            // If two replicas have applied one request, replace both versions. Otherwise a client that has read one of
-            // them would get the other as a sibling of its own write.
+            // If two replicas have applied one request, replace both versions, which have the same write id. Otherwise
+            // a client that has read one of them would get the other as a sibling of its own write.
             let write_id = version.metadata.write_id;
             let is_duplicate_of_seen = write_id != 0 && seen_ids.contains(&write_id);
 
-            // A write replaces tombstones, unless it is the second round of an overwrite: a delete that came between
-            // the two rounds is the later write, and stays.
+            // A write replaces tombstones, unless it is a second round: an overwrite that its coordinator writes again
+            // under a later dot. A delete that came between the two rounds is the later write, and stays.
             let is_old_tombstone = version.is_tombstone() && !written.is_second_round();
 
             let is_replaced = is_old_tombstone || is_duplicate_of_seen || version.is_seen_in(context);
@@ -199,9 +200,9 @@ impl Object {
         self.rejoin_duplicates();
         other.rejoin_duplicates();
 
-        // Remove what the other object has replaced. If two replicas have applied the same two requests in opposite
-        // orders, each has replaced all versions of the other, and nothing would be left. `survivor` is then the latest
-        // version, which is put back below. Otherwise it is `None`.
+        // Remove what the other object has replaced. `survivor` is almost always `None`. It is for two replicas that
+        // have applied the same two requests in opposite orders: each has then replaced all versions of the other, and
+        // nothing would be left. So the latest version is put back below.
         let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|version| !other.has_replaced(version.dot));
 
@@ -229,10 +230,10 @@ impl Object {
     }
 
     /// Returns the values here that a write has not seen, so that its coordinator can replace them in a second round.
-    /// `other` is the object that the coordinator has sent, and has already been merged into this one.
     ///
-    /// The result also covers everything that was replaced here. A write that covers these values must cover what they
-    /// have replaced too, since another replica may still hold that.
+    /// Say this replica holds `b`, which has replaced `a`. A coordinator that has missed both overwrites the key with
+    /// `c`, and sends its object, `other`. After merging that, this replica holds `b` and `c`, and reports the dots of
+    /// `b` and `a`. That of `a` is needed because a third replica may still hold it.
     ///
     /// `None` if there are no such values, or if the written version has itself been replaced here.
     pub fn unseen_by_write(&self, other: &Self) -> ConcurrentDots {
@@ -307,6 +308,7 @@ impl Object {
         }
 
         let mut context = seen.clone();
+        // If the request was applied twice, these are the dots of its other versions.
         for attempt in self.attempts_of(dot) {
             context.insert(attempt);
         }
@@ -326,14 +328,15 @@ impl Object {
         if unseen.is_empty() {
             context.join(&self.context);
         } else {
-            // A client that never reads gains a range of dots with each write, so the old ranges are dropped.
+            // A client that never reads gains a range of dots with each write. `thin_out` drops old ranges, which at
+            // worst leaves an extra sibling at a stale replica.
             context.thin_out();
         }
         context.fitted([dot])
     }
 
-    /// The context for a client that got all versions of the object, cut to the size of a token. The ranges that cover
-    /// the versions are kept first, so that the client's next write replaces them.
+    /// The context for a client that got all versions of the object, cut to the size of the `Rondo-Context` header. The
+    /// ranges that cover the versions are kept first, so that the client's next write replaces them.
     pub fn seen(&self) -> Cow<'_, CausalContext> {
         self.seen_after(None)
     }

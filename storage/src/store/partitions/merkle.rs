@@ -10,8 +10,8 @@
 //! partition's leaves are allocated when it gets its first row.
 //!
 //! Trees are *exported* to a file and *imported* at the next start, which spares a scan of all rows. Each tree also
-//! keeps the highest dot counter of each storage instance in its rows, from which the replicas agree on the stable
-//! context.
+//! keeps the highest dot counter of each storage instance in its rows. The replicas need these `counters` to agree on
+//! which writes all of them have seen, before they reap tombstones.
 //!
 //! # Building a tree
 //! A tree that was not saved is built by a scan (`recovery/rebuild.rs`), one page at a time, while writes continue. A
@@ -20,6 +20,14 @@
 //! 1. [`Trees::begin_page`] makes writes to rows that are not counted yet leave a note, instead of changing the tree.
 //! 2. The scan reads the page, and waits for the writes that were queued before.
 //! 3. [`Trees::count_page`] adds the rows to the tree. For a row with a note, it uses the note instead of the page.
+//!
+//! Say the tree has counted the rows up to `f`, and the page being read goes from `g` to `m`. Three writes arrive:
+//!
+//! | row | at the write | in `count_page` |
+//! |---|---|---|
+//! | `c` | its leaf is updated as usual | nothing |
+//! | `k` | a note of the new digest | the note is counted, whether the page saw the old or the new row |
+//! | `t` | a note, because the page's end is not known yet | the note is dropped: a later page reads the row |
 
 use std::collections::BTreeMap;
 
@@ -70,7 +78,8 @@ enum TreeState {
     Failed,
 }
 
-/// A write that was published while a page was being read. Of two writes to a row, the later one is the greater.
+/// A write that was published while a page was being read. The derived order compares `order` first, so of two writes
+/// to a row, the later one is the greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct NotedWrite {
     order: u64,
@@ -208,7 +217,7 @@ impl Trees {
         self.trees.iter().filter(|tree| tree.lock().is_ready()).count()
     }
 
-    /// The number of trees whose last scan failed.
+    /// The number of trees whose last scan failed. Their `backoff` shows that, also while the next scan is running.
     pub(in crate::store) fn failed(&self) -> usize {
         self.trees.iter().filter(|tree| tree.lock().backoff != RetrySchedule::default()).count()
     }
@@ -319,8 +328,10 @@ impl Trees {
         tree.counters = counters;
     }
 
-    /// Notes that the imported trees lack the writes in the commit log. Report those with [`written`](Self::written),
-    /// in any order among new writes, and then call [`end_replay`](Self::end_replay). No page may be scanned meanwhile.
+    /// After a crash, notes that the imported trees lack the writes in the commit log.
+    ///
+    /// Report those with [`written`](Self::written), in any order among new writes, and then call
+    /// [`end_replay`](Self::end_replay). No page may be scanned meanwhile.
     pub(in crate::store) fn begin_replay(&self) {
         for tree in &self.trees {
             let mut tree = tree.lock();
@@ -400,8 +411,8 @@ impl Tree {
         }
     }
 
-    /// Discards the leaves, so that a scan builds them again. The counters stay, because other rows may have had the
-    /// same counters as the lost ones.
+    /// Discards the leaves, so that a scan builds them again. The `counters` stay, because they only need to cover the
+    /// rows, and may be too high.
     fn forget(&mut self) {
         *self = Self { backoff: self.backoff, counters: std::mem::take(&mut self.counters), ..Self::default() };
     }

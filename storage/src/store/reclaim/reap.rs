@@ -14,9 +14,20 @@
 //! replica learns of that change only by copying the row. An expired document still has its fields, so it is shrunk to
 //! a tombstone for that time.
 //!
-//! The pass finds the dead rows through an index in [`Keyspace::Meta`], the store's bookkeeping. An entry's key is
-//! `dead_row(row key)`. Its value is empty, or the time of the row's last change if the row stays for a change feed. An
-//! entry can be outdated, so the row is checked before it is removed.
+//! The pass finds the dead rows through an index in [`Keyspace::Meta`], the store's bookkeeping. An *entry* of it has
+//! the key `dead_row(row key)`. Its value is empty, or the time of the row's last change if the row stays for a change
+//! feed. An entry can be outdated, so `reap` reads the row and then does one of these:
+//!
+//! | the row | `reap` |
+//! |---|---|
+//! | is gone | removes the entry |
+//! | is alive again | rewrites the row's index entries, which removes this one |
+//! | may still be needed by a replica, a retry, a backup or a conversion | waits for a later pass |
+//! | is needed only by the change feed | shrinks a document, or notes the time in the entry |
+//! | is not needed (the usual case) | removes the row |
+//!
+//! A `generation` in this file is the engine's count of write failures, and not a bucket's. Each write names the count
+//! from before its data was read, and the engine rejects it if a write has failed since.
 
 use std::sync::Arc;
 
@@ -80,8 +91,7 @@ impl Job for Reaping {
         let mut due = Vec::new();
         for (entry, noted_time) in &entries {
             let Ok(key) = Key::from_row(row_of_dead(entry)) else {
-                // The entry names no valid key. A `generation` makes the engine reject a write if another write has
-                // failed since the data was read on which it is based.
+                // The entry is damaged: it names no valid key.
                 store.remove_entry(entry, cursor.generation)?;
                 continue;
             };
@@ -121,8 +131,8 @@ impl StoreCore {
             return self.remove_entry(entry, access.session.generation);
         };
 
-        // The entry is outdated if the key has been written or renewed since. An object is in use if it has a value or
-        // a transaction's intent. An expired document is both in use and dead, because it keeps its fields.
+        // The entry is outdated if the key has been written or renewed since. `is_in_use` means that the object has a
+        // value or a transaction's intent. That alone is not enough, because an expired document keeps its fields.
         let is_alive = object.is_in_use() && !object.is_dead(self.clock.now_us());
         if is_alive {
             return self.rewrite_index_entries(&access, key, &object);
@@ -134,15 +144,16 @@ impl StoreCore {
         let stable = self.serving()?.stable.of(key);
         let old_row = OldRow { replaced: digest_of(&envelope), entries: IndexEntries::of(&object) };
 
-        // The row goes now, unless the bucket's change feed still retains its last change.
+        // The row goes now, unless the bucket's change feed still retains its last change. The rest of this function is
+        // only for that case.
         let changed_us = match last_change_us(&object) {
             Some(changed_us) if self.buckets.keeps_dead_row(key, changed_us, stable.expired_us) => changed_us,
             _ => return self.remove_reaped(access, key, old_row, &object),
         };
 
-        // Another background job adds expiries to the change feed, and has come as far as `unnoted_expiries_us`. It
-        // finds them in the store's index of expiry times. Shrinking removes the document from that index, so it must
-        // wait for that job.
+        // Another background job adds expiries to the change feed, and has yet to add those from `unnoted_expiries_us`
+        // on. It finds them in the store's index of expiry times. Shrinking removes the document from that index, so
+        // the feed would miss the expiry if this did not wait for that job.
         if object.expiries_us().any(|time| time >= self.buckets.unnoted_expiries_us()) {
             return Ok(());
         }
@@ -172,13 +183,17 @@ impl StoreCore {
             return false;
         }
 
+        // `can_reap`: all versions are deleted, or have expired by the slowest member's clock, and every replica has
+        // seen all the row's writes and receipts.
         let is_dead_everywhere = self.serving.get().is_some_and(|serving| serving.stable.of(key).can_reap(object));
         // The row stays while a retry may still need its receipts.
         is_dead_everywhere && !object.awaits_retry(self.clock.now_us())
     }
 
-    /// Removes a row that [may be reaped](Self::may_reap). It first notes how recent the row's receipts are, so that a
-    /// late retry is refused instead of being written again.
+    /// Removes a row that [may be reaped](Self::may_reap).
+    ///
+    /// The row's receipts go with it, so a late retry of its writes could no longer be recognised. `note_removal`
+    /// therefore records how recent they were, and such a retry is refused instead of being written again.
     pub(super) fn remove_reaped(
         self: &Arc<Self>,
         access: KeyAccess<'_>,

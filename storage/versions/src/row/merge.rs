@@ -11,9 +11,10 @@
 //! B drops the value all the same, because of the partition's *stable context*: the writes that every replica has seen.
 //! If that covers A:5, B once had the value. Since its row lacks it, it was replaced.
 //!
-//! This reasoning fails on a new replica that is still copying the partition, where the row may just not have arrived.
-//! Such a node can neither drop nor store the value, so it refuses it (`Refusal::Late`). If the value is still current,
-//! the copy brings it.
+//! A rare case: B is a new replica that is still copying the partition. It has no stable context that covers A:5 yet,
+//! but knows the one that it will take over after the copy (`expected`). If that covers A:5, the value is either
+//! deleted, or current and on its way with the copy. B cannot tell which, so it neither drops nor stores the value, and
+//! refuses it (`Refusal::Late`).
 //!
 //! `learn` applies the same rules to what a coordinator has read from other replicas before a client's write.
 
@@ -54,7 +55,8 @@ pub enum MergeSender {
     Witness,
 }
 
-/// The row to which the coordinator applied the write that produced the incoming object.
+/// What is known of the row to which the coordinator applied the write that produced the incoming object. It only saves
+/// work, and does not change the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BaseRow {
     /// Nothing is known about that row.
@@ -91,8 +93,10 @@ pub enum MergedRow {
     },
 }
 
-/// Merges an object from another node into the row (V1). `stable` has the writes that every replica has seen.
-/// `expected` is set while this node copies the partition, and is the stable context that will hold afterwards.
+/// Merges an object from another node into the row (V1).
+///
+/// `stable` has the writes that every replica has seen. `expected` is usually `None`. While this node copies the
+/// partition, it is the stable context that will hold afterwards.
 #[inline]
 pub fn merge(
     mut row: Row,
@@ -112,6 +116,7 @@ pub fn merge(
     let is_as_sent = !trimmed.incoming;
 
     let mut held = match row {
+        // `drop_settled` has left no version, as with the hint in the example above.
         Row::Missing if incoming.dots().next().is_none() => return Ok(MergedRow::Missing),
         Row::Missing | Row::Unreadable => return Ok(MergedRow::Replaced { row: incoming, is_as_sent }),
         Row::Found(held) => held,
@@ -126,6 +131,7 @@ pub fn merge(
     }
 
     held.merge(incoming.clone());
+    // A merge joins the contexts, unless it has ignored an object from before a change of the bucket's mode.
     debug_assert!(held.generation > incoming.generation || held.context.covers(&incoming.context));
     let concurrent = held.unseen_by_write(&incoming);
     Ok(MergedRow::Joined { row: held, concurrent })
@@ -139,8 +145,10 @@ fn replaces(incoming: &Object, held: &Object, base: BaseRow) -> bool {
     }
 }
 
-/// Before a client's write, merges what its coordinator has read from the other replicas. Returns whether any of it was
-/// new.
+/// Before a client's write, merges what its coordinator has read from the other replicas. Returns whether the row
+/// lacked any of it.
+///
+/// Another replica may have an old version too, so this takes the same precautions as `merge`.
 pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &WriteFacts<'_>) -> Result<bool, Refusal> {
     // The bucket has changed its mode since the read. Nothing of another generation may get into the row.
     if learnt.generation != row.generation {
@@ -178,11 +186,12 @@ struct Trimmed {
     incoming: bool,
 }
 
-/// Trims both objects with the help of the stable context, before they are merged:
+/// Trims both objects with the help of the stable context, before they are merged. Both calls below change only their
+/// first argument, and return whether they have changed it:
 ///
-/// - `drop_replaced` removes the incoming versions that the stable context covers and the row lacks.
-/// - `forget_actors` shrinks the context of its first argument, by removing storage instances that will never write
-///   again. It removes no version.
+/// - `forget_actors` shrinks the object's context, by removing storage instances that will never write again. It
+///   removes no version, and is always safe.
+/// - `drop_replaced` does that too, but first removes the versions that the stable context covers and the row lacks.
 fn drop_settled(row: &mut Row, incoming: &mut Object, sender: MergeSender, stable: &StableContext) -> Trimmed {
     if mutant("takes what was replaced") {
         return Trimmed::default();
@@ -193,8 +202,10 @@ fn drop_settled(row: &mut Row, incoming: &mut Object, sender: MergeSender, stabl
         // No: the row may lack the version only because it is damaged, or has not been copied yet. Dropping the version
         // could lose an acknowledged write.
         (Row::Unreadable, _) | (_, MergeSender::Source) => false,
-        // If the row holds a register's version, there is no need to guess: `Object::merge` keeps the later of the two.
+        // No if the row holds a register's version. There is then no need to infer anything, because `Object::merge`
+        // keeps the later of the two versions.
         (Row::Found(held), MergeSender::Leader { .. } | MergeSender::Witness) => held.register().is_none(),
+        // Yes: the usual case.
         (Row::Found(_), MergeSender::Any) | (Row::Missing, _) => true,
     };
 

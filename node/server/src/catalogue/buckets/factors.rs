@@ -12,11 +12,16 @@
 //! the resize is done    5   3         5          5           5
 //! ```
 //!
-//! A first N is the bucket's own, or the default N. The default is resized in the same way. In the maps here it has the
-//! empty name (`Topology::DEFAULTS`), which stands for all buckets that have no entry.
+//! `factors()` has one N for each bucket: the one whose replicas have all writes. `in_force()` is the set of every N
+//! that requests use, over all buckets.
 //!
-//! Most buckets simply have the default N. So the functions here only go through the *unusual* ones
-//! (`Buckets::unusual`): those that began with an N of their own, are fenced, or are marked for a resize.
+//! A first N is the bucket's own, or the default N. The default is resized in the same way, and takes along the buckets
+//! that follow it. The maps here list it like a bucket with the empty name (`Topology::DEFAULTS`), which stands for all
+//! buckets that are not listed.
+//!
+//! Most buckets simply have the default N. So the functions here do not go through all buckets (`by_name`), but only
+//! through the `unusual` ones: those that began with an N of their own, are marked for a resize, or are *fenced*, that
+//! is, paused while they are empty and get another mode or N.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -37,8 +42,8 @@ impl Buckets {
         }
     }
 
-    /// Like [`first_n`](Self::first_n), but `None` while the bucket is fenced, because other nodes may already use a
-    /// new N.
+    /// Like [`first_n`](Self::first_n), but `None` while the bucket is fenced. An empty bucket gets a new first N
+    /// without a resize, and other nodes may already use that.
     pub(crate) fn first_n_unless_fenced(&self, name: &str) -> Option<FirstN> {
         match self.unusual.load().get(name) {
             Some(bucket) if bucket.state.fence.is_some() => None,
@@ -59,6 +64,7 @@ impl Buckets {
         let topology = self.topology.load();
         let mut factors = BTreeMap::new();
 
+        // The topology is `None` until this node has one.
         for (name, first) in self.first_factors(unusual) {
             // `n_with_all_writes` picks the N whose replicas have all writes: the old one until a resize has finished.
             let n = match &*topology {
@@ -68,6 +74,7 @@ impl Buckets {
             factors.insert(name.into(), n.get());
         }
 
+        // The topology may also have resized buckets that are not in `unusual`. Its N holds for them too.
         if let Some(topology) = &*topology {
             for (name, replication) in topology.resized_buckets() {
                 factors.insert(name.into(), topology.n_with_all_writes(replication).get());
@@ -144,8 +151,10 @@ impl Buckets {
         self.in_force().pop_first().expect("invariant: there is a default")
     }
 
-    /// Adds the buckets that may need a resize to the `facts` from which the next topology is computed. Each is added
-    /// with its first N and its requested N.
+    /// Adds the buckets that may need a resize to the `facts` from which the next topology is computed.
+    ///
+    /// In the example at the top, this adds `before: 3, after: 5`: the bucket's first N and its requested N. It does so
+    /// even after the resize is done. The topology knows how far it has come, and works out what is left to do.
     pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut TopologyFacts) {
         let by_name = self.by_name.load();
         let unusual = self.unusual.load();
@@ -159,7 +168,8 @@ impl Buckets {
         for name in marked.chain(resized) {
             let bucket = self.get(name);
             facts.factors.insert(name.into(), Replication { before: bucket.first_n().n(), after: bucket.n });
-            // `first_default` is set if the bucket began with the default N.
+            // `first_default` is set if the bucket began with the default N. The resizes of the default may then have
+            // moved it, so the topology must know that it may no longer have its first N.
             if was_default_resized && bucket.state.first_default.is_some() {
                 facts.began_with_default.insert(name.into());
             }
