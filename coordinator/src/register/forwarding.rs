@@ -9,6 +9,9 @@
 //! 4. n2 takes over, and looks for the write's id among the key's receipts. It carries out the write only if n1 has
 //!    not, so the write takes effect at most once (L3).
 //!
+//! Usually the first candidate is the leader already, and its reply is the client's answer: `forward`, `ask_next`,
+//! `ask_to_lead` and `on_candidate_reply`. All else is for failures.
+//!
 //! This file decides what the replies mean. The [`Forwarder`](crate::forwarder::Forwarder) decides how long each
 //! candidate's *turn* lasts, and tracks:
 //!
@@ -16,9 +19,12 @@
 //! - `waiting`: the nodes that were asked and have not replied.
 //! - `may_begin()`: whether the node that was asked last has not replied, and still has time to begin.
 //!
-//! `Register` is the state machine of the request. Its `plan` has the key's replicas (`read_set`), and `plan.this` is
-//! this node. Its `outcome` is what a failure tells the client: `NotApplied` until some node may have carried out the
-//! write, and `Unknown` from then on. To `pause` or `retry` is to wait briefly, and then plan the request afresh.
+//! `Register` is the state machine of the request. Its `plan` has the key's replicas (`read_set`), the same replicas in
+//! the order of candidates (`leaders()`), and this node (`this`). Its `outcome` is what a failure tells the client:
+//! `NotApplied` until some node may have carried out the write, and `Unknown` from then on.
+//!
+//! `pause` waits briefly, and then plans the request afresh. `retry` does the same, but counts towards a limit, and
+//! waits longer each time.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -59,8 +65,8 @@ impl Register {
             candidates.retain(|node| *node != this);
         }
 
-        // If the other replicas have had a newer topology for a while, they refuse to follow this node. So this node
-        // goes last, after the partition's new replicas, which may lead in that topology.
+        // Rare: if the other replicas have had a newer topology for a while, they refuse to follow this node. So this
+        // node goes last, after the partition's new replicas, which may lead in that topology.
         if self.is_behind(now) {
             // In this node's topology, the new replicas take writes but serve no reads yet.
             for replica in &self.plan.write_only {
@@ -96,13 +102,15 @@ impl Register {
             return false;
         }
 
-        // If an earlier candidate has become the leader, the next one would depose it by taking over, and be deposed by
-        // that leader's next request. So start again, unless a candidate may still begin the request.
+        // Say n1 has declined this request, and has since become the leader through another one. n2 has then failed for
+        // lack of votes. If n3 were asked next, it would depose n1 by taking over, and be deposed by n1's next request.
+        // So start again at n1, unless a candidate may still begin the request.
         if forwarding.may_have_missed_leader && !self.forwarder.may_begin() {
             return true;
         }
 
-        // Also start again if every replica that seems able to vote has already replied.
+        // Also start again if every replica that seems able to vote has already replied. The remaining candidates, if
+        // any, seem unable to vote, so they would hardly succeed as the leader.
         let replicas = self.plan.read_set.iter().map(|replica| replica.node);
         let mut able = replicas.filter(|replica| self.can_vote(*replica));
         !able.any(|replica| self.forwarder.candidates.contains(&replica) || self.forwarder.waiting.contains(&replica))
@@ -117,6 +125,7 @@ impl Register {
             return;
         }
 
+        // The plan that the request would get if it began now.
         let newest = majority_plan(&self.request, view);
         let order = newest.leaders();
         if order == self.plan.leaders() {
@@ -181,6 +190,8 @@ impl Register {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
+            // `reached` is a version counter that the key had before any attempt of this request. If there was an
+            // attempt, the candidate checks whether a version above it came from this request.
             reached: self.attempted_after.unwrap_or(self.request.reached),
             was_attempted: self.attempted_after.is_some(),
             remaining_ms,
@@ -254,6 +265,7 @@ impl Register {
         now: Now,
         actions: &mut RegisterActions,
     ) {
+        // `take_reply` also removes the node from `waiting`, and returns false if it was not there.
         let was_expected = self.forwarder.take_reply(from, &result);
         if !was_expected {
             return;
@@ -270,8 +282,9 @@ impl Register {
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
                 if matches!(failure, Failure::Unavailable { .. }) {
-                    // The candidate has not got its votes. `ask_again` puts it back as the next candidate if it had
-                    // only the short time limit of a first attempt, or if no other replica would be quicker.
+                    // The candidate has not got its votes. `ask_again` puts it back as the next candidate if more time
+                    // could help: its time limit was the very short one of a first attempt, or no other replica would
+                    // be quicker.
                     self.forwarder.ask_again(from, ForwardingFailure::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
@@ -285,6 +298,7 @@ impl Register {
             }
             // The candidate has refused the message or never got it, so it has done nothing.
             Ok(_) | Err(ReplicaError::NotSent) => self.ask_next(now, actions),
+            // The request was sent and no reply has come, so the candidate may have carried it out.
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => {
                 self.note_attempt(self.request.reached);
                 self.ask_next(now, actions);
@@ -296,9 +310,9 @@ impl Register {
     fn on_failure(&mut self, from: NodeId, failure: Failure, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Forwarding(forwarding) = &mut self.phase else { return };
 
-        // A refusal, such as a failed condition, is final only if it comes from the candidate that was asked last.
-        // After a refusal by an earlier one, a later one may still have carried out the request. The last candidate
-        // knew of the earlier ones, and has made sure that whatever they may have begun never takes effect.
+        // A refusal, such as a failed condition, is final only if it comes from the candidate that was asked last. Say
+        // n1 refuses late, after n2 has been asked: n2 may still carry out the request. But n2 knows of n1's attempt,
+        // so before n2 refuses, it makes sure that whatever n1 has begun never takes effect.
         let is_last = self.forwarder.asked.last() == Some(&from);
 
         match failure {
@@ -323,8 +337,9 @@ impl Register {
             Failure::Busy => {
                 forwarding.failure = Some(failure);
                 forwarding.may_have_missed_leader = true;
-                // A slow replica is ranked last only while the quick ones make a majority. This candidate has declined
-                // because of its disk, so it no longer counts as quick. A slow replica may then be needed, and move up.
+                // The order puts a slow replica last, but only while the quick ones make a majority. This candidate has
+                // declined because of its disk, so it no longer counts as quick. A slow replica may then be needed, and
+                // move up.
                 self.sort_candidates(&self.plan.leaders_after_decline(from));
             }
             _ => forwarding.failure = Some(failure),

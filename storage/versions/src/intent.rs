@@ -1,23 +1,31 @@
 //! Defines *intents*, the pending changes that a transaction stores beside the values of its keys, and the requests and
 //! responses about them.
 //!
-//! A transaction has one *line* for each key. It runs in two phases (`docs/internals/registers.md#transactions`):
+//! A transaction has one *line* for each key. A line writes its key, adds to it, or is a *check*, which only tests a
+//! condition. The transaction runs in two phases (`docs/internals/registers.md#transactions`):
 //!
 //! 1. A [`Prepare`] has the key's leader evaluate the line, and store ("lay") the result as an [`Intent`]. The intent
 //!    locks the key. The intent on the lowest key is the *primary*, and the others are *secondaries* that point to it.
 //! 2. An [`IntentStep`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
 //!    secondaries.
 //!
-//! For example, a transfer from `a` to `b` lays the primary on `a` and a secondary on `b`. It then sends
-//! `Action::Commit` to `a`, `Action::Apply` to `b`, and finally `Action::Remove` to `a`. If its coordinator dies, the
-//! next request for `b` follows the secondary to `a`, and learns there whether the transfer has happened.
+//! For example, a transfer from `a` to `b` sends these requests:
 //!
-//! A line writes its key, adds to it, or is a *check*, which only tests a condition.
+//! | request | to | effect |
+//! |---|---|---|
+//! | `Prepare` | `a` | `a` gets the primary, as `Role::Undecided`. |
+//! | `Prepare` | `b` | `b` gets a `Role::Secondary`, which names the primary. |
+//! | `Action::Commit` | `a` | `a` gets its new value. Its intent stays, as `Role::Committed`. |
+//! | `Action::Apply` | `b` | `b` gets its new value, and its intent goes. |
+//! | `Action::Remove` | `a` | The primary goes. |
+//!
+//! If its coordinator dies, the next request for `b` follows the secondary to `a`, and learns there whether the
+//! transfer has happened.
 //!
 //! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id, and must not commit
-//! twice. An intent that is applied leaves a receipt with that id, so a receipt shows that some attempt has committed.
-//! But a key keeps only its latest receipts. One that may have dropped this receipt is *in doubt*: it cannot tell
-//! whether an earlier attempt has committed.
+//! twice. An intent that is applied leaves a *receipt* in its key, a record with that id. So a receipt shows that some
+//! attempt has committed. But a key keeps only its latest receipts. One that may have dropped this receipt is *in
+//! doubt*: it cannot tell whether an earlier attempt has committed.
 //!
 //! An intent is stored in the metadata of its register's version, so it is replicated, repaired and moved with that
 //! version. To lay or remove an intent, the leader writes the same value again under a new dot. This file has the
@@ -33,7 +41,8 @@ use crate::{Generation, Key, Object, Receipt, Sibling};
 /// The maximum number of keys in a transaction.
 pub const KEYS_MAX: usize = 100;
 
-/// Identifies an intent among all those of its key. Counters never repeat, so an intent that is gone never returns.
+/// Identifies an intent among all that its key has ever had. Counters never repeat, so an intent that is gone never
+/// returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IntentSerial {
     /// The generation of the key's bucket.
@@ -51,7 +60,8 @@ pub struct IntentId {
     pub serial: IntentSerial,
 }
 
-/// The part that an intent has in its transaction. The *primary* is the intent on the lowest locked key, and records the decision.
+/// The part that an intent has in its transaction. The *primary* is the intent on the lowest locked key, and records
+/// the decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It is the primary, and the transaction may still commit or be aborted.
@@ -98,8 +108,11 @@ pub struct Intent {
     /// Whether reads must wait for the intent, as writes do.
     ///
     /// This is set if the transaction has checks that lay no intent, and are instead verified once the other keys are
-    /// locked. Such a transaction takes effect at the moment of that verification, before its commit. A read in between
-    /// must therefore not return the old value (N12).
+    /// locked. Such a transaction takes effect at the moment of that verification, before its commit (N12):
+    ///
+    /// 1. A transaction locks `a`, and verifies that `b` is still 1.
+    /// 2. Bob sets `b` to 2, and then reads `a`.
+    /// 3. The transaction counts as earlier than his write, so he must not get the old value of `a`.
     pub blocks_reads: bool,
 }
 
@@ -197,7 +210,8 @@ pub enum PreparePurpose {
 pub struct IntentStep {
     /// Which intent of the key is meant.
     pub serial: IntentSerial,
-    /// The write id of the transaction, if the sender wants its result even after another node has applied it. Otherwise 0.
+    /// The write id of the transaction, if the sender wants the line's result even after another node has applied the
+    /// intent. The result then comes from the receipt with this id. Otherwise 0.
     pub request: u64,
     /// What to do with it.
     pub action: Action,
@@ -224,7 +238,8 @@ pub enum Action {
 pub enum IntentAnswer {
     /// The attempt's intent is stored, with this serial.
     Laid(IntentSerial),
-    /// Like `Laid`, but the key may have forgotten that an earlier attempt has committed.
+    /// Like `Laid`, but the key may have dropped the receipt of an earlier attempt that has committed. The transaction
+    /// can go on only if another key is certain that none has.
     LaidInDoubt(IntentSerial),
     /// A [trial](PreparePurpose::Trial) has found that the line would succeed.
     Holds,

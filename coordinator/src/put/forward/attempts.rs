@@ -4,7 +4,7 @@
 //! An *attempt* asks one node to coordinate the write. The node must begin within a time limit or refuse. Its *turn*
 //! lasts until its reply or the end of that time, and only then is the next node asked. For example:
 //!
-//! 1. This node asks replica A, which does not reply in its turn. A may have written, but can no longer begin.
+//! 1. This node asks replica A. Usually A succeeds, and that is all. Here it stays silent, and may have written.
 //! 2. It asks B, and *marks* that attempt as a retry, so that the replicas count both as one write (C17).
 //! 3. If B succeeds, so does the client. If B and C decline, the outcome is unknown, because of A.
 //!
@@ -14,9 +14,6 @@
 //!
 //! A node that does not succeed can *decline* (it has not begun, and another node may do better), *reject* the write
 //! (for example for its condition, as every replica would) or *fail* (it has begun, but has not reached W).
-//!
-//! The first attempt can be *brief*, with very little time to begin, so that a hung node is left early. A blind write's
-//! *second round*, which replaces versions that its coordinator lacked, must also start within the time to begin.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -42,9 +39,10 @@ pub(super) struct ForwardContext<'a> {
     pub(super) fallbacks: &'a [NodeId],
     /// Whether two nodes may both carry out the write.
     pub(super) is_repeatable: bool,
-    /// Whether later attempts are marked as retries, and the first one is not.
+    /// Whether only the later attempts are marked as retries. Replicas keep the record of a marked attempt for longer.
     pub(super) is_first_unmarked: bool,
-    /// Whether a further, marked attempt can complete a write that has had no time for its second round.
+    /// Whether a further attempt can finish a blind write whose coordinator had no time left for the *second round*,
+    /// which replaces the versions that it lacked.
     pub(super) retry_completes: bool,
     /// Whether the write is an *extra line*: one of very many writes that a batch runs at once. Such a write fails as
     /// busy rather than hold a large value in memory.
@@ -65,9 +63,7 @@ pub(super) enum ForwardDecision {
     WakeAt(Now),
     /// Send the write to a node, and then wait as for `WakeAt`.
     Ask { attempt: ForwardAttempt, wake_at: Now },
-    /// Coordinate the write on this node.
     CoordinateHere,
-    /// Answer the client.
     Answer(Result<WriteAnswer, Failure>),
 }
 
@@ -94,7 +90,7 @@ pub(in crate::put) struct Forwarding {
     unmarked: UnmarkedAttempt,
     /// The number of nodes that may have begun the write, and whose result will not be known.
     in_doubt: usize,
-    /// The answer of the replica that has carried out the write.
+    /// The answer of the replica that has carried out the write, while it is held back.
     written: Option<WriteAnswer>,
     /// A failure after which no other node is asked.
     final_failure: Option<Failure>,
@@ -153,7 +149,6 @@ impl Forwarding {
         self.written.take()
     }
 
-    /// Whether the pause after a stall is over.
     pub(super) fn is_pause_over(&self, now: Now) -> bool {
         self.stall == Stall::Pausing && now >= self.nodes.next_ask_at
     }
@@ -211,9 +206,8 @@ impl Forwarding {
 
         match ForwardReport::of(result, context.plan.epoch) {
             ForwardReport::Written(mut answer) => {
-                // `is_replayed` tells the client that an earlier request of its own had already made the write. If this
-                // node has made other attempts, the receipt that the replica has found may be from one of those
-                // instead.
+                // `is_replayed` tells the client that an earlier request of its own had already made the write. After
+                // other attempts by this node, the replica may have found one of those instead.
                 if self.written.is_some() || self.outcome() != Outcome::NotApplied {
                     answer.is_replayed = false;
                 }
@@ -230,8 +224,8 @@ impl Forwarding {
                 self.in_doubt += 1;
 
                 match failure {
-                    // After a brief attempt, the node may only have lacked the time for the second round.
-                    // `requeue_if_brief` tests for such an attempt, and if so makes the same node the next candidate.
+                    // A first attempt can be *brief*: it has very little time, so that a hung node is left early. It
+                    // may have failed only for that reason, so `requeue_if_brief` makes its node the next candidate.
                     Failure::Unavailable { .. } if self.nodes.requeue_if_brief(from) => {}
                     // It has W votes, but a slow replica has left it no time for the second round (C22). Ask it again.
                     Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
@@ -282,8 +276,8 @@ impl Forwarding {
 
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
 
-        // `lack_of_time` is set if more time might have helped. `ask_again` then makes the node the next candidate if its
-        // attempt was brief, or if it is the key's evaluator and another replica would do no better.
+        // If more time might have helped, `ask_again` makes the node the next candidate, provided that its attempt was
+        // brief, or that it evaluates the key's conditions and another replica would do no better.
         if let Some(setback) = reason.lack_of_time() {
             let is_asked_again = self.nodes.ask_again(from, setback, context.now);
             if is_asked_again {
@@ -361,11 +355,13 @@ impl Forwarding {
         self.is_rejected() || self.nodes.waiting.is_empty()
     }
 
+    /// Whether another attempt is allowed: no failure is final, and few enough nodes may have begun the write.
     fn may_try_once_more(&self, context: &ForwardContext<'_>) -> bool {
         let begun_max = if context.is_repeatable { BEGUN_MAX } else { 1 };
         self.final_failure.is_none() && self.possibly_begun() < begun_max
     }
 
+    /// Whether a node in `candidates` can be asked. `may_ask_again` says the same of the nodes in `to_ask_again`.
     fn may_ask_next(&self, context: &ForwardContext<'_>) -> bool {
         !self.nodes.candidates.is_empty() && self.may_try_once_more(context)
     }
@@ -410,6 +406,7 @@ impl Forwarding {
 
     fn ask(&mut self, to: NodeId, context: &ForwardContext<'_>) -> ForwardDecision {
         let is_first = self.outcome() == Outcome::NotApplied;
+        // `may_try_once_more` has ensured this: for a write that is not repeatable, only one node may begin.
         assert!(is_first || context.is_repeatable, "C1: two replicas get a write only if their attempts count as one");
         if is_first && context.is_first_unmarked {
             self.unmarked = UnmarkedAttempt::Asked(to);
@@ -464,6 +461,7 @@ impl Forwarding {
 
     /// Decides when no node is left to ask or to wait for.
     fn give_up(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
+        // A caller that stops waiting for silent nodes first moves them from `waiting` to `in_doubt`.
         assert!(self.nodes.waiting.is_empty(), "C3: a silent node counts as one that may have the write");
 
         if self.in_doubt > 0 {

@@ -2,13 +2,15 @@
 //!
 //! The membership task calls [`Member::tick_departure`] on every tick. A membership can end in four ways:
 //!
-//! - The node was asked to leave. It hands over its partitions and delivers its hints, and the process exits.
-//! - The node was removed while it was away. The cluster has *given it up*, and carries on without its data. The node
-//!   passes nothing on, and restarts as a new node.
-//! - The node was asked to leave, and its membership ended while it was restarting. It delivers its hints, and restarts
-//!   as a new node.
-//! - The node was *forgotten*: the voters were restored from disks that are older than its join, so their topology
-//!   lacks it. No member has copied its rows, so it hands them over before it restarts as a new node (G26).
+//! | what has happened | `is_given_up` | passes on | then |
+//! |---|---|---|---|
+//! | It was asked to leave (the usual case). | no | rows and hints | exits |
+//! | It was removed while it was away. | yes | nothing | restarts as a new node |
+//! | It was leaving, and was released while it restarted. | yes | hints | restarts as a new node |
+//! | It was *forgotten*. | no | rows and hints | restarts as a new node |
+//!
+//! A node is *given up* if the cluster carries on without its rows. It is forgotten if the voters were restored from
+//! disks that are older than its join, so that their topology lacks it. No member has then copied its rows (G26).
 //!
 //! A member's `Role` in the topology is `Normal`, `Leaving` while it hands over its partitions, or `Lost` once it has
 //! been given up. A node that restarts while it is still `Leaving` asks the voters to let it stay.
@@ -70,6 +72,8 @@ impl Member {
     }
 
     /// Whether the cluster has removed this node and carries on without its data.
+    ///
+    /// This is the conclusion if the node is no member, and this process knows no other reason for that.
     pub(super) fn is_given_up(&self) -> bool {
         let is_removed = matches!(self.own_role_in(self.topology()), None | Some(Role::Lost));
         is_removed && !self.departure.is_asked_to_leave && !self.is_forgotten()
@@ -90,6 +94,7 @@ impl Member {
     /// A node that was leaving still delivers its hints, even if it was an earlier process that was asked to leave.
     /// The hints can be the only copies of acknowledged writes.
     pub(super) fn are_hints_given_up(&self) -> bool {
+        // The node's present role, or else its role in the last topology that had it.
         let mut last_role = self.own_role_in(self.topology());
         if last_role.is_none()
             && let Some(earlier) = &self.departure.last_named_in
@@ -148,13 +153,14 @@ impl Member {
         }
         self.close_hints_if_departing();
 
-        // Just after a start, the role may come from an outdated topology. Wait until the other members have been
-        // asked.
+        // Just after a start, the role may come from an outdated topology. Wait until enough other members have told
+        // this node of theirs, or have had the time to. `chain` holds the sequence of topologies.
         if !self.chain.has_waited_for_topology(this, now) {
             return;
         }
 
-        // A node that was restarted while it was leaving asks to stay.
+        // The node is `Leaving`, but it was an earlier process that was asked to leave. After such a restart the node
+        // asks the voters to let it stay, on every tick until they have decided.
         if role == Some(Role::Leaving) && !self.departure.is_asked_to_leave {
             self.request_unchecked(Change::Stay(this), "its restart".into());
             return;
@@ -191,8 +197,11 @@ impl Member {
             members.into_iter().filter(|info| info.id != this).map(|info| info.peer_addr).collect();
         let is_given_up = self.is_given_up();
 
+        // `write` runs the closure in the background, and then calls `on_departure_recorded` with the result.
         self.write(
             move |files| {
+                // The old data is moved aside into a folder. With this note, that folder does not replace the one of an
+                // earlier departure, which may have the only copies of some writes.
                 if !is_given_up {
                     files.note_handed_over()?;
                 }
@@ -210,6 +219,7 @@ impl Member {
             return;
         }
 
+        // With `Left` the process exits, and with `Removed` it restarts as a new node. `publish` tells the other tasks.
         let end = if self.departure.is_asked_to_leave { ProcessEnd::Left } else { ProcessEnd::Removed };
         self.end = Some(end);
         self.publish();

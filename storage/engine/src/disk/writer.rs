@@ -8,12 +8,12 @@
 //! 4. It inserts each batch into the memtables and *publishes* it, which lets readers see it.
 //! 5. It calls the `done` callback of each batch.
 //!
-//! Long runs of rows that are copied from other nodes skip step 3 ([`copies`](super::copies)), and are durable only
-//! after a flush. A crash must not lose a batch and keep a later one (E7). So before it logs the next batch, the writer
-//! flushes those copies (`flush_copies`).
+//! There is one exception. Rows that a refill or a partition move brings from other nodes are called *copies*. Long
+//! runs of them skip step 3 ([`copies`](super::copies)), and are durable only after a flush. A crash must not lose a
+//! batch and keep a later one (E7). So before it logs the next batch, the writer flushes those copies (`flush_copies`).
 //!
-//! The other commands start a flush, make a *checkpoint* (a copy of the engine), or cut the log for an *erasure*, which
-//! rewrites the files until they contain no replaced or removed rows.
+//! The other commands are rare. They start a flush, make a *checkpoint* (a snapshot of the engine's files), or cut the
+//! log for an *erasure*, which rewrites the files until they contain no replaced or removed rows.
 //!
 //! The writer inserts into the *active* memtables. To *rotate* them is to hand them to the flush thread and start empty
 //! ones. The log is a series of files, the *segments*; to rotate it is to close the current one.
@@ -62,7 +62,7 @@ pub(super) enum Command {
     /// A flush is stuck because its memtables do not fit on the disk. Adds the active memtables to that flush. This can
     /// make it smaller, because the newer rows replace or remove older ones.
     ShrinkFlush,
-    /// Creates a copy of the engine in this directory, with hard links.
+    /// Creates a snapshot of the engine's files in this directory, with hard links.
     Checkpoint(PathBuf, Reply<()>),
     /// Begins an [erasure](crate::Engine::erase), by separating the batches so far from all later ones.
     CutLog(Reply<LogCut>),
@@ -142,8 +142,9 @@ impl Writer {
 
     /// Processes the queue until the engine is closed.
     pub(super) fn run(mut self) {
-        // Start a flush in two cases. If there are many old segments, the flush frees them. If the log is damaged
-        // (`has_log`), the flush records the damage in the manifest, the file that lists all tables.
+        // Start a flush in two cases. If there are many old segments, the flush frees them. If the recovery has found
+        // damage in the log (`damages.has_log()`), the flush records that in the manifest, the file that lists all
+        // tables.
         let has_many_segments = self.core.log.closed.lock().len() > SEGMENTS_AT_START_MAX;
         if has_many_segments || self.core.table_set.shared.damages.has_log() {
             self.rotate_memtables();
@@ -329,8 +330,9 @@ impl Writer {
     /// most. Then calls the callbacks.
     fn apply_group(&mut self, first_sequence: u64) {
         for (sequence, queued) in (first_sequence..).zip(&mut self.group) {
-            // `gaps` are the ranges of `Names` in which every row is removed, and which scans skip. Both locks are held
-            // until the batch is published, so that no scan begins in the middle of it.
+            // The keyspace `Names` has the keys in the order of listings. `gaps` are its ranges in which every row is
+            // removed, and which scans skip. This lock and the next are held until the batch is published, so that no
+            // scan begins in the middle of it.
             let mut gaps = self.core.gaps.lock();
             // The sequence numbers at which readers are reading. The memtables keep the older versions that they need.
             let snapshots = self.core.snapshots.lock();
@@ -391,9 +393,9 @@ impl Writer {
         Ok(LogCut { last_batch, first_segment })
     }
 
-    /// Creates a copy of the engine in `dir`. This runs on the writer's thread, so that no batch is written meanwhile.
+    /// Creates a checkpoint in `dir`. This runs on the writer's thread, so that no batch is written meanwhile.
     fn checkpoint(&mut self, dir: &Path) -> Result<(), EngineError> {
-        // The copy links only tables and closed log segments, so every batch must be in one of them.
+        // The checkpoint links only tables and closed log segments, so every batch must be in one of them.
         self.flush_copies()?;
         self.log.rotate().map_err(|error| write_error(&error))?;
 

@@ -10,8 +10,14 @@
 //! 3. The copies merge. n1 has never seen the entry of n2's attempt, so 3 would come back as a conflict beside 4.
 //!
 //! The two entries for `price` are *counterparts*: attempts of one request have written them at the same path. The rule
-//! is that an entry goes if its counterpart was replaced. [`drop_replaced`] applies it in a merge, and a write applies
-//! it with the help of [`dots_of_seen_requests`]. Separately, [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
+//! is that an entry goes if its counterpart was replaced. The file has three independent parts:
+//!
+//! - [`drop_replaced`] applies the rule in a merge. It takes most of the file.
+//! - [`dots_of_seen_requests`] lets a write apply the rule.
+//! - [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
+//!
+//! In the first part, `attempt` is always the one whose entries may go (n2's), and `duplicate` is the one that the
+//! `other` copy has seen (n1's).
 //!
 //! Each attempt takes two consecutive dots, say n1:7 and n1:8. Its *head*, the one entry that stands for the whole
 //! write, has n1:8, and so has its receipt. All its other entries have n1:7, which `fields_dot` computes from n1:8.
@@ -33,8 +39,8 @@ use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 /// wrote must not be mistaken for one that was replaced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AttemptExtent {
-    /// The number of values written. An increment uses the field for something else, which this file does not read: the
-    /// distance in dot counters to the first increment of its run.
+    /// The number of values written. In the receipt of an increment, the field has another use, which this file
+    /// ignores.
     pub(super) extent: u64,
     /// Whether the attempt has set a TTL, and so has written the entry that keeps it in force (`Kind::TtlMark`).
     pub(super) has_ttl_mark: bool,
@@ -61,7 +67,8 @@ struct UnseenAttempt<'a> {
     replaced: Vec<Entry<'a>>,
 }
 
-/// Removes from `merged` the entries whose counterparts either side has replaced. May mark receipts as superseded.
+/// Removes from `merged` the entries whose counterparts either side has replaced. In the rare race that `outlasts`
+/// describes, it also changes `receipts`.
 ///
 /// `own` and `theirs` are the entries and contexts of the two copies. `merged` is the result of their ordinary merge,
 /// and `receipts` has the receipts of both.
@@ -98,8 +105,9 @@ fn drop_attempts(
     // from a later attempt than the object itself.
     for attempt in attempts.iter().rev() {
         if other_attempts.iter().any(|concurrent| attempt.outlasts(concurrent)) {
-            // The attempt stays, and the request's other attempts are marked as *superseded*. Later merges then ignore
-            // that their entries are missing, and keep this attempt too.
+            // Rare: the attempt must stay, or no value would be left. The receipts of the request's other attempts are
+            // marked as *superseded*. Later merges then ignore that their entries are missing, and keep this attempt
+            // too.
             receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
         } else {
             attempt.drop_from(merged, other, receipts);
@@ -107,7 +115,8 @@ fn drop_attempts(
     }
 }
 
-/// The attempts on `side` that `other` knows only by a duplicate.
+/// The attempts that `other` has not seen, although it has seen another attempt of the same request. Their entries are
+/// taken from `side`.
 fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Receipts) -> Vec<UnseenAttempt<'a>> {
     let mut unseen = Vec::new();
     for attempts in receipts.duplicates() {
@@ -131,11 +140,15 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
     unseen
 }
 
-/// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side no longer has it.
+/// Whether `duplicate` has written the counterpart of `entry`, and `side` no longer has it. `entry` is from `attempt`,
+/// and `side` is the copy that has seen `duplicate`.
 fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
-    // A receipt does not list the paths that its attempt has written, only the number of values. The duplicate is taken
-    // to have written this value if it wrote at least as many. Kinds other than values, metadata and the TTL mark have
-    // no counterpart here; `drop_from` deals with objects and increments.
+    // A missing counterpart was either replaced or never written. A receipt does not list the paths that its attempt
+    // has written, only the number of values. So the duplicate is taken to have written this value if it wrote at least
+    // as many. If it wrote 1 value and `attempt` wrote 3, the value stays.
+    //
+    // Kinds other than values, metadata and the TTL mark have no counterpart here. `drop_from` deals with objects and
+    // increments.
     let was_written = match entry.kind {
         Kind::TtlMark => AttemptExtent::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
@@ -207,7 +220,8 @@ impl UnseenAttempt<'_> {
     /// 2. In the merge, the values of the other attempt go with their duplicates.
     /// 3. If that attempt's object stayed, readers would get `{}` instead of a 404.
     fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: MergeSide<'_>) -> bool {
-        // The object stays if it has a member that `other` has not seen, and so cannot have removed.
+        // The entries are sorted by path, so `members` is the range of those below the object, after the ones at its
+        // own path. The object stays if it has a member that `other` has not seen, and so cannot have removed.
         let members = entries::range_at(merged, object.path).end..entries::range_within(merged, object.path).end;
         let has_new_member =
             merged[members].iter().any(|entry| entry.kind.is_field() && !other.context.contains(entry.dot));
@@ -225,7 +239,11 @@ impl UnseenAttempt<'_> {
 
     /// Whether this attempt is an increment whose tally would only bring a removed counter back as 0.
     ///
-    /// That is so if a write has removed a duplicate of the increment, and the counter has the same sum with and
+    /// 1. Both n1 and n2 carry out Ann's increment by 1. Each adds it to its own tally.
+    /// 2. Bob removes the counter at n1.
+    /// 3. The increment in n2's tally must not count any more. If the tally stayed, readers would get a counter of 0.
+    ///
+    /// So it holds if a write has removed a duplicate of the increment, and the counter has the same sum with and
     /// without the tally. The sums differ if the tally includes other increments that still count.
     fn is_emptied_tally(&self, tally: Entry<'_>, at_path: &[Entry<'_>], receipts: &Receipts) -> bool {
         let counter = Counter::of(at_path);
@@ -260,8 +278,9 @@ pub(super) fn dots_of_seen_requests(seen: &CausalContext, receipts: &Receipts) -
 impl Object {
     /// The dots of the heads that add nothing to the other heads but a further attempt of a request.
     ///
-    /// A document has one head for each concurrent write, and its ETag is made from their dots. `life.heads` are those
-    /// of the document that readers get, as opposed to an expired predecessor. The ETag leaves out the redundant ones:
+    /// A *head* is the entry that stands for a whole write. A document has one for each concurrent write, and its ETag
+    /// is made from their dots. `life.heads` are those of the document that readers get, as opposed to an expired
+    /// predecessor. The ETag leaves out the redundant ones:
     ///
     /// 1. Ann's PUT is carried out at n1, and her retry at n2. She gets the ETag of n2's head.
     /// 2. The head from n1 arrives. The content is the same, but an ETag of both heads would differ.
@@ -278,6 +297,8 @@ impl Object {
         let mut heads = Vec::from_iter(&life.heads);
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
 
+        // Only a head whose request was carried out more than once can be redundant. It is so if the heads that still
+        // count have all its changes.
         for head in heads.iter().filter(|head| head.has_duplicate(&receipts)) {
             let still_counts = |other: &&Head| other.dot != head.dot && !redundant.contains(&other.dot);
             let others: Vec<&Head> = heads.iter().copied().filter(still_counts).collect();
@@ -320,6 +341,7 @@ fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &
     if entry.kind == Kind::Tally {
         return !head.are_earlier_requests_known(receipts, is_known);
     }
-    // Of the other entries of a duplicated request, only a value is unique, and only if no attempt of it is known.
+    // What remains is an entry of a request with several attempts. If another head claims one of those attempts, it has
+    // the same change. Otherwise the entry is unique if it is a value.
     entry.kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot))
 }

@@ -15,9 +15,14 @@
 //!
 //! This file adds the first two kinds, and `save.rs` the others. This file also drops the marks that are obsolete.
 //!
-//! In a `Draft`, `held` has the entries before the write, and `kept` says which of them stay. A *field* is an entry
-//! that contributes to the JSON. Paths are encoded so that everything inside an object begins with the object's path;
-//! the whole document has the empty path.
+//! For example, a patch of `{"line":null}` removes `/line/count` and `/line/size/width`. It leaves an `ObjectRemoved`
+//! at `/line`, and moves the document's one `FieldRemoved` to its own dot.
+//!
+//! A `Draft` is the document while one write is applied. `held` has the entries before the write, and `kept` says which
+//! of them stay. `discard` clears that flag, and `add` adds an entry under the write's dot, `author.dot`.
+//!
+//! A *field* is an entry that contributes to the JSON. Paths are encoded so that everything inside an object begins
+//! with the object's path. The whole document has the empty path.
 
 use std::cmp::Reverse;
 
@@ -42,16 +47,19 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Marks the outermost objects that the write removes. A write with a context may leave unseen members in them.
+    /// Marks the outermost objects that the write removes. An object is marked even if it keeps members that the client
+    /// has not seen, and that the write therefore leaves alone.
     pub(super) fn mark_removed_objects(&mut self) {
+        // The candidates, sorted. Usually they are all objects around the removed fields: in the example at the top,
+        // the whole document, `/line` and `/line/size`.
         let mut objects = if self.deletes_absent_writes() {
             let whole_document: &[u8] = &[];
             vec![whole_document]
         } else {
             path::enclosing(self.removed_fields().map(|entry| entry.path))
         };
-        // Of the objects around the removed fields, keep those that the edit removes as a whole, and only the
-        // outermost.
+        // Keep those that the edit removes as a whole, which drops the document itself in the example. Then keep only
+        // the outermost, which drops `/line/size`.
         objects.retain(|object| self.edit.action.removes_object(object));
         objects.dedup_by(|inner, outer| inner.starts_with(outer));
         objects.truncate(REMOVAL_MARKS_MAX);
@@ -84,8 +92,9 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether the write deletes the whole document, and its context covers writes that have yet to arrive
-    /// (`is_behind`). A delete that has had to leave some object in place (`has_spared`) does not count.
+    /// Whether the write deletes the whole document, and its client has seen writes that this replica has yet to
+    /// receive (`is_behind`). This is rare. A delete that has had to leave some object in place (`has_spared`) does not
+    /// count, because it has not removed the whole document.
     ///
     /// It removes those writes too, so it marks the whole document as removed even if nothing is stored here. Otherwise
     /// the one member that a concurrent PUT has changed would be shown alone (D5).
@@ -96,7 +105,8 @@ impl<'a> Draft<'a> {
     /// If the write has removed a field without replacing it, moves the [`Kind::FieldRemoved`] mark to this write.
     /// `all` has the sorted entries after the write.
     pub(super) fn mark_removed_field(&self, all: &mut Vec<Entry<'_>>) {
-        // A field is current if this write has added it, or if it has not expired.
+        // A field is current if this write has added it, or if it has not expired (`life.has`). A removed field counts
+        // as replaced, and not as lost, if there is a current field at or below its path.
         let is_current = |entry: &Entry<'_>| entry.dot == self.author.dot || self.life.has(entry);
         let has_lost_field = self.removed_fields().any(|field| !entries::has_field(all, field.path, is_current));
         if !has_lost_field {
@@ -113,11 +123,13 @@ impl<'a> Draft<'a> {
     /// The unexpired fields that the write has removed or replaced so far.
     fn removed_fields(&self) -> impl Iterator<Item = Entry<'a>> {
         let removed = self.held.iter().zip(&self.kept).filter(|(_, kept)| !**kept).map(|(entry, _)| *entry);
+        // `shows` is true for a field that has not expired.
         removed.filter(|entry| self.life.shows(entry))
     }
 }
 
-/// Drops the marks of the partial PUTs of which no field is left among these sorted entries.
+/// Drops the marks of the partial PUTs of which no field is left among these sorted entries. Such a mark is at the
+/// empty path, and has the same dot as the fields of its PUT.
 pub(super) fn drop_spent_partial_put_marks(all: &mut Vec<Entry<'_>>) {
     let has_marks = entries::at(all, &[]).iter().any(|entry| entry.kind == Kind::PartialPut);
     if !has_marks {

@@ -14,9 +14,13 @@
 //! with a `gap` event, which tells the follower to list again. There are two such cases:
 //!
 //! - The bucket has a change feed, and too few replicas are up to read the feed. The subscription is then
-//!   *provisional*: it does without the feed, and its own id leads to a gap.
+//!   *provisional*: it does without the feed, and its own id leads to a gap. `needs_follower_quorum` decides whether
+//!   the pages may then do without a majority.
 //! - The bucket has no change feed, and the listing is of one group. Such a listing must be as available as a GET, so
 //!   it falls back from a majority to its own R. `force_gap_if_incomplete` then replaces the id.
+//!
+//! The caller has already raised R to a majority. It calls `prepare_watch`, reads the first page, and then calls
+//! `force_gap_if_incomplete`.
 
 use rondo_coordinator::{ConsistencyLevel, ListVotes};
 use rondo_ring::KeyGroup;
@@ -63,15 +67,19 @@ impl ListingRequest {
         Ok(subscription)
     }
 
-    /// Whether the pages need a strict majority, in case the bucket has a change feed. False only if the subscription
-    /// is provisional, no earlier page has returned an id from the feed, and the client has chosen a quorum itself.
+    /// Whether the pages need a strict majority, in case the bucket has a change feed. Usually they do.
+    ///
+    /// The one exception lets a client list during an outage, and needs all of these: the subscription is provisional
+    /// (too few replicas are up to read the feed), no earlier page has returned an id from the feed, and the client has
+    /// chosen a quorum itself.
     fn needs_follower_quorum(
         &self,
         subscription: &Subscription,
         query: &Query<'_>,
         headers: &RondoHeaders<'_>,
     ) -> bool {
-        // The watch will begin without a gap, so the client would never learn of a write that the listing misses.
+        // The usual case. The watch will begin without a gap, so the client would never learn of a write that the
+        // listing misses.
         if !subscription.is_provisional() {
             return true;
         }
@@ -112,10 +120,12 @@ impl ListingRequest {
         }
 
         // `options.r` is the R that the first page has used, so a difference means that it has fallen back.
+        // `preferred_r` is `None` if there was nothing to fall back from.
         let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
         // Such a page is still complete if R + W > N: one replica is enough with N = 3 and W = 3. `count` is `None` for
         // a W that is not a fixed number, such as `local-quorum`.
         let overlaps_every_write = bucket.w.count(bucket.n).is_some_and(|w| votes.acks + w > votes.n);
+        // A fallback has only its hints, so a page that has counted one may lack writes whatever R was.
         if votes.sloppy || (lacks_majority && !overlaps_every_write) {
             self.scope.watch_id = Some(ID_OF_A_GAP);
         }
