@@ -22,13 +22,22 @@
 //! there. So the repair removes it here too.
 //!
 //! The *difference* of two digests is their XOR. A digest is itself the XOR of its rows' digests, so the difference
-//! does not change when both nodes store the same write. That is how step 3 recognises a lasting difference under load.
+//! does not change when both nodes store the same write. Say a leaf is `a^b` here and `a` there, a difference of `b`.
+//! After a write `c` they are `a^b^c` and `a^c`, and the difference is still `b`. That is how step 3 recognises a
+//! lasting difference under load.
 //!
 //! The driver calls [`RepairRound::step`] with an event, carries out the returned action, and passes in its result as the
 //! next event. The round reads the store but never waits, and its memory is bounded by [`LEAVES_MAX`] and one page of
 //! versions. It can be dropped at any moment: merged data stays merged, and the next round finds what remains.
 //!
-//! A `ReplicaPair` is this node's store and view together with the other node. Steps 2 and 3 are in `round/descent.rs`.
+//! A `ReplicaPair` is this node's store and view together with the other node. The rounds take these paths, of which
+//! `descend` (steps 2 and 3) is in `round/descent.rs`:
+//!
+//! ```text
+//! ordinary           begin -> on_roots           -> descend -> repair_persistent -> repair
+//! complete, refill   begin -> on_stable_contexts -> descend -> repair_all        -> repair
+//! push               begin                       -> descend -> repair_all        -> repair
+//! ```
 
 mod descent;
 mod leaves;
@@ -151,8 +160,10 @@ pub struct RepairRound {
 }
 
 impl RepairRound {
-    /// Creates an ordinary round with the other node of the pair. `pair_state` is what their previous round has passed
-    /// on.
+    /// Creates an ordinary round with the other node of the pair.
+    ///
+    /// `pair_state` is what their previous round has passed on: which differences are harmless, the partition with
+    /// which to continue, and whether the two nodes agreed (`in_sync`).
     pub fn new(pair: &ReplicaPair<'_>, pair_state: PairState, options: &AntiEntropyOptions) -> Self {
         Self {
             purpose: RoundPurpose::Compare,
@@ -190,7 +201,7 @@ impl RepairRound {
         Self { purpose: RoundPurpose::Push(partitions), ..round }
     }
 
-    /// What a comparison has yet to repair. `None` unless it has found writes that are too old to be in flight.
+    /// What an ordinary round has yet to repair. `None` unless it has found writes that are too old to be in flight.
     pub fn unrepaired(&self) -> Option<Unrepaired> {
         match (&self.purpose, &self.state) {
             (RoundPurpose::Compare, RoundState::Reconciling(reconciliation)) => reconciliation.unrepaired(),
@@ -293,12 +304,14 @@ impl RepairRound {
             _ => return self.fail(),
         };
 
+        // This has each partition for which both nodes have a root, with the XOR of the two roots. 0 means equal.
         let differences = ours.differences(&theirs);
         self.outcome.compared = differences.len();
         // Whether both nodes had a root for every shared partition. This is unrelated to a complete round.
         self.outcome.complete = differences.len() == self.shared.len();
 
-        // `descend` runs steps 2 and 3, and then calls `repair_persistent`.
+        // The first requests ask for the digests `LEVELS` below each root, which is node 0 at depth 0. `descend` runs
+        // steps 2 and 3, and then calls `repair_persistent`.
         let partitions = self.choose_partitions(&differences);
         let below_root =
             |partition| DigestRequest { partition, depth: 0, below: LEVELS.min(self.height), nodes: vec![0] };
@@ -310,9 +323,10 @@ impl RepairRound {
     fn choose_partitions(&mut self, differences: &[(PartitionId, u64)]) -> Vec<PartitionId> {
         let pair_state = &mut self.outcome.pair_state;
 
-        // Roots also differ if only one of the two nodes stores some keys, as in a bucket with a small N. `explained`
-        // has the differences for which an earlier round has found no other cause. Such a partition is skipped for as
-        // long as its difference stays exactly the same.
+        // Roots also differ if only one of the two nodes stores some keys. With N=1, for example, only the first
+        // replica has a bucket's rows, and no repair can change that. `explained` has the differences for which an
+        // earlier round has found no other cause. Such a partition is skipped for as long as its difference stays
+        // exactly the same.
         pair_state
             .explained
             .retain(|&partition, difference| differences.binary_search(&(partition, *difference)).is_ok());
@@ -353,6 +367,7 @@ impl RepairRound {
     fn repair_all(&mut self, pair: &ReplicaPair<'_>) -> Action {
         self.leaves.retain(|leaf| !self.partial.contains(&leaf.partition));
         self.leaves.sort_unstable();
+        // These rounds have no step 3, so every difference counts as lasting. `note_explained` reads `persistent`.
         self.persistent.clone_from(&self.leaves);
 
         let last_leaf = (1 << self.height) - 1;
@@ -365,6 +380,7 @@ impl RepairRound {
 
     /// Begins step 4 for these `LeafSpan`s, which are runs of adjacent leaves.
     fn repair(&mut self, spans: VecDeque<LeafSpan>, pair: &ReplicaPair<'_>) -> Action {
+        // A complete round guarantees only what this node receives, but it also sends what the other node lacks.
         let direction = match self.purpose {
             RoundPurpose::Compare | RoundPurpose::Complete { .. } => Direction::Both,
             RoundPurpose::Push(_) => Direction::Outward,
@@ -428,6 +444,8 @@ impl RepairRound {
         let mut outcome = std::mem::take(&mut self.outcome);
         outcome.has_left_differences = outcome.pair_state.next.is_some() || !self.partial.is_empty();
 
+        // The nodes are in sync only if the round has looked at everything, and found no key to repair. `complete` says
+        // that an ordinary round has compared the roots of all shared partitions.
         let has_covered_all = outcome.complete && !outcome.has_left_differences;
         outcome.pair_state.in_sync = outcome.succeeded && has_covered_all && outcome.keys_differing == 0;
 

@@ -18,6 +18,8 @@
 //! A read that finds such a row only notes it in memory. Every five seconds, a background *review* writes the missing
 //! marks, removes the outdated ones, and updates the list of keys that operators see.
 //!
+//! In the code, a variable named `row` is a *row key*, the key under which the engine stores the object.
+//!
 //! Apart from that, this file remembers *bulky* keys, whose rows take long to read or parse even on a good disk. They
 //! are not troubled and have no mark. They are noted so that a slow request for one of them is not taken as a sign of a
 //! failing disk.
@@ -177,6 +179,7 @@ impl Recovery<'_> {
         }
 
         let marked = self.review_marks()?;
+        // Rows are set aside only while fewer than `KEYS_MAX` keys are marked.
         let room = KEYS_MAX - marked.len();
         troubled.publish(&*self.core.engine, marked);
 
@@ -215,8 +218,9 @@ impl Recovery<'_> {
             return Ok(());
         }
 
-        // A client may have resolved the siblings since they were read. Both checks are needed: `were_large` is about
-        // the siblings when they were last seen, and `is_large` about the size of the stored row.
+        // A client may have resolved the siblings since they were read. `were_large` asks the in-memory record of keys
+        // whose siblings were large when last seen, so it rules out a key with one large value. `is_large` measures the
+        // row that is stored now.
         if !self.core.siblings.were_large(key) || !self.is_large(key) {
             return Ok(());
         }
@@ -250,8 +254,8 @@ impl Recovery<'_> {
             return Ok(true);
         }
 
-        // A key without a digest has no row, because the row was set aside. It stays troubled while this node is a
-        // replica of the key (`owns`).
+        // A row stays troubled while it is large. A key without a digest has no row, because the row was set aside. It
+        // stays troubled while this node is a replica of the key (`owns`).
         let digest = stored_digest(&*self.core.engine, key)?;
         let partition = serving.trees.partitions().partition_of(key.token());
         let is_troubled = match digest {
@@ -259,7 +263,8 @@ impl Recovery<'_> {
             None => serving.stable.owns(partition, key.bucket()),
         };
 
-        // If the stored mark differs from the one that the row would get now, the row has changed.
+        // If the stored mark differs from the one that the row would get now, the row has changed. That includes a row
+        // that was set aside and has been refilled: its stored mark is empty, but it now has a digest.
         let expected = mark(row, digest);
         if is_troubled && self.core.engine.get(Keyspace::Meta, &expected.key)? == expected.value {
             return Ok(true);

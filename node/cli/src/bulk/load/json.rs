@@ -9,8 +9,17 @@
 //! ```
 //!
 //! Two kinds of object here are not records, but say how many records there should be: the *end line* of a dump, and
-//! the *envelope* around a page of etcd or DynamoDB. The scanner returns an envelope after its records, with its array
-//! emptied.
+//! the *envelope* around a page of etcd or DynamoDB.
+//!
+//! A *scanner* splits the file into *pieces*, and gives each a position. It returns an envelope after its records, with
+//! its array emptied:
+//!
+//! ```text
+//! file                      pieces and their positions
+//! A B                       A, B: TopLevel
+//! [A, B]                    A, B: InArray
+//! {"kvs":[A, B],"count":2}  A, B: InEnvelope;  then {"kvs":[],"count":2}: Envelope
+//! ```
 //!
 //! Unless `--format` is given, the first record decides the format of the whole file. If each record were judged alone,
 //! a file could end up with some values decoded from base64 and others not.
@@ -55,6 +64,7 @@ impl PieceSource {
             return Self::Nested(NestedRecords::new(walker, pointer));
         }
 
+        // The scanner calls this with the beginning of a top-level object, to decide whether to split up its array.
         let is_envelope: fn(&[u8]) -> bool = match options.format {
             None | Some(Format::Etcd | Format::Dynamodb) => |start| exports::recognise_envelope(start).is_some(),
             Some(_) => |_| false,
@@ -122,6 +132,7 @@ impl JsonReader {
     /// `ParsedLine`, and reading can continue after it.
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<ParsedLine>, FatalReadError> {
         while let Some(NamedPiece { name, piece }) = self.source.next()? {
+            // An end line or an envelope yields nothing, so go on to the next piece.
             if let Some(record) = self.read_piece(name, &piece, options).transpose() {
                 self.completeness.count_record();
                 return Ok(Some(ParsedLine { line: piece.line, record }));
@@ -159,8 +170,8 @@ impl JsonReader {
             None => self.detect_format(&fields, piece.position, options)?,
         };
 
-        // etcd omits an empty array, so the scanner does not recognise an envelope without records. Its `header` does
-        // identify it.
+        // etcd omits an empty array, so the scanner takes an envelope without records for an ordinary object. Its
+        // `header` does identify it.
         let is_envelope = piece.position == PiecePosition::Envelope || (format == Format::Etcd && fields.has("header"));
         if is_envelope {
             self.completeness.end_page(&exports::page(&fields)?);
@@ -189,7 +200,8 @@ impl JsonReader {
             Format::Consul => exports::consul_record(&fields)?,
             Format::Dynamodb => self.read_dynamodb_item(&fields, piece.position, options)?,
             _ => {
-                // Plain JSON or a dump. Unless flags say where the key and the value are, it must be in Rondo's format.
+                // Plain JSON or a dump. The record must be in Rondo's own format, unless `--key` or `--value` says
+                // where its parts are, or it has a `name` that can be its key.
                 self.first_record.get_or_insert_with(|| text.into());
                 if name.is_none() && !options.has_key_or_value() {
                     return self.read_native(&fields, options);
@@ -242,6 +254,7 @@ impl JsonReader {
     /// Returns the store from whose export a piece comes, if any.
     fn recognise_export(&self, fields: &Fields<'_>, position: PiecePosition) -> Option<Format> {
         match (&self.source, position) {
+            // The beginning of the envelope around the record identifies the store.
             (PieceSource::WholeFile(scanner), PiecePosition::InEnvelope) => {
                 exports::recognise_envelope(scanner.envelope())
             }

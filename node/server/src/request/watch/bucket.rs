@@ -12,6 +12,14 @@
 //! 3. The page of n2 reaches 130, and has the write too. Watchers get the event.
 //! 4. The page of n3 reaches 110. That is the least of the three, so the id becomes 110.
 //!
+//! So there are three stamps. After step 2, with the other logs read up to 110 too, they would be:
+//!
+//! ```text
+//! LogPosition::upto   120 for n1   how far one member's log has been read
+//! read_upto           110          the least of those
+//! id                  100          `read_upto`, or less while an event is held back
+//! ```
+//!
 //! An event is *early* if it is sent although a read can still miss its write, such as after waiting too long. It is
 //! repeated when further replicas report the write, so that a client which reads the key after each event ends up with
 //! the last value.
@@ -128,15 +136,19 @@ impl WatchedBucket {
         self.events.receiver_count() > 0
     }
 
-    /// Reports the changes in a page of a member's log. At most `changes_max` changes are remembered.
+    /// Reports the changes in a page of a member's log.
+    ///
+    /// At most `changes_max` changes are remembered. `visibility` tells whether enough replicas have reported a write
+    /// that every read shows it.
     pub(super) fn add_page(&self, node: NodeId, page: ChangePage, changes_max: usize, visibility: VisibilityCheck<'_>) {
         let mut state = self.state.lock();
 
-        // Without a watcher nothing was promised, so a loss does not matter.
+        // Rare: the log has lost changes that were not read yet. Without a watcher nothing was promised, so that does
+        // not matter. This `read_upto` is the position in this one member's log.
         let read_upto = state.position(node).upto;
         if page.lacks_some_after(read_upto) && self.has_watchers() {
-            // The log no longer reaches back to `read_upto`, so the member may have stored writes that it will never
-            // report. The early events that were waiting for its report are therefore repeated now.
+            // The member may have stored writes that it will never report. Events that were sent before reads could
+            // show their writes were waiting for its report to be repeated, so `note_gap` has them repeated now.
             state.keys.note_gap(node);
             state.losses.insert(node, page.since.max(read_upto));
             if state.is_loss_a_gap(node, read_upto) {
@@ -145,8 +157,9 @@ impl WatchedBucket {
         }
 
         state.keys.set_max(changes_max);
-        // While a write of this page is held back, the id stays at or before `arrival.id`, which is before the write's
-        // stamp. So a client that resumes still gets the write.
+        // `keys.add` takes in the writes, and `keys.events` below returns those whose events are due. While a write of
+        // this page is held back, the id stays at or before `arrival.id`, which is before the write's stamp. So a
+        // client that resumes still gets the write.
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
         for change in &page.changes {
             state.keys.add(node, change, arrival, visibility);
@@ -154,13 +167,15 @@ impl WatchedBucket {
 
         let id = state.id;
         for (key, object) in state.keys.events(arrival.at_us) {
-            // A client of a change feed must not get a write that the loss of one disk could take back, and an early
-            // event may be such a write. So it is marked `is_from_feed`, although it comes from a log. That makes the
-            // watcher read the key before sending the event, which repairs the other replicas.
+            // A client of a change feed must not get a write that the loss of one disk could take back. An *early*
+            // event, which too few replicas have reported, may be such a write. So it is marked `is_from_feed`,
+            // although it comes from a log. That makes the watcher read the key before sending the event, which repairs
+            // the other replicas.
             let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);
             self.report(WatchEvent { is_from_feed, ..WatchEvent::new(id, key, object) });
         }
         for change in &page.changes {
+            // A change can also report that a value has expired, which gets an event of its own.
             if let Some(expiry) = state.keys.expiries.event(id, change) {
                 self.report(expiry);
             }
@@ -218,15 +233,16 @@ impl WatchState {
             return false;
         }
 
-        // A write is missed only if all `writes_min` witnesses that have it lose it. So count the witnesses, this one
-        // included, whose losses reach into the same time.
+        // Every acknowledged write is on at least `writes_min` *witnesses*, the members that the watch depends on. It
+        // is missed only if all of those lose it. So count the witnesses, this one included, whose losses reach into
+        // the same time. With a `writes_min` of 2, one lost log is no gap, but two that overlap are.
         let overlaps = |lost_upto: u64| lost_upto + SKEW_MAX_US > lost_after;
         let losers = self.losses.iter().filter(|&(&other, &upto)| self.witnesses.has(other) && overlaps(upto));
         losers.count() >= self.witnesses.writes_min
     }
 
-    /// The positions of the members that may have keys of the bucket. The others are polled only in case the bucket
-    /// moves to them.
+    /// The positions of the members that may have keys of the bucket. Unlike the witnesses, they always include those
+    /// in other sites. The other members are polled only in case the bucket moves to them.
     fn replica_positions(&self) -> impl Iterator<Item = (&NodeId, &LogPosition)> + Clone {
         self.positions.iter().filter(|(node, _)| self.witnesses.may_own_keys(**node))
     }
@@ -276,6 +292,7 @@ impl WatchState {
             Some(feed) => feed.id,
             None => self.logs_read_upto(),
         };
+        // This is `read_upto`, or a stamp before the oldest write that is held back.
         self.id = self.keys.id(self.read_upto);
     }
 

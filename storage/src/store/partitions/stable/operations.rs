@@ -13,9 +13,8 @@
 //! A context applies only to keys of which this node is a replica. [`Stability::follow_places`] and
 //! [`Stability::follow_replication`] tell the store which keys those are.
 //!
-//! Reaping a row also removes its receipts, so a retry of one of those requests would look like a new write.
-//! `removed_receipts` therefore records up to which time receipts may be gone, and the store refuses retries of older
-//! requests. `note_unknown` raises that time to the present for all keys.
+//! A context is *reset* when this node loses rows of the partition, or gives the partition up. It must then not come
+//! back into force, so a change that began before the reset fails (see `moment`).
 //!
 //! `self.core.serving` is unset until the store begins to serve. Until then, there are no contexts.
 
@@ -49,8 +48,13 @@ impl Stability<'_> {
         self.core.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
     }
 
-    /// Returns a marker of the present moment for [`join`](Self::join), which fails if this node has lost rows of a
-    /// partition or given it up since then. Take it before you check that the new contexts are valid.
+    /// Returns a marker of the present moment, to pass to [`join`](Self::join) as `since`.
+    ///
+    /// Take it before you check that the new contexts are valid. It closes this race:
+    ///
+    /// 1. The caller finds that this node has all rows of a partition.
+    /// 2. The disk loses some of them, which resets the partition's context.
+    /// 3. `join` would put a context into force under which the lost rows look deleted. With the marker, it fails.
     pub fn moment(&self) -> StableMoment {
         self.core.serving.get().map_or(StableMoment(0), |serving| serving.stable.moment())
     }
@@ -75,7 +79,8 @@ impl Stability<'_> {
         }
     }
 
-    /// Whether, since the last call, this node has merged a row in the partition of which it was not a replica.
+    /// Whether this node has merged a *foreign* row in the partition since the last call: one of a bucket for which it
+    /// is not a replica. The caller removes such rows. The call clears the flag.
     pub fn take_foreign_merge(&self, partition: PartitionId) -> bool {
         let Some(serving) = self.core.serving.get() else { return false };
         serving.stable.has_foreign_merge[usize::from(partition.0)].swap(false, Ordering::AcqRel)
@@ -111,8 +116,8 @@ impl Stability<'_> {
     /// Extends the stable contexts of these partitions (S7). The new contexts are first made durable, and are in force
     /// once `done` is called with success.
     ///
-    /// It fails if one of the contexts has been suspended or forgotten after the moment `since`. If it returns an
-    /// error, `done` is not called.
+    /// It fails if this node has lost rows of one of the partitions, or has given one up, after the moment `since`. If
+    /// it returns an error, `done` is not called.
     pub fn join(
         &self,
         contexts: Vec<(PartitionId, StableContext)>,
@@ -120,7 +125,8 @@ impl Stability<'_> {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         let stable = &self.core.serving()?.stable;
-        // This lock also orders the writes of contexts, so that they change on disk in the same order as in memory.
+        // The lock guards the buckets' values of N, which are not needed here. It also orders the writes of contexts,
+        // so that they change on disk in the same order as in memory.
         let _in_order = stable.replication.lock();
 
         let mut joined = Vec::with_capacity(contexts.len());
@@ -139,8 +145,12 @@ impl Stability<'_> {
             done(written.and_then(|()| finish_join(&core, joined, since)));
         });
 
-        // `save` adds the times of `removed_receipts` to the same batch. A restart that found a context without these
-        // times would have to assume that any receipt is gone, and refuse all retries of earlier requests.
+        // A context allows reaping, which also removes a row's *receipts*, its records of recent requests. A retry of
+        // such a request would look like a new write. So `removed_receipts` records up to which time receipts may be
+        // gone, and the store refuses retries of older requests.
+        //
+        // `save` adds those times to the same batch. A restart that found a context without them would have to assume
+        // that any receipt is gone, and refuse all retries of earlier requests.
         self.core.writes.removed_receipts.save(|times| {
             batch.extend(times);
             Ok(self.core.engine.submit(self.core.engine.generation(), batch, Durability::Fsync, on_written)?)
@@ -166,10 +176,11 @@ impl Stability<'_> {
             expected.push((partition, (*context).clone()));
         }
 
-        // If this node or a source has any stable context, the sources may have reaped rows whose receipts this store
-        // has never seen.
+        // Rows are reaped only under a stable context. If this node has one for any partition (`has_reaping_context`),
+        // or a source has one, the sources may have reaped rows whose receipts this store has never seen.
         if stable.has_reaping_context() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
             // So a retry of any request from before now may find no receipt, and must not be taken for a new write.
+            // `note_unknown` makes the store refuse such retries, for all keys.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
 
@@ -187,6 +198,7 @@ impl Stability<'_> {
     pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
         let Some(serving) = self.core.serving.get() else { return Ok(()) };
         let stable = &serving.stable;
+        // `known` is the map from the previous call.
         let mut known = stable.replication.lock();
         if *known == *replication {
             return Ok(());
@@ -194,8 +206,9 @@ impl Stability<'_> {
 
         let n_grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
         if known.keys().chain(replication.keys()).any(n_grows) && stable.has_reaping_context() {
-            // This node may become a replica of an empty bucket. That takes no copy, so `accept_copies` does not run,
-            // but the other replicas may have reaped rows with receipts.
+            // This node may become a replica of an empty bucket. That takes no copy, so `accept_copies` does not run.
+            // But the other replicas may have reaped rows with receipts, so retries of earlier requests are refused
+            // here too.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
 

@@ -8,9 +8,15 @@
 //! for their pages. A replica vouches if it responds, still has all the requested entries, and is *trusted*, which
 //! means that it does not suspect that it has missed writes of the partition.
 //!
-//! A replica that was filled from another one has rows without their original stamps, called *copies*. Its ordinary
-//! pages leave them out. Reading their entries too costs as much as the partition holds, so the round is repeated with
-//! them only if the other replicas are too few.
+//! In rare cases a replica has *copies*: rows with which it was filled from another replica, without their original
+//! stamps. Its ordinary pages leave them out. Reading their entries too costs as much as the partition holds, so the
+//! round is repeated with them only if the other replicas are too few.
+//!
+//! Too few replicas can have three consequences, from mild to severe:
+//!
+//! 1. `may_lack_writes`: the pages are used, but the id stays.
+//! 2. `has_too_few_near`: the round fails, and the reader tries again.
+//! 3. `has_gap`: waiting cannot help, and clients are told that writes may be missing.
 //!
 //! For example, with replicas A, B and C and W=2, two must vouch:
 //!
@@ -36,7 +42,7 @@ pub(super) struct Quorums {
     /// are those of this site, and otherwise all. `near.writes_min` is the fewest of them that an acknowledged write is
     /// on.
     pub(super) near: Witnesses,
-    /// The fewest replicas that an acknowledged write is on, in whichever site it was made.
+    /// The fewest replicas that an acknowledged write is on, in whichever site it was made. This is the W in N − W + 1.
     pub(super) writes_min: usize,
 }
 
@@ -85,8 +91,9 @@ impl PageCounts {
         for replica in replicas {
             let Some(page) = pages.get(replica) else { continue };
 
-            // `since > stamp` means that the disk no longer has all entries after `stamp`. `upto < stamp` means that
-            // its clock is behind: its new entries get stamps that the reader has already passed.
+            // The reader needs all entries after `stamp`, which is, say, 100. The disk has its entries from `since` on,
+            // so with a `since` of 120 some are gone. The page reaches `upto`. If that is only 90, the disk's clock is
+            // behind, and its new entries get stamps that the reader has already passed.
             let has_lost_entries = page.since > stamp || page.upto < stamp;
             let is_trusted = page.untrusted.binary_search(&partition).is_err();
 
@@ -131,15 +138,17 @@ impl Coverage {
             let majority = replicas.len() / 2 + 1;
             let needed = needed_to_overlap(replicas.len(), quorums.writes_min);
 
-            // An absent replica may still have its entries, so it is no reason for a gap.
+            // There is a gap if too few replicas are left even when all absent ones return, since those may still have
+            // their entries.
             coverage.has_gap |= replicas.len() - counts.lost_entries < needed;
             // A majority is needed even if W is so high that `needed` is lower. With N=3 and W=3, one replica has every
             // acknowledged write, but a write that has failed can still be on the other two and must be reported.
             coverage.may_lack_writes |= counts.vouching < needed || counts.trusted < majority;
             coverage.lacks_replica |= counts.responded < replicas.len();
 
-            // The near replicas that vouch must overlap with each write, but a majority of them always suffices. So
-            // with N=3 and W=1, one absent replica stops the id without failing the round.
+            // The *near* replicas are those that this node's reads depend on, usually all of them. Those that vouch
+            // must overlap with each write, but a majority of them always suffices. With N=3 and W=1, for example,
+            // `needed` is 3 and `needed_near` is 2. One absent replica then stops the id without failing the round.
             let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
             let needed_near = needed_to_overlap(near, quorums.near.writes_min).min(near / 2 + 1);
             coverage.has_too_few_near |= counts.vouching_near < needed_near;
@@ -168,11 +177,11 @@ impl Coverage {
             return 0;
         }
 
-        // While a replica is absent, the stamp stays behind by the time that a write can take. Otherwise:
+        // While a replica is absent, the id stays behind by the time that a write can take. Otherwise:
         //
-        // 1. Replica A stores a write, and goes away. The reader's id passes the stamp of that entry.
-        // 2. Replica B stores the same write under a later stamp, and the write is acknowledged.
-        // 3. The client resumes while A is back and B is away, and finds neither entry.
+        // 1. Replica A stores a write under the stamp 100, and goes away. The reader's id reaches 102.
+        // 2. Replica B stores the same write under 105, and the write is acknowledged.
+        // 3. The client resumes after 102 while A is back and B is away, and finds neither entry.
         if self.lacks_replica {
             return read_upto.saturating_sub(write_span_us);
         }
