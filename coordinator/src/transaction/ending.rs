@@ -17,9 +17,16 @@
 //! committed transaction. A retry by the client may also be running on another node. So each reply can show that
 //! another node was quicker.
 //!
-//! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
-//! methods return a `TransactionStep`: the calls on registers that the driver makes next, and possibly the client's
-//! answer. The `on_` methods take the replies.
+//! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Its
+//! `intent` is set while this attempt has one on the key, and `primary` is the index of the primary's entry.
+//!
+//! Most methods return a `TransactionStep`: the calls on registers that the driver makes next, and possibly the
+//! client's answer. `act_on_intents` makes such a step, with one call for each of some entries. It also sets the phase,
+//! which decides where the replies go:
+//!
+//! ```text
+//! Committing -> on_commit     Applying -> on_applied     Aborting -> on_abort     Removing -> on_removed
+//! ```
 
 use std::time::Duration;
 
@@ -46,12 +53,16 @@ impl Transaction {
     }
 
     /// Sends the commit again, after a call that may have carried it out.
+    ///
+    /// With `waits`, the call waits if another transaction has locked the key by now, instead of failing.
     fn retry_commit(&mut self) -> TransactionStep {
         let call = RegisterCall { was_attempted: true, waits: true, ..self.commit_call() };
         self.send_commit(call).with_pause(RETRY_PAUSE)
     }
 
     fn commit_call(&self) -> RegisterCall {
+        // The caller has made sure of both. The request is *known to be new* if it needs no check for a retry, or if
+        // one of its written keys has shown that no earlier attempt has committed.
         assert!(self.is_known_to_be_new(), "invariant: a request commits once (N8)");
         let is_prepared = self.entries.iter().all(|entry| entry.intent.is_some() || !entry.writes());
         assert!(is_prepared, "invariant: each write of a commit has its intent (N4)");
@@ -62,11 +73,13 @@ impl Transaction {
 
     fn send_commit(&mut self, call: RegisterCall) -> TransactionStep {
         self.phase = TransactionPhase::Committing { was_attempted: call.was_attempted };
+        // The entries whose replies are awaited.
         self.asked = vec![self.primary];
         TransactionStep { calls: vec![call], ..TransactionStep::default() }
     }
 
-    /// The entries that have an intent, except the primary.
+    /// The entries that have an intent, except the primary. They all come after it, because it has the lowest key of
+    /// them.
     fn secondaries(&self) -> Vec<usize> {
         self.intents_above(self.primary)
     }
@@ -74,6 +87,7 @@ impl Transaction {
     /// Handles the reply to a commit. `was_attempted` is true if an earlier call may have carried out the same commit.
     pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: ClockReading) -> TransactionStep {
         match &reply {
+            // The usual case. All other arms are for races and failures.
             Ok(RegisterAnswer::Written { .. }) => {
                 reached("transactions committed");
                 self.note_result(self.primary, reply);
@@ -81,15 +95,15 @@ impl Transaction {
             }
             // The primary is gone and has left no receipt, so another request has aborted it.
             Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => self.on_lost_primary(moment),
-            // The key has the receipt of a commit, so some attempt has committed and is complete. Remove any leftover
-            // intents, and then *recall* the results from the keys' receipts. If it was this attempt, its secondaries
-            // are applied by now, and the removal does nothing.
+            // The primary is gone, but its key has the receipt of a commit. So some attempt has committed, and all its
+            // secondaries are applied. Remove any leftover intents, and then *recall* the results from the keys'
+            // receipts. If the commit was this attempt's, no intent is left, and the removal does nothing.
             Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => {
                 self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
             }
             Err(Failure::OutcomeForgotten) => {
-                // The primary is gone, and its key may have discarded the receipt. The other written keys may still
-                // have theirs.
+                // The primary is gone, and its key may have discarded the receipt that would show a commit. Ask the
+                // other written keys for theirs. If none knows, the client gets `failure`.
                 let failure = self.failure(self.primary, reply, Outcome::Unknown);
                 self.look_for_commit_receipts(failure, moment)
             }
@@ -126,6 +140,7 @@ impl Transaction {
         if secondaries.is_empty() {
             return self.answer_and_release();
         }
+        // Each `mutant` is a deliberate defect, which only the simulator can turn on.
         if mutant("releases the primary early") {
             return self.answer_and_release();
         }
@@ -181,6 +196,9 @@ impl Transaction {
     }
 
     /// Answers with a failure at once, and then removes the intents. No commit of this attempt may be under way.
+    ///
+    /// This is for failures that do not depend on what the attempt has read, such as an unreachable replica. For all
+    /// other ends without a commit, see `abort`.
     pub(super) fn fail(&mut self, failure: TransactionFailure) -> TransactionStep {
         if !self.holds_primary() {
             return TransactionStep::last(Err(failure));
@@ -194,8 +212,11 @@ impl Transaction {
         self.fail(failure)
     }
 
-    /// Ends an attempt that has sent no commit. Unlike `fail`, it answers only after the abort of the primary. If that
-    /// abort still finds the primary, the attempt has held its locks throughout, so what it has read is valid (N9).
+    /// Ends an attempt that has sent no commit, with an answer that depends on what it has read, such as a failed
+    /// condition, or with another attempt.
+    ///
+    /// Unlike `fail`, it answers only after the abort of the primary. If that abort still finds the primary, the
+    /// attempt has held its locks throughout, so what it has read is valid (N9).
     pub(super) fn abort(&mut self, reason: AbortReason, moment: ClockReading) -> TransactionStep {
         if self.holds_primary() { self.abort_primary(reason) } else { self.finish_abort(reason, moment) }
     }
@@ -204,13 +225,15 @@ impl Transaction {
         self.act_on_intents(TransactionPhase::Aborting(reason), vec![self.primary], &Action::Abort)
     }
 
+    /// Handles the reply to the abort of the primary.
     pub(super) fn on_abort(&mut self, reply: Reply, reason: AbortReason, moment: ClockReading) -> TransactionStep {
-        // The client already has its answer, so the reply does not matter.
+        // The abort comes from `fail`. The client already has its answer, so the reply does not matter.
         if matches!(reason, AbortReason::Failed) {
             return self.remove_secondaries(AfterRemoval::End, moment);
         }
 
         match reply {
+            // The usual case: the primary was still there.
             Ok(RegisterAnswer::Intent(IntentAnswer::Removed)) => self.finish_abort(reason, moment),
             // Another request has already aborted the primary. The keys were then unlocked and may have changed, so the
             // attempt's reads and refusals do not count (N9).
@@ -281,10 +304,12 @@ impl Transaction {
         }
 
         match next {
+            // No further calls. The client has been answered already, or the caller adds the answer.
             AfterRemoval::End => TransactionStep::default(),
             // Make the calls that `refuse` needs to confirm a failed condition.
             AfterRemoval::Inquire(inquiry) => self.inquire(inquiry),
             AfterRemoval::BeginAgain => self.restart(moment),
+            // Collect the results of a commit from the receipts of the written keys.
             AfterRemoval::Recall(committer) => self.recall(committer),
         }
     }

@@ -23,11 +23,8 @@
 //! The bucket's *entry* in the topology is `{before: 2, after: 3}` meanwhile, and stays as `{3, 3}` afterwards. The
 //! default N is resized in the same way, and takes along the buckets that were created with it and have no entry.
 //!
-//! `facts` is the input of the voter that computes the next topology. `facts.factors` has the buckets that may need a
-//! resize. It uses the type [`Replication`] in another sense: `before` is the N with which the bucket was created, and
-//! `after` the requested N.
-//!
-//! The topology's own `n` is the length of the partitions' lists, which must be enough for every bucket.
+//! The topology's own `n` is not the N of any bucket. It is the length of the partitions' lists, which must be enough
+//! for every bucket. With lists of 5, a bucket with N=3 uses the first three nodes of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +102,7 @@ impl FirstN {
 pub(super) struct Resizes {
     /// An entry for every bucket that was ever resized, or has stopped following the default N.
     pub(super) buckets: BTreeMap<String, Replication>,
-    /// The epoch of the topology from which the last resize began. It identifies that resize.
+    /// The epoch of the topology from which the last resize began. It identifies that resize in the members' reports.
     pub(super) since: Epoch,
     /// The partitions whose move to the new N is not final yet.
     pub(super) pending: BTreeSet<PartitionId>,
@@ -177,12 +174,22 @@ impl Topology {
     /// Say that one of 3 members is dead, and N goes from 3 to 2. With the old N, the removal would be refused until
     /// the resize ends, but the resize cannot end while a replica is dead.
     pub(super) fn n_after_resize(&self) -> ReplicationFactor {
-        // The entries that need the whole length of the lists, before or after their resize.
+        // The entries that need the whole length of the lists, before or after their resize. In the example, that is
+        // `{before: 3, after: 2}`, which gives 2. Without such an entry, the length stays.
         let widest = self.resized_buckets().filter(|(_, n)| n.before.max(n.after) == self.n);
         widest.map(|(_, n)| n.after).max().unwrap_or(self.n)
     }
 
     /// Whether a resize is requested and can begin.
+    ///
+    /// `facts` is the input of the voter that computes the next topology, and `facts.factors` has the buckets that may
+    /// need a resize. Its values have the type `Replication`, but another meaning than in an entry:
+    ///
+    /// ```text
+    ///                    before                   after
+    /// an entry           the old N of a resize    the new N of that resize
+    /// `facts.factors`    the N at creation        the requested N
+    /// ```
     pub(super) fn is_resize_due(&self, facts: &TopologyFacts) -> bool {
         // Wait while partitions are moving (`next` is their target layout). A resize cannot join that move: it needs
         // each new replica to copy from all old replicas, and in an ordinary move each copies from only one.
@@ -193,8 +200,10 @@ impl Topology {
         facts.factors.iter().any(|(bucket, &requested)| self.new_resize_entry(bucket, requested, facts).is_some())
     }
 
-    /// The resize entry that a bucket needs, or `None` if it needs no new one. `requested` has the N with which the
-    /// bucket was created, and the N that it is to have.
+    /// The resize entry that a bucket needs, or `None` if it needs no new one. `requested` is from `facts.factors`.
+    ///
+    /// Say a bucket was created with N=2, was resized to 3, and is now to have 5. `requested` is `{2, 5}`, the present
+    /// entry is `{3, 3}`, and the result is `{3, 5}`.
     fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &TopologyFacts) -> Option<Replication> {
         // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own. If
         // it has no entry yet, it is leaving the default now, and the N in force is still that of the default.
@@ -235,7 +244,8 @@ impl Topology {
         self.plan_moves();
     }
 
-    /// Cancels the resize if yet another N has been requested for one of its buckets.
+    /// Cancels the whole resize if yet another N has been requested for one of its buckets: say 4, while the bucket is
+    /// going from 3 to 5. The next resize then starts from the old N.
     ///
     /// That is possible only while every partition is before `Filled`, so that no read has asked the new replicas.
     /// Otherwise the resize runs to its end, and another one follows.

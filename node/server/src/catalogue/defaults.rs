@@ -10,11 +10,6 @@
 //! For example, the default N is 3, and the bucket `carts` sets `r=2`. It then owns R, W and N. If an operator raises
 //! the default N to 5, `carts` keeps N=3, and the buckets that have set nothing get N=5.
 //!
-//! When the N of a bucket with data changes, a *resize* moves the data, and the topology records the new N. So the
-//! catalogue keeps the bucket's *first N*, from which its resizes start. That is either `FirstN::Own(n)`, or
-//! `FirstN::Default(n)` for a bucket that takes part in the resizes of the default N. The `n` in the latter is always
-//! the default with which the cluster was bootstrapped, and is stored in `state.first_default`.
-//!
 //! The defaults are one entry of the catalogue. Until an operator first changes them there is no entry, and they are
 //! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
 
@@ -56,6 +51,8 @@ struct History {
 }
 
 /// The properties of the buckets that have none of their own.
+///
+/// `bucket` is a bucket that has set nothing, so `self.bucket.n` is the default N.
 #[derive(Clone, Debug)]
 pub struct Defaults {
     bucket: Arc<Bucket>,
@@ -72,7 +69,7 @@ impl Defaults {
 
     /// The defaults of a cluster that was bootstrapped with these properties, and has never changed them.
     pub(crate) fn bootstrapped(mut bucket: Bucket) -> Self {
-        // This keeps the N from the bootstrap when `n` changes later. `first_n()` returns it.
+        // `first_default` keeps the default N of the bootstrap when `n` changes later. `bucket.first_n()` returns it.
         bucket.state.first_default = Some(bucket.n);
         Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
@@ -113,6 +110,9 @@ impl Defaults {
 
     /// Whether the default N reaches a second region, or an operator has knowingly left it in one. If neither holds in
     /// a cluster with several regions, the status warns that buckets have all their replicas in the first region.
+    ///
+    /// `places` are the replica slots of the regions. With `eu=3 us=3`, a default N of 3 stays in `eu`, and 4 reaches
+    /// `us`.
     pub fn are_chosen_for(&self, places: &ReplicaSlots) -> bool {
         // A bucket uses the first N replica slots. `iter` yields each region among them once.
         let reaches_second_region = places.of_bucket(self.bucket.n).iter().len() > 1;
@@ -154,12 +154,25 @@ impl Defaults {
     ///
     /// A `null` *resets* a field: it follows the default again. If only one of R and W is reset, both follow the
     /// defaults, unless the same request gives the other a value.
+    ///
+    /// For example, with the defaults N=3 and R = W = `quorum`, and a bucket that has its own `r=one w=all`:
+    ///
+    /// ```text
+    /// fields         R and W afterwards   own
+    /// r=null         quorum, quorum       nothing
+    /// r=null w=one   quorum, one          R and W
+    /// r=2            2, all               R, W and N
+    /// ```
+    ///
+    /// The function applies the given fields with `Bucket::changed`, which also validates them. The steps before and
+    /// after that deal with the resets.
     pub(crate) fn change_bucket(
         &self,
         current: &Bucket,
         fields: &Map<String, Value>,
     ) -> Result<Bucket, Vec<FieldError>> {
-        // Separate the fields that return to their defaults from those that are given a value.
+        // `given` is the request without its resets. Nothing is reset in a linearizable bucket, so there a `null` stays
+        // in `given`.
         let is_reset = |name: &str| fields.get(name) == Some(&Value::Null) && !current.is_linearizable();
         let mut given = fields.clone();
         given.retain(|name, _| !(Self::FIELDS.contains(&name.as_str()) && is_reset(name)));
@@ -170,8 +183,8 @@ impl Defaults {
         let keeps_own_levels = current.state.has_own_levels && !is_reset("r") && !is_reset("w");
         let has_own_levels = given.contains_key("r") || given.contains_key("w") || keeps_own_levels;
 
-        // The default R and W depend on the bucket's N, which `changed` below has yet to determine. Until then,
-        // `quorum` stands in for them.
+        // `base` is the bucket with its resets carried out. But the default R and W depend on the bucket's N, which
+        // `changed` below has yet to determine. Until then, `quorum`, which is valid for every N, stands in for them.
         let mut base = current.clone();
         if !has_own_n {
             base.n = self.bucket.n;
@@ -199,7 +212,9 @@ impl Defaults {
         // level may just have changed, so `strong` is resolved again.
         bucket.resolve_strong(&given);
 
-        // Registers cannot be resized, and a numeric R or W is only right for one N. Neither can follow the default N.
+        // Two kinds of bucket cannot follow the default N: a linearizable one, because its N cannot be resized, and one
+        // with a numeric R or W of its own, which is only right for one N. A linearizable bucket always uses a
+        // majority, so it has no levels of its own.
         let has_own_levels = has_own_levels && !bucket.is_linearizable();
         let needs_own_n = bucket.is_linearizable() || (has_own_levels && has_a_number(&bucket));
         if needs_own_n && is_reset("n") {
@@ -217,8 +232,15 @@ impl Defaults {
     }
 
     /// The first N that an empty bucket with these properties gets.
+    ///
+    /// When the N of a bucket with data changes, a *resize* moves the data, and the topology records the new N. The
+    /// catalogue keeps the bucket's *first N*, from which its resizes start:
+    ///
+    /// - `FirstN::Own(n)`: the bucket is resized by itself.
+    /// - `FirstN::Default(n)`: it takes part in the resizes of the default N. `n` is always the default with which the
+    ///   cluster was bootstrapped, even if that has changed since. `self.bucket.first_n()` returns this.
     pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
-        // Registers cannot be resized, so a resize of the default N must not include them.
+        // A linearizable bucket cannot be resized, so a resize of the default N must not include it.
         if bucket.is_linearizable() {
             return FirstN::Own(bucket.n);
         }
@@ -229,7 +251,8 @@ impl Defaults {
         if !bucket.state.has_own_n || equals_unchanged_default { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
     }
 
-    /// Makes the present N of an empty bucket its first N, so that it needs no resize.
+    /// Makes the present N of an empty bucket its first N, so that it needs no resize. `state.first_default` records
+    /// whether that is the default's.
     pub(crate) fn give_first_n(&self, bucket: &mut Bucket) {
         bucket.state.first_default = match self.first_n_of(bucket) {
             FirstN::Default(n) => Some(n),

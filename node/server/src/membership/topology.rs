@@ -8,9 +8,16 @@
 //! One voter, the *driver*, proposes ordinary changes, from the reports that the members send it. If a majority of the
 //! voters is lost, all remaining members decide together instead, in a *recovery*.
 //!
-//! A node whose disk is an old copy may have forgotten how it voted, and is said to *lack votes*. It abstains until it
-//! learns a decision that was made after its start (G14), because it cannot have voted on the one after that. To bring
-//! such a decision about, it proposes a *renewal*: a next topology that changes nothing.
+//! A decided topology passes through three places on this node, each of which can be ahead of the next:
+//!
+//! ```text
+//! decisions.known()   learnt, and in memory
+//! durable()           on disk
+//! in_force            used by requests
+//! ```
+//!
+//! In rare cases a node starts on an old copy of its disk, and may have forgotten how it voted. It is said to *lack
+//! votes*, and abstains (G14). `assess_disk` and `propose_if_due` deal with that.
 //!
 //! [`TopologyChain`] has the state, and `Member` is the membership task that owns it and does the I/O.
 //! `store::<TopologyVotes>()` begins to write the votes to disk if they have changed, and `once_durable` also runs a
@@ -47,8 +54,8 @@ use recovery::PendingRecovery;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause after a proposal without a majority. Each proposal costs every remaining voter an fsync.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Interval at which a node that does not vote proposes a renewal. Usually the other members have confirmed by then
-/// that its disk is up to date, and it needs none.
+/// Interval at which a node that abstains proposes a *renewal*: a next topology that changes nothing. Usually the other
+/// members have confirmed by then that its disk is up to date, and it needs none.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node that is starting asks the others for the latest topology. It may have missed many decisions.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -74,7 +81,7 @@ pub(super) struct TopologyChain {
     pub(super) reports: Reports,
     /// Whether this node has begun to report to the driver, the voter that proposes changes.
     pub(super) reports_to_driver: bool,
-    /// When [`Member::tick_changes`] takes its next step, in which it reports or proposes.
+    /// When [`Member::tick_changes`] takes its next *step*, in which it reports to the driver or proposes.
     pub(super) next_step: Duration,
     /// The members that were down at the last step.
     down: BTreeSet<NodeId>,
@@ -83,8 +90,12 @@ pub(super) struct TopologyChain {
 
     /// The disk's record of this node's starts, as of the last `assess_disk`.
     ///
-    /// It serves to notice an old copy late. Say the only member that remembers a later start was away when this node
-    /// started. When it returns, the store changes this record, which nothing else does while the node serves.
+    /// It serves to notice an old copy late:
+    ///
+    /// 1. This node starts on an old copy. The only member that remembers a later start is away, so nothing shows that.
+    /// 2. That member returns and reports, and the store changes its record. Nothing else does so while the node
+    ///    serves.
+    /// 3. `assess_disk` finds that the store's record differs from this one.
     starts: StartHistory,
     /// The epoch of the topology that the disk had when this process started.
     first_epoch: Epoch,
@@ -194,7 +205,7 @@ impl TopologyChain {
         reported: BTreeSet<NodeId>,
         mut catalogue: Option<&mut Catalogue>,
     ) {
-        // A member that was away has shown that the disk is an old copy.
+        // Rare: a member that was away has shown that the disk is an old copy, so this node must abstain.
         if starts != self.starts {
             self.starts = starts;
             self.has_voted_with_old_disk = self.in_force.epoch() > self.first_epoch;
@@ -204,7 +215,8 @@ impl TopologyChain {
             }
         }
 
-        // The disk is confirmed once all members that are not down have reported, including a majority of the voters.
+        // Every start waits for this before the node votes. The disk is confirmed once all members that are not down
+        // have reported, including a majority of the voters.
         if self.decisions.have_enough_reported(reported, &self.down) {
             self.decisions.confirm_disk();
             if let Some(catalogue) = catalogue {
@@ -226,15 +238,19 @@ impl TopologyChain {
             return;
         }
 
-        // `renew` does nothing unless this node abstains, and `drive` does nothing unless it is the driver.
+        // A node that lacks votes may vote again once it learns a decision that was made after its start, because it
+        // cannot have voted on the one after that. `renew` proposes a topology without changes, to bring such a
+        // decision about. It does nothing unless this node abstains.
         if now >= self.next_renewal {
             self.next_renewal = now + RENEWAL_INTERVAL;
             self.decisions.renew();
         }
+        // The usual case: proposes the next topology, if this node is the driver and the facts call for one.
         self.decisions.drive(facts);
     }
 
     fn needs_recovery_of_votes(&self, now: Duration) -> bool {
+        // A deliberate defect, which only the simulator can turn on.
         if mutant("waits for lost votes") {
             return false;
         }
@@ -272,6 +288,7 @@ impl TopologyChain {
     /// Notes that the topology in force has just replaced `before`. After a recovery, the pause between proposals ends,
     /// because the voters that they were waiting for have been given up.
     pub(super) fn note_replaced(&mut self, before: &Topology) {
+        // An epoch also says after which recovery it was decided.
         if before.epoch().recovery() < self.in_force.epoch().recovery() {
             self.backoff.reset();
             self.next_proposal = Duration::ZERO;
@@ -310,16 +327,20 @@ impl Member {
     pub(super) fn tick_topology(&mut self) {
         let now = self.now();
         if self.serving {
+            // Report or propose, for changes of the members and for a new cluster version. Either can change the votes.
             self.tick_changes(now);
             self.tick_upgrade(now);
             self.store::<TopologyVotes>();
         }
 
+        // A starting node asks for the decisions that it has missed. The next two calls finish and begin putting a
+        // durable topology into force. `tick_departure` ends the process once this node has left the cluster.
         self.ask_for_topology(now);
         self.tick_installation();
         self.install_topology();
         self.tick_departure(now);
 
+        // Responds to the operator if a recovery has ended.
         self.report_recovery();
         self.send_decision_requests();
     }
@@ -331,6 +352,7 @@ impl Member {
         respond: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
         let response = Message::DecisionAnswer(Box::new(self.chain.decisions.handle(request)));
+        // If the write fails, `response_if_stored` replaces the response with a refusal.
         self.once_durable::<TopologyVotes>(|member, written| respond(member, response_if_stored(response, written)));
     }
 
@@ -420,7 +442,8 @@ impl DurableState<Member> for TopologyVotes {
     }
 
     fn on_stored(member: &mut Member, _: Option<Self>) {
-        // The stored topology may be the first whose cluster version has a catalogue.
+        // During an upgrade, the stored topology may be the first whose cluster version has a catalogue. `None` says
+        // that no catalogue is stored yet.
         member.begin_catalogue(None);
         member.install_topology();
     }

@@ -9,9 +9,7 @@
 //! A node that has lost writes must not act as if it had them all. Two checks find such a loss:
 //!
 //! - The *mark* is a file beside the engine with the engine's last durable sequence number. If the mark says 70 and the
-//!   engine opens at 60, writes are lost. The engine's own number (`published`) counts the writes that reads can see,
-//!   even if they are not on disk yet. So the tick first writes a *barrier*, a small row with an fsync, which covers
-//!   all writes before it. The next tick puts the number from before the barrier into the mark.
+//!   engine opens at 60, writes are lost.
 //! - The peers' *verdict* reveals an old copy of the whole directory, in which the mark is as old as the engine. It is
 //!   `Confirmed` if the disk has all that the peers remember of it, `Unconfirmed` if no peer could tell, and `Stale`
 //!   for an old copy.
@@ -19,7 +17,13 @@
 //! After a loss, the node takes a new storage instance, and its partitions are *untrusted*: their reads do not count
 //! towards a quorum until they are refilled.
 //!
-//! This file also turns on the formats that a cluster version allows (`Store::follow_cluster_version`).
+//! The mark must never be ahead of the disk. But the engine's own number, `published`, counts the writes that reads can
+//! see, even if they are not on disk yet. So a number reaches the mark in three steps:
+//!
+//! 1. A tick finds `published` at 70, and queues a *barrier*: a small row with an fsync, which covers all earlier
+//!    writes.
+//! 2. The barrier completes, and sets `Lifecycle::durable` to 70.
+//! 3. The next tick writes 70 into the mark (whose field is also called `published`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -57,9 +61,10 @@ pub(in crate::store) struct Lifecycle {
     /// The Merkle trees as of the engine's last flush, from which a start after a crash restores the trees.
     pub(in crate::store) flushed_trees: Arc<FlushedTrees>,
     mark: Mutex<HighWaterMarkFile>,
-    /// The mark found when the directory was opened. `None` if there was none, or if the engine has lost writes.
+    /// The mark at the start, which also says whether the shutdown was clean. `None` if missing, or if writes are lost.
     opened_mark: Option<HighWaterMark>,
-    /// True if no peer can have seen a write of this instance.
+    /// True if no peer can have seen a write of the *storage instance*, the id under which this node numbers its
+    /// writes.
     instance_is_new: bool,
     /// The engine's sequence number up to which everything is known to be durable.
     durable: AtomicU64,
@@ -70,7 +75,8 @@ pub(in crate::store) struct Lifecycle {
 #[derive(Debug, Default)]
 struct Barrier {
     running: AtomicBool,
-    /// The number of writes queued before the last barrier that succeeded.
+    /// The store's count of its writes (`sync_progress.total()`) when the last successful barrier was queued. This is
+    /// not a sequence number. It only shows whether there were writes since.
     writes: AtomicU64,
 }
 
@@ -99,7 +105,8 @@ impl Lifecycle {
         // The peers' verdict will compare this number with the last one that they remember.
         directory.note_opened(published);
 
-        // A node that has never served has acknowledged no write, so it cannot have lost one.
+        // A missing mark counts as a loss too, because it cannot show that nothing is lost. But a node that has never
+        // served has acknowledged no write, so it cannot have lost one.
         let is_behind_mark = mark.is_none_or(|mark| mark.published > published);
         let has_lost_writes = has_served && (origin == EngineOrigin::Created || is_behind_mark);
         if has_lost_writes {
@@ -147,6 +154,8 @@ impl Lifecycle {
         engine: &dyn Engine,
     ) -> Result<Option<Trees>, DirectoryError> {
         let instance = self.choose_instance(verdict)?;
+        // `identity` is the directory's durable record of the node's starts, its instance and its untrusted partitions
+        // (`distrust`). `serve` adds this start to it.
         self.directory.change(|identity| {
             identity.starts.serve(verdict, instance);
             if matches!(verdict, StartVerdict::Stale { .. }) {
@@ -194,7 +203,8 @@ impl Lifecycle {
         // What the engine has replayed from its commit log when it was opened, if it can tell.
         let replay = engine.take_replay();
 
-        // A clean shutdown saves the trees. They describe this engine only if its last barrier is the one in the mark.
+        // A clean shutdown writes a last barrier, and then saves the trees and the mark. The trees describe this engine
+        // only if its barrier row has the same number as that mark.
         if let Some(mark) = self.clean_mark()
             && let Ok(Some(barrier)) = &last_barrier
             && barrier[..] == mark.published.to_le_bytes()
@@ -212,8 +222,8 @@ impl Lifecycle {
 
     /// Records a clean shutdown after the engine was closed. Everything accepted is then in the engine.
     fn end(&self, serving: &ServingState, actor: ActorId, counter: u64) -> Result<(), DirectoryError> {
-        // The store takes a new instance while it runs if it may have lost a write. The next start continues with that
-        // one.
+        // `actor` is the instance in use. It differs from that of the start if the store may have lost a write while it
+        // ran, and has taken a new one. The next start continues with `actor`.
         if actor != self.directory.start().instance {
             // `true`: this instance has served requests.
             self.directory.change(|identity| identity.set_instance(actor, true))?;
@@ -285,8 +295,8 @@ impl Store {
         core.hints.count_again(&*core.engine, core.clock.seconds());
 
         if let Some(lifecycle) = &core.lifecycle {
-            // Keep space aside for the directory's small files. Then ask for a flush if the last one came before the
-            // Merkle trees were complete.
+            // `reserve` keeps space aside for the directory's small files. `catch_up` asks for a flush if the last one
+            // came before the Merkle trees were complete, and so could not save them.
             lifecycle.directory.reserve();
             lifecycle.flushed_trees.catch_up(&*core.engine);
             core.update_mark(lifecycle);
@@ -325,8 +335,9 @@ impl Store {
         let core = &self.core;
         self.sizes().save_all();
 
-        // The mark gets the number of this last barrier. A number that has no record in the commit log would look like
-        // a lost write at the next start.
+        // Send a last barrier, which completes when the engine closes below. `end` then puts its number into the mark.
+        // The mark cannot simply take `published`: a number that has no record in the commit log would look like a lost
+        // write at the next start.
         if let Some(lifecycle) = &core.lifecycle {
             core.send_barrier(lifecycle, core.writes.sync_progress.total());
         }
@@ -435,6 +446,7 @@ impl StoreCore {
                 if let Some(lifecycle) = &core.lifecycle {
                     lifecycle.durable.fetch_max(published, Ordering::AcqRel);
                 }
+                // Records that the writes queued before `sync_point` are on disk, for the reports to the peers.
                 core.writes.sync_progress.on_synced(sync_point, core.engine.published());
             }
             done(result);
@@ -449,8 +461,8 @@ impl StoreCore {
     pub(in crate::store) fn serve(&self, actor: ActorId, trees: Trees) -> Result<(), DirectoryError> {
         self.dots.begin(&*self.engine, actor);
 
-        // A partition whose promises to the leaders of registers cannot be read counts as lost, like one that lacks
-        // rows.
+        // `without_promises` is normally empty. It has the partitions in which this node cannot read what it has
+        // promised to the leaders of linearizable keys. They count as lost, like those that lack rows.
         let (serving, without_promises) = ServingState::new(trees, &*self.engine, self.clock.steady());
         if !without_promises.is_empty() {
             tracing::error!(
@@ -460,9 +472,9 @@ impl StoreCore {
             self.record_loss(&serving, &without_promises)?;
         }
 
-        // Reaping a row also removes its receipts, so the store refuses the retry of a request that is older than the
-        // latest removed receipt. If the disk does not have that time, and rows may have been reaped (`has_reaping_context`
-        // only tests that), assume that any receipt up to now may be gone.
+        // Reaping a row also removes its *receipts*, the records by which retries are recognised. So the store refuses
+        // the retry of a request that is older than the latest removed receipt. If the disk does not have that time,
+        // and rows may have been reaped (`has_reaping_context`), assume that any receipt up to now may be gone.
         let now_us = self.clock.now_us();
         let knows_removal_times = self.writes.removed_receipts.load(&*self.engine, now_us);
         if !knows_removal_times && serving.stable.has_reaping_context() {
@@ -471,8 +483,9 @@ impl StoreCore {
 
         self.handle_damage(&serving)?;
 
-        // A version that the stable context covers, but the row lacks, is normally taken to be replaced. An untrusted
-        // partition may simply have lost it, so it must not use its stable context until it is refilled.
+        // The *stable context* has the writes that every replica has seen. A version that it covers, but the row lacks,
+        // is normally taken to be replaced. An untrusted partition may simply have lost the version, so it must not use
+        // its stable context until it is refilled.
         for partition in self.recovery.eligibility.untrusted() {
             serving.stable.suspend(partition);
         }

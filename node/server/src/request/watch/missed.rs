@@ -14,8 +14,11 @@
 //! - In addition, n2 has restarted, and its log begins at 150. A write at 120 may have been only on n1 and n2, so the
 //!   client gets a gap event with the id 150.
 //!
-//! `Watches` is this node's state for all watches. A *scope* is the keys that a watch covers: a whole bucket, or one
-//! partition of it.
+//! `read_logs` is the main loop. Each iteration passes one round of pages along:
+//!
+//! ```text
+//! members' logs -> LogMerger -> changes in the order of their stamps -> Backlog -> events
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,9 +46,9 @@ pub enum MissedChanges {
 
 /// Merges the logs of a bucket while they are read.
 struct LogMerger {
-    /// The stamp up to which each log has been read.
+    /// The stamp up to which each log has been read. A node that has failed to respond is removed.
     positions: BTreeMap<NodeId, u64>,
-    /// The nodes that have more changes.
+    /// The nodes whose logs have not been read to their end.
     unread: BTreeSet<NodeId>,
     witnesses: Witnesses,
     /// The number of witnesses that do not respond, and of nodes that have left.
@@ -81,10 +84,12 @@ impl Watches {
         prefix: &str,
         after: WatchPosition,
     ) -> mpsc::Receiver<MissedChanges> {
+        // `Watches` is this node's state for all watches. A task of its own reads the parts, and stays one ahead.
         let (parts, received) = mpsc::channel(1);
-        // A *provisional* subscription ignores the bucket's change feed, because too few replicas are up. Its scope
-        // records that, and is kept so that the ids stay of the same kind. Otherwise the smallest scope for the prefix
-        // is used: one partition if the prefix lies within a group, or else the whole bucket.
+        // A *scope* is the keys that a watch covers. Normally the smallest one for the prefix is used: one partition if
+        // the prefix lies within a group, or else the whole bucket. The rare *provisional* subscription ignores the
+        // bucket's change feed, because too few replicas are up. Its scope records that, and is kept so that the ids
+        // stay of the same kind.
         let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };
 
         let this = self.clone();
@@ -130,13 +135,18 @@ impl Watches {
 
             let mut changes = merger.take_complete();
             changes.retain(|(_, change)| change.key.starts_with(&prefix));
+            // `visibility_check` tells whether reads show a write, given the nodes that have reported it.
             backlog.add(&changes, &self.visibility_check(&scope));
 
-            // `read_upto` limits the ids, so it counts every log. A log that has been read to its end can still get
-            // later writes.
+            // Say n1's log has been read to its end at 120, and n2's up to 150, with more pages to come:
+            //
+            // - `complete_upto` is 150, because all changes that exist up to there have been fetched.
+            // - `read_upto` is 120. No id may be higher, because n1 can still log a write at 130, and a client that
+            //   resumed from 150 would skip it.
             let read_upto = merger.positions.values().copied().min().unwrap_or(id);
-            // `complete_upto` serves as the backlog's clock. It is infinite once all logs are read, which makes all
-            // events due. If reads do not show one of them yet, a live event follows.
+            // The backlog takes `complete_upto` as the present time, to end the wait of a write that too few replicas
+            // have reported. It is `u64::MAX` once all logs are read, which makes all events due. If reads do not show
+            // one of them yet, a live event follows. Each event comes with the `point` from which to resume after it.
             let due = backlog.events(merger.complete_upto(), read_upto);
             let events = Vec::from_iter(due.into_iter().map(|(event, point)| {
                 let id = point.stamp.max(id);
@@ -146,7 +156,7 @@ impl Watches {
                 parts.send(MissedChanges::Events(events)).await?;
             }
 
-            // The id advances, but not past a change that the backlog still holds.
+            // The id advances to `read_upto`, but not past a change that the backlog still holds.
             id = backlog.point(read_upto).stamp.max(id);
         }
 
@@ -156,7 +166,8 @@ impl Watches {
     /// Chooses the logs that must be read for a scope after a stamp.
     fn merger_after(&self, scope: &WatchScope, after: u64) -> LogMerger {
         let mut members = self.members();
-        // The roster records when each former member left. Its logs went with it, so it counts as absent.
+        // The roster records when each former member left. One that left after the stamp took its log with it, so it
+        // counts as absent.
         let departed = self.roster.lock().departed.values().filter(|left_us| **left_us > after).count();
 
         let view = self.membership.now().view.clone();
@@ -248,6 +259,7 @@ impl LogMerger {
 
     /// Returns the gap that the client must be told of, if any. Each gap is returned once.
     fn take_gap(&mut self, writes_min: usize) -> NewGap {
+        // A write is in at least `writes_min` logs, so it can be missing only if that many have failed.
         let may_lack_writes = self.absent + self.incomplete.len() >= writes_min;
         if !self.has_new_loss || !may_lack_writes {
             return NewGap::None;

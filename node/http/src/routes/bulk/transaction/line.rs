@@ -1,11 +1,17 @@
 //! Checks one line of a transaction: a JSON object with one operation on one key.
 //!
-//! A transaction works only on linearizable keys (*registers*). Each line is checked like a line of a batch, and gives
-//! two things: a `RegisterOperation`, which the coordinator runs, and a `CheckedLine`, which the handler keeps to
-//! render the result. All lines are checked before any of them runs.
+//! A transaction works only on linearizable keys (*registers*). All its lines are checked before any of them runs. Most
+//! of the checks are those of a batch, in the module `bulk::line`, which `line::` below refers to. Each line gives two
+//! things: a `RegisterOperation`, which the coordinator runs, and a `CheckedLine`, which the handler keeps to render
+//! the result.
 //!
 //! Besides reads and writes, a transaction can have `check` lines, which change nothing and only require a condition to
-//! hold.
+//! hold. For example, these two lines become `RegisterOperation::Check` and a write:
+//!
+//! ```text
+//! check   rooms/42      if_match: "a1"
+//! put     bookings/7    {"room":42}
+//! ```
 //!
 //! Once all lines are valid, `count_towards_limits` applies the rate limits to them.
 
@@ -87,6 +93,7 @@ impl CheckedLine {
         index: usize,
         text: Bytes,
     ) -> Result<(Self, RegisterOperation), Problem> {
+        // `aside` parses a large line on another thread. `name` is the line's bucket and key, if it has them.
         let parsed = aside(text.len(), move || Line::parse(&text)).await;
         let name = line::name(&parsed);
 
@@ -98,6 +105,7 @@ impl CheckedLine {
         checked.map_err(|problem| in_line(problem, index, name))
     }
 
+    /// Validates a parsed line of any kind. (`of_check` is the part for a `check` line.)
     async fn check(
         state: &HttpState,
         common: &CommonOptions,
@@ -129,10 +137,14 @@ impl CheckedLine {
             }
             LineTask::Write(operation) => Self::of_write(state, request, operation, condition).await,
             LineTask::ExpiredPut(put) => {
-                // The put must not be stored, but it cannot be refused here. This may be the retry of a transaction
-                // that committed before the time had passed, and that must get its earlier result. So the put is sent
-                // with a condition that never holds: one of an empty list of ETags. That replaces the line's own
-                // conditions, including those on JSON fields.
+                // Rare: the put's `expires` time has passed, so it must not be stored. But it cannot be refused here:
+                //
+                // 1. A transaction with this put commits in time, and its response is lost.
+                // 2. The client retries after the `expires` time, and must get the earlier result.
+                //
+                // So the put is sent with a condition that never holds: a match with one of no ETags. A retry is
+                // recognised before that is evaluated. The condition replaces the line's own, including those on JSON
+                // fields.
                 let never = Condition::AnyOf([].into());
                 request.document.if_fields = Box::default();
 
@@ -164,13 +176,16 @@ impl CheckedLine {
         condition: Option<Condition>,
     ) -> Result<(Self, RegisterOperation), Problem> {
         let write = Write::of_body(state, &request, operation, condition).await?;
+        // Refuses the write if its bucket has reached its quota.
         quota::check(state, &write)?;
 
-        // A write has a name, by which its retries are recognised, only if the request has an `Idempotency-Key`.
+        // `write.name()` is not the key's name, but what identifies the write to its retries, including a hash of its
+        // content. It is `None` without an `Idempotency-Key`.
         let fingerprint = write.name().map_or(0, |name| name.fingerprint.get());
-        // An increment replaces the whole value, including its TTL. If the client has said nothing about the TTL,
-        // `guards_ttl` makes the increment fail on a key that has one. The handler then returns that error in a
-        // `strict` bucket, and otherwise runs the transaction again without the flag and adds a warning.
+        // A plain increment replaces the whole value, and so would remove a TTL that the client has said nothing about.
+        // `is_needed` is true only for such an increment, and `guards_ttl` then makes it fail on a key with a TTL. In a
+        // `strict` bucket, the client gets that error. Otherwise the handler runs the transaction again without the
+        // flag, and adds a warning.
         let Write { kind, mut change, .. } = write;
         change.attempt.guards_ttl = ttl_guard::is_needed(state, &request, kind, &change);
 
@@ -178,6 +193,7 @@ impl CheckedLine {
         Ok((line, registers::operation(change, kind)))
     }
 
+    /// The line's bucket and key.
     pub(super) fn name(&self) -> ObjectName {
         (self.request.key.bucket().into(), self.request.key.key().into())
     }
@@ -191,8 +207,8 @@ impl CheckedLine {
 
 /// Counts each line towards the rate limits of its bucket and of the access token.
 ///
-/// A limit can refuse only the first line that it applies to. The later ones are counted without a check, because
-/// otherwise a transaction with more lines than the limit could never pass.
+/// A limit can refuse only the first line that it applies to. The later ones are counted without a check. Otherwise a
+/// transaction with 20 lines could never pass a limit of 10 a second.
 pub(super) fn count_towards_limits(state: &HttpState, lines: &mut [CheckedLine]) -> Result<(), Problem> {
     let service = state.service();
     let mut seen_buckets = BTreeSet::new();
@@ -202,8 +218,8 @@ pub(super) fn count_towards_limits(state: &HttpState, lines: &mut [CheckedLine])
         let bucket = key.bucket();
 
         let is_first_in_bucket = seen_buckets.insert(bucket.to_owned());
-        // Both branches count the line, for the usage statistics and for the bucket's rate limiter, and return that
-        // limiter if there is one. Only `admit_to_key` can refuse the line.
+        // Both branches count the line, for the usage statistics and for the bucket's rate limiter. They return that
+        // limiter, if there is one, which the request keeps in `rate`. Only `admit_to_key` can refuse the line.
         line.request.rate = if is_first_in_bucket {
             state.admit_to_key(key, client).map_err(|problem| in_line(problem, index, Some(line.name())))?
         } else {
