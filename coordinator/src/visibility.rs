@@ -4,6 +4,9 @@
 //! a client that reads the key in response to the event finds the write. A read can miss a write exactly if the
 //! replicas that lack the write make up a read quorum by themselves. With N=3 and R=2, a read can miss a write that one
 //! replica has, but not a write that two have.
+//!
+//! That is the whole rule, and `among` applies it. The rest of the file works out which replicas and which quorum are
+//! meant in the rarer cases: a bucket with a change feed, a change of N, a moving partition, and `local-quorum` reads.
 
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -29,14 +32,15 @@ pub enum Visibility {
 impl Visibility {
     /// Returns the visibility of a write that the replicas in `holders` have.
     pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
-        // The view derives the bucket's current N from the N with which it was created. While the bucket is being
-        // resized, this is a pair: the N before and the N after.
+        // `bucket.n` is the N that the operator has asked for. The N in force comes from the topology, which records
+        // the changes since the bucket's creation (`first_n`). It is a pair, before and after: (3, 3) usually, and (3,
+        // 5) during a *resize* from 3 to 5.
         let replication = view.replication(key.bucket(), bucket.first_n());
         let placement = view.placement(key.token(), replication);
 
-        // If the bucket has a change feed, the feed must not report a write that the loss of one disk could undo. So
-        // the holders must make up `follower_quorum`: a majority of all replicas, or of this site if the bucket's
-        // requests stay in it.
+        // A change feed must not report a write that the loss of one disk could undo. So in a bucket with a feed, the
+        // holders must also be a majority, whatever R is. `follower_quorum` is that level: a majority of all replicas,
+        // or of those in this node's site (its region or zone) if the bucket's requests stay there.
         if bucket.keep_changes.is_some() {
             let topology = view.topology();
             let level = (LevelUse::Read, bucket.follower_quorum());
@@ -46,7 +50,8 @@ impl Visibility {
             }
         }
 
-        // `placement.n` is that pair, and `bucket.n.into()` is a pair of equal numbers. They differ during a resize.
+        // `placement.n` is the pair in force. For `bucket.n` = 5, `into` gives (5, 5), so they differ until the resize
+        // has ended.
         let is_resizing = placement.n != bucket.n.into();
         let r = if bucket.is_linearizable() {
             ConsistencyLevel::Quorum
@@ -57,9 +62,11 @@ impl Visibility {
             bucket.r
         };
 
-        // While the partition moves, it has two sets of replicas, and reads switch from the old to the new one at some
-        // moment. So the worse set decides. `read_set` serves reads now, and `in_phase` returns the N of each set.
-        // Without a move the other set is empty, which yields `Everywhere`.
+        // While the partition moves, it has an old and a new set of replicas. Reads switch from one to the other at
+        // some moment, so the write must be visible in both. `read_set` is the one that serves reads now, and
+        // `in_phase` returns its N first.
+        //
+        // Usually nothing moves. The other set is then empty, which yields `Everywhere`, and `min` ignores it.
         let (read_n, other_n) = placement.n.in_phase(placement.phase);
         let in_read_set = Self::among(view, placement.read_set(), read_n, r, holders);
         let in_other_set = Self::among(view, placement.other_set().unwrap_or_default(), other_n, r, holders);
@@ -69,8 +76,9 @@ impl Visibility {
     /// Returns the visibility for reads that go to one set of replicas.
     fn among(view: &View, replicas: &[NodeId], n: ReplicationFactor, r: ConsistencyLevel, holders: &[NodeId]) -> Self {
         let site_of = |node| site(view.topology(), node);
-        // The read quorum that a given coordinator would need. With `local-quorum`, it counts only the replicas in that
-        // coordinator's site.
+        // The read quorum that a given coordinator would need. It is the same for all coordinators, except with
+        // `local-quorum`, which counts only the replicas in the coordinator's site (its region, or its zone if there
+        // are no regions).
         let quorum_at = |coordinator| Quorum::new(n, r, replicas, site_of, site_of(coordinator));
 
         // With regions, only reads from this node's region matter, and so only the replicas whose votes they count.
@@ -84,9 +92,12 @@ impl Visibility {
         // `is_met_by` tells whether the replicas for which the closure is true are a quorum by themselves.
         let can_miss = match &regional_quorum {
             Some(quorum) => quorum.is_met_by(lacks_write),
-            // With `local-quorum`, the quorum depends on the coordinator's zone, so try the zone of each stale replica.
-            // A coordinator in a zone without replicas uses a majority of N, and needs no check: if the stale replicas
-            // are a majority of N, they are also a majority in some zone.
+            // Without regions, a read from any zone matters. It is enough to try each stale replica as the coordinator,
+            // because with `local-quorum` the other coordinators add nothing:
+            //
+            // - One in a zone whose replicas all have the write finds it.
+            // - One in a zone without replicas reads a majority of all N. If the stale replicas are such a majority,
+            //   they are also a majority in some zone, which is tried here.
             None => stale_replicas().any(|coordinator| quorum_at(coordinator).is_met_by(lacks_write)),
         };
 

@@ -2,9 +2,8 @@
 //! entry points for reads. Writes begin in `store/write.rs` and `store/merge.rs`.
 //!
 //! A write is *queued* for the engine's writer, later *published* (made visible to reads), and then acknowledged by a
-//! callback. If the node may have lost writes in a partition, the partition is *distrusted*: its reads do not *count*
-//! in a quorum until it is refilled. A partition's *fence* refuses requests that were planned before its replicas
-//! changed.
+//! callback. A partition that may have lost writes is *distrusted*: until it is refilled, reads of it give `Unknown`,
+//! which no quorum counts. A partition's *fence* refuses requests that were planned before its replicas changed.
 //!
 //! # Life cycle
 //! A node cannot tell alone whether its disk was replaced by an older copy, so it asks its peers before it serves.
@@ -18,6 +17,8 @@
 //! 5. [`Store::tick`] runs once a second, and [`Store::close`] at the end.
 //!
 //! # Invariants
+//! An *instance* (or *actor*) is the random id in this node's dots. A *stable context* has the writes that every
+//! replica has seen. A *register* is a linearizable key, and a *round* is the term of its leader.
 //! - **S1** Read-modify-write is atomic per key. A striped lock is held from the read until the write is queued, and
 //!   the next write builds on a write that is still in the queue.
 //! - **S2** A dot is never used twice for a key, whatever happened to the directory or the clock. A new dot covers no
@@ -141,8 +142,7 @@ pub enum StoredKey {
     Missing,
     /// An envelope with a valid checksum.
     Found(Bytes),
-    /// A row may exist but cannot be read, or this instance may lack writes that it once acknowledged. This is not a
-    /// vote. Contains the envelope if it could be read.
+    /// A row may exist but cannot be read, or its partition is distrusted. Contains the envelope if it could be read.
     Unknown(Option<Bytes>),
 }
 
@@ -182,15 +182,18 @@ struct StoreCore {
     /// Set by [`Store::begin`].
     serving: OnceLock<ServingState>,
     features: ClusterFeatures,
+    /// The current storage instance, and the counter for its dots.
     dots: DotSource,
     siblings: SiblingLimits,
     registers: RegisterState,
     indexes: LocalIndexes,
     hints: HintAccount,
+    /// What is known of lost data. Its `eligibility` has the distrusted partitions.
     recovery: RecoveryState,
     counters: Counters,
-    /// `None` for a store without a data directory.
+    /// The data directory, and what is saved there across restarts. `None` for a store without one, as in tests.
     lifecycle: Option<Lifecycle>,
+    /// What a write passes on its way to the engine, such as the key locks (`stripes`) and the check for disk space.
     writes: WritePath,
     buckets: BucketState,
 }
@@ -331,8 +334,7 @@ impl Store {
         let trees = Trees::new(partitions, scan::has_no_objects(&*core.engine));
         core.serve(actor, trees).expect("invariant: a store without a directory writes no files");
 
-        // Until the distrusted partitions are refilled, their reads do not count and their stable contexts are not
-        // used.
+        // Until a distrusted partition is refilled, its reads do not count and its stable context is not used.
         let save_nothing = |_: &UntrustedPartitions| Ok::<_, Infallible>(());
         let Ok(_) = core.recovery.eligibility.distrust_lost(partitions, distrusted, save_nothing);
         let serving = core.serving.get().expect("invariant: the store serves");
@@ -394,8 +396,7 @@ impl Store {
             return Ok(());
         }
 
-        // This records the verdict on disk. It returns the Merkle trees that the last process saved, if they are
-        // usable.
+        // This stores the verdict, and the partitions that it distrusts. It returns the saved Merkle trees, if usable.
         let trees = match lifecycle.begin(verdict, partitions, &*core.engine)? {
             Some(saved_trees) => saved_trees,
             None => Trees::new(partitions, scan::has_no_objects(&*core.engine)),

@@ -1,15 +1,18 @@
 //! A client's request for a transaction, its limits, and the possible responses.
 //!
 //! A request is a list of *lines*, each of which is one operation on one key. A *check* is a line that only has a
-//! condition. A request is of one of three kinds (`TransactionKind`): all lines are `Reads`, all are `Checks`, or it
-//! has `Writes`, which may be mixed with checks.
+//! condition. For example, a transfer has the writes "add -10 to `ann`" and "add 10 to `bob`", and the check "`rates`
+//! still has this ETag". A request is of one of three kinds (`TransactionKind`):
+//!
+//! | kind | lines | keys locked at first |
+//! |---|---|---|
+//! | `Reads` | only reads | none |
+//! | `Checks` | only checks | none |
+//! | `Writes` | writes, and perhaps checks | those of the writes: `ann` and `bob` |
 //!
 //! A write locks its key with an *intent*, which also holds the key's new version. Reads and checks are optimistic:
-//! they lock nothing, and their keys are read twice to see that they have not changed. If the keys keep changing, the
-//! coordinator starts over and locks them too.
-//!
-//! An *attempt* is one such try of the coordinator. The type `Attempt` is something else: it describes the client's
-//! retries of the whole request.
+//! their keys are read twice, to see that they have not changed. If the keys keep changing, the coordinator starts over
+//! and locks them too.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -48,7 +51,7 @@ pub struct TransactionRequest {
     /// The [write id](rondo_storage::versions::Metadata::write_id). It is the same for all lines, and comes from the
     /// client's idempotency key if there is one.
     pub id: NonZeroU64,
-    /// What the client says about earlier attempts.
+    /// What the client says about its earlier attempts, if it is retrying the whole request.
     pub attempt: Attempt,
     /// The time by which the client is answered.
     pub deadline: Now,
@@ -124,13 +127,16 @@ impl Line {
 }
 
 impl TransactionKind {
-    /// Whether this line locks its key with an intent in the first attempt.
+    /// Whether this line locks its key with an intent from the beginning, before the coordinator has had to start over.
     fn locks_at_first(self, line: &Line, cluster_version: ClusterVersion) -> bool {
         match (self, &line.operation) {
             (Self::Reads | Self::Checks, _) => false,
-            // Checks lock their keys until the cluster version is `OPTIMISTIC_CHECKS`. A transaction with an unlocked
-            // check takes effect when it reads that key, which is before its commit. So a read that meets one of its
-            // intents must wait for the decision (N12), and releases before 0.5.0 would return the old value instead.
+            // Checks lock their keys while a member may run a release before 0.5.0, which would allow this (N12):
+            //
+            // 1. The transfer validates its check of `rates`, and counts as happening then. It commits later.
+            // 2. In between, a client changes `rates`. That puts the client after the transfer.
+            // 3. The client reads `ann`, which has the intent. An old release returns the old value, which puts the
+            //    client before the transfer. Later releases wait for the decision.
             (Self::Writes, Operation::Check(_)) => cluster_version < ClusterVersion::OPTIMISTIC_CHECKS,
             (Self::Writes, _) => true,
         }
@@ -170,14 +176,14 @@ impl TransactionRequest {
         Ok(())
     }
 
-    /// The keys that the first attempt locks.
+    /// The keys that are locked from the beginning.
     pub fn locked_keys(&self, cluster_version: ClusterVersion) -> Vec<Key> {
         let kind = self.kind();
         let locking = self.lines.iter().filter(|line| kind.locks_at_first(line, cluster_version));
         locking.map(|line| line.key.clone()).collect()
     }
 
-    /// Whether the request has a line that changes its key.
+    /// Whether the request has a line that changes its key. Unlike for `Operation::writes`, a check does not count.
     pub fn writes(&self) -> bool {
         self.kind() == TransactionKind::Writes
     }
@@ -199,7 +205,8 @@ impl TransactionRequest {
         let mut attempt = self.attempt;
 
         // A transaction that writes nothing can safely run twice, so it must not be treated as a retry. The top bit of
-        // a write id marks an id that the client has chosen for retries, and the shift clears that bit.
+        // a write id marks one that comes from an idempotency key, and the shift clears that bit. The id must also not
+        // become 0.
         if kind != TransactionKind::Writes {
             write_id = (write_id >> 1).max(1);
             attempt = Attempt::default();
@@ -232,7 +239,8 @@ fn entry_operation(operation: Operation, write_id: u64, attempt: &Attempt) -> Op
 
     let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
     change.metadata.write_id = write_id;
-    // Each line keeps its own `guards_ttl`, which refuses the write if the present value has a TTL.
+    // What the client says about retries is the same for all lines. Only `guards_ttl` is the line's own: it refuses the
+    // write if the present value has a TTL.
     change.attempt = Attempt { guards_ttl: change.attempt.guards_ttl, ..attempt.clone() };
 
     // Intents are always synced. If a power cut erased one from a majority, only a part of the transaction would take

@@ -18,8 +18,8 @@
 //!   very many, so they are read only for the partitions that the request names.
 //! - A `Mark` says that a partition has got copies. It lets a page list those partitions without reading the copies.
 //!
-//! A page also says what it may lack, so that the reader can tell whether the pages of all replicas together are
-//! complete.
+//! A page also says what it may lack. If this disk has lost its entries up to the stamp 50, `since` is 50. A reader
+//! that asks for the changes after 40 must then get those from 41 to 50 from the other replicas.
 
 use std::collections::BTreeSet;
 
@@ -50,9 +50,11 @@ pub struct FeedRequest {
     pub began_us: u64,
     /// The page begins after this stamp.
     pub after: u64,
-    /// The highest stamp that the reader has seen on any member. The reader has one position for all disks, so it asks
-    /// this disk to give its later entries higher stamps. The disk follows this only up to [`DRIFT_US_MAX`] beyond its
-    /// clock, so that one wrong clock does not spread.
+    /// The highest stamp that the reader has seen on any member.
+    ///
+    /// The reader keeps one position for all disks. If another disk has reached 500 and this one only 480, a new entry
+    /// here at 490 would lie behind that position. So the disk raises its later stamps above `floor`. It does so only
+    /// up to [`DRIFT_US_MAX`] (a minute) beyond its clock, so that one wrong clock does not spread.
     pub floor: u64,
     /// A stamp that most members have reached, or nearly so. It works like `floor`, but applies however far it is ahead
     /// of the disk's clock. That brings the stamps together again after most clocks were set back.
@@ -84,7 +86,8 @@ pub struct FeedPage {
     pub since: u64,
     /// Up to this stamp, all replicas of some keys may have lost writes. No other replica can make up for that.
     pub gap_upto: u64,
-    /// The page has all changes up to this stamp. If `has_more` is false, it can have some later ones too.
+    /// The page has all changes up to this stamp, and the next request continues after it. If `has_more` is false, the
+    /// page can also have some later changes, which the next page then repeats.
     pub upto: u64,
     /// Whether the disk already has changes for another page.
     pub has_more: bool,
@@ -130,21 +133,25 @@ impl ChangeFeed<'_> {
         let ledger = &core.buckets.ledger;
         let retention = self.retention(request)?;
 
-        // The bucket's record must exist before the stamp is chosen, and `record` creates it if it is missing. `save`
-        // queues the ledger's state for the disk. It comes first because it also refreshes the ledger's copy of the
-        // engine's generation, and the engine rejects a write under an outdated one.
+        // `save` queues the ledger's state for the disk. This first call is for its side effect: it refreshes the
+        // ledger's copy of the engine's generation (see `StampPromise`), without which the engine could reject the next
+        // write.
         let mut state = ledger.state.lock();
         state.save(core)?;
+        // Creates the bucket's record if it is missing. It must exist before the stamp is chosen.
         state.record(core, &request.bucket, request.began_us)?;
 
         let now_us = core.clock.now_us();
+        // The promised stamp must reach the clock, the two floors of the request, and the time from which the feed
+        // keeps changes.
         let accepted_floor = request.floor.min(now_us.saturating_add(DRIFT_US_MAX));
         let floor = accepted_floor.max(request.agreed).max(retention.after_us);
 
         let is_far_behind = request.agreed > ledger.last_stamp().max(now_us).saturating_add(DRIFT_US_MAX);
         if is_far_behind {
-            // Readers resume from the other members' stamps, which are above those of this disk's entries so far. They
-            // may have skipped those entries. So `note_entries_lost_upto` declares them lost, which raises `FeedPage::since`.
+            // Rare: this disk's clock and stamps are over a minute behind most members. Readers resume from those
+            // members' stamps, so they may have skipped this disk's entries. The entries are therefore declared lost,
+            // which raises `FeedPage::since`.
             state.note_entries_lost_upto(request.agreed);
         }
 
@@ -161,6 +168,8 @@ impl ChangeFeed<'_> {
     /// disk.
     pub fn page(&self, request: &FeedRequest, promise: StampPromise) -> Result<FeedPage, StoreError> {
         let core = self.core;
+        // Fail if the caller has not waited for the earlier writes, or if a write has failed since, which may have been
+        // the promise.
         if !core.writes.in_flight.are_done(promise.earlier) || core.engine.generation() != promise.generation {
             return Err(EngineError::Write("the stamp of the page is not on the disk".into()).into());
         }
@@ -189,8 +198,12 @@ impl ChangeFeed<'_> {
         let retention = self.retention(request)?;
         let record = state.record(core, &request.bucket, request.began_us)?;
 
-        // Entries can be missing for two reasons: the feed began later or was damaged, or they are past the retention.
-        // `horizon_us` is the time up to which `keep` lets them be removed.
+        // `since` is the latest of four limits:
+        //
+        // - `record.since`: the bucket's entries on this disk are complete only after it.
+        // - `damaged_upto`: the entries of any bucket may have been lost up to it.
+        // - `after_us`: the bucket's settings do not promise older changes.
+        // - `horizon_us`: older entries are past the retention time `keep`, and may have been removed.
         let lost_upto = record.since.max(state.stamps.damaged_upto);
         let retained_after = retention.after_us.max(horizon_us(retention.keep, core.clock.now_us()));
         page.since = lost_upto.max(retained_after);
@@ -256,9 +269,12 @@ impl ChangeFeed<'_> {
         let decoded = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
         let mut changes = decoded.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
 
-        // If there are more entries, end the page at the last one that was read. That one can be beyond the promised
-        // stamp if a clock was ahead. The page then keeps its end, because lower stamps can still appear, and a next
-        // page that began after that entry would skip them.
+        // If there are more entries, end the page at the last one that was read, but never beyond the promised stamp.
+        // With a promise of 100:
+        //
+        // - The last entry has 90. The page ends at 90, and there is another page.
+        // - The last entry has 105. All entries up to 100 were read, so the page keeps that end. An entry with 103 can
+        //   still appear, and a next page that began after 105 would skip it.
         if has_more
             && let Some(last) = changes.last()
             && last.stamp <= page.upto
@@ -281,6 +297,7 @@ impl ChangeFeed<'_> {
     /// share a stamp, and the next page would skip them, because it begins after that stamp.
     fn rest_of_stamp(&self, entries: &BucketEntries, kind: EntryKind, entry: &[u8]) -> Result<Rows, StoreError> {
         let (stamp, _) = entries.stamp_and_name(entry).ok_or(StoreError::Damaged)?;
+        // Appending a zero byte gives the first key after `entry`.
         let from = [entry, &[0]].concat();
         let next_stamp = entries.entry_row(kind, stamp.saturating_add(1), &[]);
 

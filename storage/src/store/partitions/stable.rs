@@ -5,10 +5,15 @@
 //!   stable context covers, either the write is here, or what replaced it is here, or it is dead (deleted or expired).
 //!   So a missing row counts as an empty object with this context.
 //!
-//! This rule allows a dead row to be [reaped](crate::store::reclaim::reap). A late hint, a repair or an old disk may
-//! still bring the deleted value back, but [the merge](crate::versions::row::merge) sees that the stable context covers
-//! it, and drops it. The idea is known as causal stability (Wuu and Bernstein, PODC 1984; Gonçalves et al., "DottedDB",
-//! SRDS 2017). The replicas agree on the contexts in `antientropy/src/stability.rs`.
+//! This rule allows a dead row to be [reaped](crate::store::reclaim::reap) without a tombstone staying for ever:
+//!
+//! 1. Ann writes a value with the dot n1:5, and deletes it with n1:8.
+//! 2. The replicas agree that all have seen n1's writes up to 8. Each removes the key's row.
+//! 3. A late hint brings the value n1:5. [The merge](crate::versions::row::merge) finds no row, although the stable
+//!    context covers that dot. So the value was deleted, and it is dropped.
+//!
+//! The idea is known as causal stability (Wuu and Bernstein, PODC 1984; Gonçalves et al., "DottedDB", SRDS 2017). The
+//! replicas agree on the contexts in `antientropy/src/stability.rs`.
 //!
 //! A context may be all that is left of a delete, so it only grows while this node is a replica of the partition.
 //!
@@ -22,15 +27,10 @@
 //! | it begins to copy from a replica whose context is D | empty | C and D |
 //! | the copy or refill is complete | C and D | none |
 //!
-//! Only the context in force makes a merge drop versions. With the expected one, a merge just refuses an object that
-//! may be such an old value; if the value is alive, the copy brings it.
+//! While the context is only expected, the late hint of step 3 cannot be judged: n1:5 may be deleted, or merely lost
+//! here. So the merge neither stores nor drops it, but refuses it. If the value is alive, the copy or refill brings it.
 //!
 //! This file has the state in memory. [`operations`] has the calls by which the node reads, extends and stores it.
-//!
-//! A context applies only to keys of which this node is a replica, and buckets differ in their N. In slot 3 (counted
-//! from 0), for example, this node is a replica of a bucket with N = 5, but not of one with N = 3. So the state also
-//! has this node's slot in each partition, and the N of each bucket. Finally, it flags the partitions to search for
-//! dead rows.
 
 mod operations;
 
@@ -98,6 +98,10 @@ pub(in crate::store) struct KeyContexts {
 pub struct StableMoment(u64);
 
 /// The stable contexts of all partitions. The slices are indexed by partition.
+///
+/// A context applies only to keys of which this node is a replica, and buckets differ in their N. In slot 3 (counted
+/// from 0), this node is a replica of a bucket with N = 5, but not of one with N = 3. So this also has the node's slot
+/// in each partition, and the N of each bucket.
 #[derive(Debug)]
 pub(in crate::store) struct StableContexts {
     count: PartitionCount,
@@ -108,7 +112,7 @@ pub(in crate::store) struct StableContexts {
     /// Whether the context has grown since the partition was last searched for rows to reap.
     is_reaping_due: Box<[AtomicBool]>,
     /// Whether this node has stored a row of a key of which it was not a replica. Anti-entropy reads and clears the
-    /// flag, and then sheds such rows.
+    /// flag, and later removes such rows.
     has_foreign_merge: Box<[AtomicBool]>,
     /// The number of *resets* so far: how often any context was suspended or forgotten.
     resets: AtomicU64,
@@ -158,13 +162,16 @@ impl StableContexts {
     /// The context that applies to a key. It is empty if this node is not a replica of the key, since it may never have
     /// had the key's writes.
     ///
-    /// Call it while the key is locked, and after its row was read. If the row was reaped, the context then covers it.
+    /// Call it while the key is locked, and after its row was read. A context that was taken earlier could be older
+    /// than the one under which the row was reaped. The caller would then find neither the row nor a trace of its
+    /// delete.
     pub(in crate::store) fn of(&self, key: &Key) -> Arc<StableContext> {
         let partition = self.count.partition_of(key.token());
         if self.owns(partition, key.bucket()) { self.get(partition) } else { Arc::default() }
     }
 
-    /// Like [`of`](Self::of), together with the context that will hold after a copy that is under way.
+    /// Like [`of`](Self::of), together with the context that will hold after a copy that is under way. That one is
+    /// returned even if this node is not a replica of the key yet, because the copy may be about to make it one.
     pub(in crate::store) fn with_expected(&self, key: &Key) -> KeyContexts {
         let partition = self.count.partition_of(key.token());
         let is_replica = self.owns(partition, key.bucket());
@@ -224,8 +231,10 @@ impl StableContexts {
         StableMoment(self.resets.load(Ordering::SeqCst))
     }
 
-    /// Puts contexts into force, except in partitions that were reset after the moment `since`. Returns true if no
-    /// partition was skipped.
+    /// Adds these contexts to the ones in force. Returns true if no partition was skipped.
+    ///
+    /// `since` is the moment at which the caller began to obtain them. A partition whose context was suspended or
+    /// forgotten after that is skipped, because this node may have lost writes that the new context covers.
     fn put_into_force(&self, new: Vec<(PartitionId, StableContext)>, since: StableMoment) -> bool {
         let mut are_all_in_force = true;
 

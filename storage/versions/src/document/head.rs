@@ -21,7 +21,8 @@
 //! In both cases Ann's mark is gone after the merge, which makes Bob's head an *orphan*: it drops the TTL that it has
 //! repeated, and counts as if his write had created the document.
 //!
-//! A *counter* in this file is the number in a dot, which is close to the time of the write in µs.
+//! A *counter* in this file is the number in a dot, such as the 7 of n1:7. It is close to the time of the write in µs,
+//! so counters and times can be compared. A head that was written before cluster version 8 has no lineage and no mark.
 
 use std::cmp::Reverse;
 
@@ -35,16 +36,18 @@ const USUAL_BYTES: usize = 160;
 /// The time from the creation of a document to its expiry. Times are in µs since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LifeSpan {
-    /// When the document was created.
+    /// When the document was created. A head from before cluster version 8 does not store this, and `read` estimates
+    /// it.
     pub(super) born_us: u64,
-    /// The counter of the write that has created the document.
+    /// The same event as `born_us`, but as the counter of the creating write, to be compared with dots.
     pub(super) since: u64,
     /// When the TTL was set. Of concurrent TTLs, the one with the latest `set_at` wins.
     ///
-    /// A patch or an increment that creates the document does not put its own time here, but the latest `set_at` that
-    /// its coordinator holds, or 0. The document may exist on other replicas, and must then keep its TTL.
+    /// A patch or an increment may create the document only because its coordinator has not received it yet. It must
+    /// not override the TTL that the document has on other replicas. So it does not put its own time here, but the
+    /// latest `set_at` that its coordinator holds, or 0.
     pub(super) set_at: u64,
-    /// 0 means never.
+    /// When the document expires. 0 means never.
     pub(super) expires_us: u64,
     /// The counter of the [`Kind::TtlMark`] that was written when this TTL was set. 0 if there is no such mark.
     pub(super) ttl_mark: u64,
@@ -76,22 +79,23 @@ pub(super) struct Head {
 pub(super) struct Lineage {
     /// The writes of its life, including itself.
     pub(super) writes: CausalContext,
-    /// The counter of the head that the same storage instance wrote before this one in this life, or 0.
-    ///
-    /// It skips a request that has a *duplicate*, because another replica has carried it out too. A client may have
-    /// seen only that duplicate, so one counter could not tell whether the client knows the request.
+    /// The counter of the head that the same storage instance wrote before this one in this life, or 0. It skips
+    /// requests that another replica has carried out too. Only `are_earlier_requests_known` interprets it, and has an
+    /// example.
     pub(super) previous: u64,
     /// The expiry that the write would have set if it had created the document. It replaces the repeated expiry if the
     /// head becomes an orphan.
     pub(super) own_expires_us: u64,
-    /// All replicas had seen every TTL that was set before this time
-    /// ([`agreed_us`](super::ReplicaAssumptions::agreed_us)). A head that had expired by then is never made an orphan,
-    /// because its TTL mark may be missing only because it was reaped.
+    /// A time up to which the replicas had agreed on expiries when this head was written: all had seen every TTL that
+    /// was set before it.
+    ///
+    /// A document that expired before this time may have been reaped, with its TTL mark. The missing mark then does not
+    /// show a concurrent renewal or delete, so a head that had expired by then is never made an orphan.
     pub(super) agreed_us: u64,
 }
 
-/// Converts the dot of a head to the dot of its write's other entries. A write with a lineage takes two consecutive
-/// dots, and the head gets the second.
+/// Converts the dot of a head to the dot of its write's other entries. From cluster version 8 on, a write takes two
+/// consecutive dots: n1:7 for its fields, and n1:8 for its head.
 pub(super) fn fields_dot(head: Dot) -> Dot {
     Dot { counter: head.counter.saturating_sub(1), ..head }
 }
@@ -151,7 +155,8 @@ impl Head {
     }
 
     /// Of concurrent heads, the one with the highest precedence decides the expiry. The expiry that was set last wins.
-    /// In a tie, an orphan loses, and then the earlier creation wins.
+    /// In a tie, an orphan loses, and then the earlier creation wins. The last two fields only make every replica
+    /// choose the same head.
     pub(super) fn precedence(&self) -> impl Ord + use<> {
         (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.ttl_mark)
     }
@@ -171,15 +176,16 @@ impl Head {
         !own.writes.shared_with(&other.writes).is_empty()
     }
 
-    /// Whether `is_known` holds for all earlier requests that the head's storage instance has carried out in this life.
+    /// Whether a client has seen all earlier requests that the head's storage instance has carried out in this life.
+    /// `is_known` tests whether it has seen the head with a given dot. Without a lineage, the result is false.
     ///
-    /// `is_known` gets the dot of a head, and typically tests whether a client has seen it. This matters for
-    /// increments, because each instance stores only the sum of its own. A client may reset that sum only if it has
-    /// seen every increment in it.
+    /// This matters for increments, because each instance stores only the sum of its own. A client may reset that sum
+    /// only if it has seen every increment in it.
     ///
-    /// Suppose that n1 has carried out the requests A, B and C, that this is the head of C, and that n2 has carried out
-    /// B too. Then `previous` names A, which must be known, and stands for all requests before it. B must be known
-    /// through either n1's attempt or n2's.
+    /// Suppose that n1 has carried out the requests A, B and C, and that this is the head of C. Usually `previous`
+    /// names B, and a client that has seen B has seen all before it. But say B was retried, and n2 has carried it out
+    /// too. The client may know B through n2's attempt alone, so n1's dot would be the wrong test. Then `previous`
+    /// skips B and names A, and B is checked separately: either of its attempts must be known.
     pub(super) fn are_earlier_requests_known(&self, receipts: &Receipts, is_known: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
         if *previous != 0 && !is_known(Dot { counter: *previous, ..self.dot }) {

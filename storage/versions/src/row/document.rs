@@ -10,9 +10,17 @@
 //! 2. [`write()`] chooses the dots, has `Object::edit_on` change the entries, records the receipt by which a retry is
 //!    recognised, and builds the result.
 //!
-//! A `Change` is the client's request, and its `findings` are what the coordinator has read from other replicas for it.
-//! `WriteFacts` is what this node knows at the time of the write, such as the clock and the *stable* context: the
-//! writes that every replica has seen.
+//! A `Change` is the client's request. `WriteFacts` is what this node knows at the time of the write, such as the clock
+//! and the *stable* context: the writes that every replica has seen.
+//!
+//! Usually the coordinator writes without asking other replicas. If it has read them first, their versions are already
+//! merged into the row, and the change says how thorough that read was:
+//!
+//! | test | the coordinator has read |
+//! |---|---|
+//! | `has_read_replicas()` | a quorum, perhaps only of its own region or zone |
+//! | `knows_quorum()` | a quorum of all replicas |
+//! | `findings.is_final` | all that it is going to read, so the store must decide now |
 
 use super::{Refusal, RequestHistory, WriteFacts};
 use crate::document::{Action, Author, Edit, ReplicaAssumptions};
@@ -23,8 +31,9 @@ const UNCONFIRMED_INCREMENTS_MAX: usize = 384;
 
 /// Refuses an edit if this replica may lack something that the edit depends on.
 ///
-/// After `Refusal::Behind`, the coordinator reads the other replicas and tries again with `is_final` set. That attempt
-/// is not refused here, because no replica may have what is missing.
+/// `Refusal::Behind` makes the coordinator read the other replicas and try again. It names the writes that the
+/// coordinator must look for, which may be none. A final attempt is not refused here, because the missing writes may be
+/// on no replica at all.
 pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> Result<(), Refusal> {
     let Some(edit) = &change.edit else { return Ok(()) };
     if change.findings.is_final {
@@ -37,7 +46,8 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &WriteFacts
         Action::Add(..) => CausalContext::default(),
         _ => change.context.clone().unwrap_or_default(),
     };
-    // What every replica has seen need not be fetched, so it is removed from `needed`.
+    // Writes in the stable context need not be fetched: this replica has seen them too. `settle` trims them from
+    // `needed`.
     facts.stable.settle(&mut needed);
 
     // Without this check:
@@ -93,8 +103,10 @@ pub(super) fn write(
         // and a replica that is missing writes, as a hint on this node shows.
         has_lagging_replica: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
     };
+    // What the edit may assume about the other replicas.
     let footing = ReplicaAssumptions {
-        // From cluster version 8 on, an edit whose context is too vague for a correct merge is refused.
+        // Receipts are kept in the row from cluster version 8 on. From the same version on, an edit whose context is
+        // too vague for a correct merge is refused.
         is_exact: facts.keeps_receipts(row),
         // The row has everything that a quorum held.
         has_quorum: change.knows_quorum(),
@@ -105,7 +117,8 @@ pub(super) fn write(
     let (context, receipt) = row.edit_on(edit, &author, footing).map_err(Refusal::Document)?;
 
     if let Some(mut history) = history {
-        // In spite of its name, `is_retried` here marks a receipt whose request may yet be retried elsewhere.
+        // Rare: `is_retried` marks an increment that may also be applied by an unreachable replica, so that its receipt
+        // is kept longer. It does not mean that this request is a retry.
         let is_retried = author.has_lagging_replica && may_have_duplicate(&receipt, change, &history.receipts);
         history.record(change, Receipt { is_retried, ..receipt });
         row.set_receipts(&history.receipts);
@@ -131,7 +144,7 @@ pub(super) fn write(
 }
 
 /// Applies a request that brings several values for the key at once: its own, and its `further_versions`. The document
-/// becomes their merge, as if they were concurrent.
+/// becomes their merge, as if they were concurrent. This happens when a key with siblings is loaded from a dump.
 pub(super) fn write_all(row: &mut Object, change: &Change, facts: &WriteFacts<'_>) -> Result<Updated, Refusal> {
     let own_version = Change { further_versions: None, ..change.clone() };
 
@@ -170,7 +183,8 @@ fn may_have_duplicate(receipt: &Receipt, change: &Change, receipts: &Receipts) -
         return false;
     }
 
-    // If the write reaches a quorum, a retry finds its receipt there.
+    // The coordinator has just read a quorum of all replicas, so it is not on the minority side of a partition. The
+    // write can reach a quorum too, and a retry finds its receipt there.
     if change.knows_quorum() {
         return false;
     }
